@@ -20,16 +20,14 @@ from typing import Annotated
 import typer
 
 from tallystick import __version__
-from tallystick.wallet.cli import (
-    checkpoints,
-    erasure_certificates,
-    evidence,
-    iso,
-    protocol_upgrade,
-    register_commands,
-)
-from tallystick.wallet.cli.help_sections import SectionedHelp
-from tallystick.wallet.cli.interrupts import mark_single_command_process
+from tallystick.cli.checkpoint import commands as checkpoints
+from tallystick.cli.evidence import commands as evidence
+from tallystick.cli.iso import commands as iso
+from tallystick.cli.level import commands as protocol_upgrade
+from tallystick.cli.personal_data import erasure_certificates
+from tallystick.cli.wallet_commands import register_commands
+from tallystick.cli.wallet_support.help_sections import SectionedHelp
+from tallystick.cli.wallet_support.interrupts import mark_single_command_process
 
 if _HAS_DEFAULT_SIGINT:
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -73,9 +71,9 @@ def _register_node_commands() -> None:
     module is missing.
     """
     try:
-        import tallystick.cli as operator_cli
+        import tallystick.cli.operator_commands as operator_cli
     except ModuleNotFoundError as error:
-        if error.name not in ("tallystick.node", "tallystick.cli"):
+        if error.name != "tallystick.node":
             raise
         network = typer.Typer(
             no_args_is_help=True, help="Show and upgrade the network's protocol level."

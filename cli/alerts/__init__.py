@@ -1,1 +1,3 @@
-"""Alert definitions, and generators for the Prometheus and Alertmanager configuration files."""
+"""The `tallystick network alarms` command: alert definitions, and generators for the Prometheus and
+Alertmanager configuration files.
+"""

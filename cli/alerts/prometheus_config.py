@@ -3,7 +3,7 @@ routing.
 
 Each server is verified against its own certificate. Inhibition rules suppress alerts caused by
 another alert, and grouping sends one notification per incident. The `*_alerts` modules define the
-alerts, and `cli.alert_commands` chooses the output folder.
+alerts, and `cli.alerts.commands` chooses the output folder.
 """
 
 from collections.abc import Iterable, Mapping

@@ -15,8 +15,8 @@ import typer
 
 from tallystick.cli.audit.extra import require_module
 from tallystick.cli.ledger.commands import KeyOption
-from tallystick.cli.options import Json
-from tallystick.cli.output import fail, format_error
+from tallystick.cli.operator_support.options import Json
+from tallystick.cli.operator_support.output import fail, format_error
 
 audit_app = typer.Typer(no_args_is_help=True, help="Re-execute, export and verify the history.")
 

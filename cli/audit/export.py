@@ -14,9 +14,9 @@ from tallystick.cli.audit.history_sources import open_history
 from tallystick.cli.audit.node_blocks import HistoryThenNode
 from tallystick.cli.ledger.ledger_source import load_keys, load_node_keys, read_genesis
 from tallystick.cli.ledger.progress_output import ProgressDisplay
-from tallystick.cli.node_client import NodeClient
-from tallystick.cli.options import load_node_settings
-from tallystick.cli.output import fail, format_error, print_result
+from tallystick.cli.operator_support.node_client import NodeClient
+from tallystick.cli.operator_support.options import load_node_settings
+from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.maintenance.export.exporter import Exporter

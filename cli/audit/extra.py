@@ -2,7 +2,7 @@
 
 from importlib.util import find_spec
 
-from tallystick.cli.output import fail
+from tallystick.cli.operator_support.output import fail
 from tallystick.common.install_hint import pip_install_command
 
 

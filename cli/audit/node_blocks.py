@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from tallystick.cli.node_client import NodeClient
+from tallystick.cli.operator_support.node_client import NodeClient
 from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRangeResponse, BlockRun
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import chain_of, genesis_hash

@@ -9,7 +9,7 @@ from typing import Final
 
 import duckdb
 
-from tallystick.cli.output import fail, print_result
+from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.node.maintenance.export.tables import views_sql
 
 ROWS_MAX: Final = 100_000

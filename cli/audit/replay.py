@@ -15,7 +15,7 @@ import typer
 
 from tallystick.cli.audit.history_sources import open_history
 from tallystick.cli.ledger.progress_output import FINDINGS_SHOWN_MAX, ProgressDisplay
-from tallystick.cli.output import fail, format_error, print_result
+from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.install_hint import pip_install_command
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import GENESIS, Genesis

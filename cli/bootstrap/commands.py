@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.output import fail, format_error, print_result
+from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire import bounds

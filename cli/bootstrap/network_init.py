@@ -38,8 +38,8 @@ from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.membership import CheckpointKey, MemberEntry, SpareEntry
 from tallystick.node.storage.key_sources import create_key_file
 from tallystick.server.auth.tokens import BANK_SCOPES, Scope
-from tallystick.services.books.bootstrap import NAME as BOOKS
-from tallystick.services.books.bootstrap import BooksPlan, create_books_folder
+from tallystick.services.books.app.bootstrap import NAME as BOOKS
+from tallystick.services.books.app.bootstrap import BooksPlan, create_books_folder
 
 BANKS_MAX: Final = 26 * 27
 """Maximum number of banks, limited by the available names: bank-a … bank-z, bank-aa … bank-zz."""

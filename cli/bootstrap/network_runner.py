@@ -27,7 +27,7 @@ from tallystick.wallet.reads.protocol_level import CATCH_UP_TIMEOUT_S
 from tallystick.wallet.transport.network_file import NetworkFile
 
 if TYPE_CHECKING:
-    from tallystick.services.books.embedded import RunningBooks
+    from tallystick.services.books.app.embedded import RunningBooks
     from tallystick.wallet.transport.connection import Connecting
 
 T = TypeVar("T")
@@ -297,7 +297,7 @@ class NetworkRunner:
         """Start the books service, which `history`, `statement` and `incoming` need. Requires the
         `books` extra.
         """
-        from tallystick.services.books.embedded import start_books
+        from tallystick.services.books.app.embedded import start_books
         from tallystick.services.iso.message_source import GatewayMessages
 
         if self._books is None:

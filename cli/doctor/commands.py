@@ -7,8 +7,8 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.doctor.findings import Finding, Verdict
-from tallystick.cli.options import Json, load_node_settings
-from tallystick.cli.output import print_result
+from tallystick.cli.operator_support.options import Json, load_node_settings
+from tallystick.cli.operator_support.output import print_result
 
 DEFAULT_DATA_DIR = Path("/var/lib/tallystick")
 """The data directory that is checked when no configuration is given."""

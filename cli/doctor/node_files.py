@@ -24,7 +24,7 @@ from tallystick.cli.doctor.findings import (
 )
 from tallystick.cli.doctor.peers import diagnose_peers
 from tallystick.cli.doctor.service_user import NodeCheckResult, run_check_as_user
-from tallystick.cli.node_request import query_node
+from tallystick.cli.operator_support.node_request import query_node
 from tallystick.network.transport.tls import Identity
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import NodeId

@@ -6,8 +6,8 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.options import Json
-from tallystick.cli.output import fail, format_error, print_result, print_text
+from tallystick.cli.operator_support.options import Json
+from tallystick.cli.operator_support.output import fail, format_error, print_result, print_text
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError
 

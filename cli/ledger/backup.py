@@ -11,9 +11,9 @@ from tallystick.cli.ledger.ledger_source import (
     read_guard_record,
 )
 from tallystick.cli.ledger.progress_output import ProgressDisplay
-from tallystick.cli.node_client import NodeClient
-from tallystick.cli.options import load_node_settings
-from tallystick.cli.output import fail, print_result
+from tallystick.cli.operator_support.node_client import NodeClient
+from tallystick.cli.operator_support.options import load_node_settings
+from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
 from tallystick.node.maintenance.backup.manifest import Manifest

@@ -12,7 +12,7 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.output import fail, format_error
+from tallystick.cli.operator_support.output import fail, format_error
 
 ledger_app = typer.Typer(
     no_args_is_help=True, help="Verify, repair, back up, restore and compare a node's ledger."
@@ -238,9 +238,9 @@ def export(
     web server can publish. Only new files are written.
     """
     from tallystick.cli.ledger.export import add_cosignatures, export_tiles
-    from tallystick.cli.node_client import NodeClient
-    from tallystick.cli.options import load_node_settings
-    from tallystick.cli.output import fail, print_result
+    from tallystick.cli.operator_support.node_client import NodeClient
+    from tallystick.cli.operator_support.options import load_node_settings
+    from tallystick.cli.operator_support.output import fail, print_result
     from tallystick.network.wire.errors import OperationalError
     from tallystick.network.wire.genesis import genesis_from_json
 

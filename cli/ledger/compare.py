@@ -12,8 +12,8 @@ import typer
 
 from tallystick.cli.ledger.ledger_source import locate_ledger, open_ledger_location, read_genesis
 from tallystick.cli.ledger.progress_output import ProgressDisplay
-from tallystick.cli.node_client import NodeClient
-from tallystick.cli.output import fail, format_error, print_result
+from tallystick.cli.operator_support.node_client import NodeClient
+from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.proofs.json_format import from_document, receipt_from_bytes
 from tallystick.network.proofs.quorum_certificates import Certificate

@@ -10,7 +10,7 @@ root. The file format is defined in `network.proofs.log_tiles`.
 from dataclasses import dataclass
 from pathlib import Path
 
-from tallystick.cli.node_client import NodeClient
+from tallystick.cli.operator_support.node_client import NodeClient
 from tallystick.common.atomic_files import replace_file
 from tallystick.network.proofs.checkpoints import (
     CheckpointDocument,

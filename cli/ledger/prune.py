@@ -9,8 +9,8 @@ import typer
 
 from tallystick.cli.ledger.ledger_source import load_keys, load_node_keys, open_node_ledger
 from tallystick.cli.ledger.progress_output import ProgressDisplay
-from tallystick.cli.options import load_node_settings
-from tallystick.cli.output import EXIT_FAILED, fail, print_result
+from tallystick.cli.operator_support.options import load_node_settings
+from tallystick.cli.operator_support.output import EXIT_FAILED, fail, print_result
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.pruner import prune

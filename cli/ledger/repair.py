@@ -13,8 +13,8 @@ from tallystick.cli.ledger.ledger_source import (
     read_guard_record,
 )
 from tallystick.cli.ledger.progress_output import ProgressDisplay, format_findings
-from tallystick.cli.options import load_node_settings
-from tallystick.cli.output import fail, print_result
+from tallystick.cli.operator_support.options import load_node_settings
+from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.network.wire.errors import InvariantError, OperationalError
 from tallystick.node.composition import create_peer_connections
 from tallystick.node.config import NodeConfig

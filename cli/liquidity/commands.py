@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
-from tallystick.cli.fraud_history import parse_column_options
-from tallystick.cli.output import fail, format_error, print_result
+from tallystick.cli.fraud.history_options import parse_column_options
+from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason

@@ -11,9 +11,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.node_request import exit_with_node_error, query_node, read_bearer_token
-from tallystick.cli.options import Config, Json, load_node_settings
-from tallystick.cli.output import fail, print_result
+from tallystick.cli.operator_support.node_request import (
+    exit_with_node_error,
+    query_node,
+    read_bearer_token,
+)
+from tallystick.cli.operator_support.options import Config, Json, load_node_settings
+from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.address import HostPort
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig

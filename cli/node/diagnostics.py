@@ -9,9 +9,13 @@ from typing import Annotated, Any, NoReturn
 
 import typer
 
-from tallystick.cli.node_request import exit_with_node_error, query_node, read_bearer_token
-from tallystick.cli.options import Config, Json, load_node_settings
-from tallystick.cli.output import fail, format_error, print_result
+from tallystick.cli.operator_support.node_request import (
+    exit_with_node_error,
+    query_node,
+    read_bearer_token,
+)
+from tallystick.cli.operator_support.options import Config, Json, load_node_settings
+from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import Refused
 from tallystick.node.config import NodeConfig

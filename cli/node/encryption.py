@@ -10,8 +10,8 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.node.commands import node_app
-from tallystick.cli.options import Config, Json, load_node_settings
-from tallystick.cli.output import fail, print_result
+from tallystick.cli.operator_support.options import Config, Json, load_node_settings
+from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
 

@@ -6,7 +6,7 @@ import asyncio
 
 from tallystick.cli.ledger.ledger_source import load_node_keys, read_guard_record
 from tallystick.cli.ledger.progress_output import ProgressDisplay
-from tallystick.cli.output import fail, print_result
+from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.composition import create_peer_connections
 from tallystick.node.config import NodeConfig

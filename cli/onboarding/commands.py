@@ -7,8 +7,8 @@ from typing import Annotated
 import msgspec
 import typer
 
-from tallystick.cli.options import Config, Json, load_node_settings
-from tallystick.cli.output import fail, format_error, print_result
+from tallystick.cli.operator_support.options import Config, Json, load_node_settings
+from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.atomic_files import write_output
 from tallystick.network.handshake import OBSERVER_ID_MIN
 from tallystick.network.wire.errors import OperationalError

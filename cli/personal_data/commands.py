@@ -13,16 +13,20 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.books import Config, Json, require_books
-from tallystick.cli.books_session import CommandError, read_erased_key_ids, run_with_books
-from tallystick.cli.output import print_result
+from tallystick.cli.books.commands import Config, Json, require_books
+from tallystick.cli.operator_support.books_session import (
+    CommandError,
+    read_erased_key_ids,
+    run_with_books,
+)
+from tallystick.cli.operator_support.output import print_result
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
 
 if TYPE_CHECKING:
     from tallystick.services.books.config import BooksConfig
-    from tallystick.services.books.read_snapshot import Books
+    from tallystick.services.books.database.read_snapshot import Books
     from tallystick.services.personal_data.vault import PersonId
 
 people_app = typer.Typer(
@@ -44,9 +48,9 @@ people_app.callback()(require_books)
 @people_app.command("show")
 def show(person: Person, config: Config, as_json: Json = False) -> None:
     """Show all data stored about a person, and when it may be erased."""
+    from tallystick.cli.operator_support.record_kinds import KINDS
     from tallystick.cli.personal_data.report import format_subject_data, subject_data_to_json
-    from tallystick.cli.record_kinds import KINDS
-    from tallystick.services.books.erasure import load_subject_data
+    from tallystick.services.books.people.erasure import load_subject_data
 
     async def show_person(books: "Books", settings: "BooksConfig") -> None:
         data = await load_subject_data(books, KINDS, await _find_person(books, person))
@@ -68,9 +72,9 @@ def export(
     """Export all data stored about a person, including their payments, to a file that you can give
     them (GDPR articles 15 and 20).
     """
+    from tallystick.cli.operator_support.record_kinds import KINDS
     from tallystick.cli.personal_data.report import payment_to_json, subject_data_to_json
-    from tallystick.cli.record_kinds import KINDS
-    from tallystick.services.books.erasure import fetch_all_payments, load_subject_data
+    from tallystick.services.books.people.erasure import fetch_all_payments, load_subject_data
 
     async def export_person(books: "Books", settings: "BooksConfig") -> None:
         check_writable(output, private=True)
@@ -180,8 +184,8 @@ def separate(
     The detached identifiers, and the records that refer to them, are then stored under a separate
     person.
     """
-    from tallystick.cli.record_kinds import KINDS
-    from tallystick.services.books import person_separation
+    from tallystick.cli.operator_support.record_kinds import KINDS
+    from tallystick.services.books.people import person_separation
     from tallystick.services.personal_data.identifiers import NAME, marks_for_query
 
     async def separate_person(books: "Books", _: "BooksConfig") -> None:
@@ -228,8 +232,8 @@ def repair(
 
     The services may keep running.
     """
-    from tallystick.cli.record_kinds import KINDS
-    from tallystick.services.books import key_reconciliation
+    from tallystick.cli.operator_support.record_kinds import KINDS
+    from tallystick.services.books.backup import key_reconciliation
 
     async def reconcile_keys(books: "Books", settings: "BooksConfig") -> None:
         key_reconciliation.log_erasures(books.keys, read_erased_key_ids(certificates or ()))
@@ -257,10 +261,10 @@ async def _erase_person(
     skip_confirmation: bool,
     as_json: bool,
 ) -> None:
+    from tallystick.cli.operator_support.record_kinds import KINDS
     from tallystick.cli.personal_data.report import NOT_ERASABLE, format_subject_data
-    from tallystick.cli.record_kinds import KINDS
     from tallystick.network.wire.genesis import genesis_hash
-    from tallystick.services.books import erasure
+    from tallystick.services.books.people import erasure
     from tallystick.services.personal_data.erasure_certificate import (
         ErasureStatement,
         sign_erasure_certificate,
@@ -328,8 +332,12 @@ async def _erase_person(
 
 async def _log_access(books: "Books", action: str, person: "PersonId") -> None:
     """Record in the operator's access log that a command is about to use a person's data."""
-    from tallystick.services.books.store.access_log import OPERATOR_AUTHOR, Access, append_access
-    from tallystick.services.books.store.case_tables import OPERATOR
+    from tallystick.services.books.database.store.access_log import (
+        OPERATOR_AUTHOR,
+        Access,
+        append_access,
+    )
+    from tallystick.services.books.database.store.case_tables import OPERATOR
 
     access = Access(OPERATOR, unix_ms(), OPERATOR_AUTHOR, action, f"person {person.hex()}")
     await books.database.write_durably(append_access, access)
@@ -369,9 +377,9 @@ async def _find_person(books: "Books", text: str) -> "PersonId":
 
     People who were merged by mistake are first separated according to the payee directory.
     """
+    from tallystick.cli.operator_support.record_kinds import KINDS
     from tallystick.cli.personal_data.report import ambiguous_person_message
-    from tallystick.cli.record_kinds import KINDS
-    from tallystick.services.books.person_separation import apply_corrections
+    from tallystick.services.books.people.person_separation import apply_corrections
 
     for person_id in books.keys.search_persons(text):
         await apply_corrections(books, KINDS, person_id)

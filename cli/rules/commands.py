@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
 
-from tallystick.cli.books import books_install_hint
-from tallystick.cli.output import fail, format_error, print_result
+from tallystick.cli.books.commands import books_install_hint
+from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.atomic_files import check_writable
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.wallet.errors import NotSent
@@ -18,7 +18,7 @@ from tallystick.wallet.errors import NotSent
 if TYPE_CHECKING:
     from tallystick.cli.rules.history_sources import ReplayHistory
     from tallystick.cli.rules.limit_simulation import LimitsReplayResult
-    from tallystick.services.books.read_snapshot import ReadSnapshot
+    from tallystick.services.books.database.read_snapshot import ReadSnapshot
     from tallystick.wallet.core.change_file import Entry
 
 T = TypeVar("T")
@@ -165,9 +165,9 @@ def _run_on_books(config: Path, work: Callable[[Any, Any], T], *, any_format: bo
     except ModuleNotFoundError:
         raise OperationalError(books_install_hint()) from None
     from tallystick.cli.rules.books_history import BooksHistory
+    from tallystick.services.books.app.processes import open_books
     from tallystick.services.books.config import load_config
-    from tallystick.services.books.processes import open_books
-    from tallystick.services.books.read_snapshot import Books
+    from tallystick.services.books.database.read_snapshot import Books
     from tallystick.services.personal_data.vault import open_vault
     from tallystick.wallet.transport.network_file import NetworkFile
 

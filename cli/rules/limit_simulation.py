@@ -17,14 +17,14 @@ from tallystick.network.proofs.receipts import INTERIM_STATUSES
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NewLimit
-from tallystick.services.books.certified_block import Block
-from tallystick.services.books.projection.decoded_transactions import (
+from tallystick.services.books.index.certified_block import Block
+from tallystick.services.books.index.projection.decoded_transactions import (
     INSTRUCTION,
     PAYMENT,
     TRANSFER,
     decode_with_outcomes,
 )
-from tallystick.services.books.projection.leg_rows import build_leg_rows
+from tallystick.services.books.index.projection.leg_rows import build_leg_rows
 
 DIFFERENCES_LISTED_MAX: Final = 1_000
 """Maximum number of changed payments that are listed individually. All are counted."""

@@ -17,14 +17,14 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import ParticipantId, PaymentId
 from tallystick.network.wire.transactions import NO_ACCOUNT, ChangePolicy
-from tallystick.services.books.queries.limit_replay import (
+from tallystick.services.books.compliance.controls.limit_replay import (
     Replay,
     iter_current_limit_sets,
     replay_change,
 )
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.name_lookup import lookup_participant
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.visibility import Viewer
 from tallystick.wallet.core.change_description import (
     GovernanceState,
     NameFormatter,

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.options import Config, Json, load_node_settings
-from tallystick.cli.output import fail, format_error, print_result, print_text
+from tallystick.cli.operator_support.options import Config, Json, load_node_settings
+from tallystick.cli.operator_support.output import fail, format_error, print_result, print_text
 from tallystick.network.wire.errors import OperationalError
 
 if TYPE_CHECKING:

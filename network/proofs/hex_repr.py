@@ -1,7 +1,7 @@
 """A compact `repr` for proofs, with bytes shown as hex and long values truncated.
 
 File formats are in `tallystick.network.proofs.json_format`, and end-user output is in
-`tallystick.wallet.cli`.
+`tallystick.cli`.
 """
 
 from typing import Final

@@ -30,7 +30,7 @@ from benches.measurement import (
 )
 from benches.runner import run_and_report
 from localnet.network import BOOKS, TICKS_PER_S, LocalNetwork, ScriptError, tallystick_command
-from tallystick.services.books.rebuild import READER_GRACE_S
+from tallystick.services.books.index.rebuild import READER_GRACE_S
 
 BOOKS_SCHEDULE = (False, True, True, False) * 2
 """Whether the books service runs in each interval."""

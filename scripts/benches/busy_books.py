@@ -1,10 +1,10 @@
 """Measures the books service's response times for an account with millions of payments: its first
 page, a monthly statement, and a search with no results.
 
-The rows are inserted directly into a SQLite file, as `services.books.projection` would write them.
-This takes a minute or two for five million payments. Every payment involves the busy account, half
-incoming and half outgoing, over sixty days. The queries run in a separate process, so that their
-memory use can be measured.
+The rows are inserted directly into a SQLite file, as `services.books.index.projection` would write
+them. This takes a minute or two for five million payments. Every payment involves the busy account,
+half incoming and half outgoing, over sixty days. The queries run in a separate process, so that
+their memory use can be measured.
 """
 
 import asyncio
@@ -24,19 +24,19 @@ from zoneinfo import ZoneInfo
 from benches.load import percentile
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.services.books.cursor import INDEX_BITS
-from tallystick.services.books.database import SqliteDatabase
-from tallystick.services.books.projection.table_generations import initialize_books
+from tallystick.services.books.database.connections import SqliteDatabase
+from tallystick.services.books.database.cursor import INDEX_BITS
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.store.migration_runner import migrate
+from tallystick.services.books.database.tables import CHUNK_ENTRIES
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.queries import (
     PaymentQuery,
     fetch_statement_totals,
     history,
     period_of,
 )
-from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.store.migration_runner import migrate
-from tallystick.services.books.tables import CHUNK_ENTRIES
-from tallystick.services.books.visibility import Viewer
 from vectors.examples import example_genesis
 
 PAYMENTS_PER_BLOCK: Final = 500

@@ -41,7 +41,7 @@ from localnet.network import (
 )
 from servers.redis_server import start_server
 from servers.server_folder import ServerDirectory, servers_root
-from tallystick.services.books.cursor import INDEX_BITS
+from tallystick.services.books.database.cursor import INDEX_BITS
 from tallystick.wallet.transport.network_file import NetworkFile
 
 SERVERS: Final = {

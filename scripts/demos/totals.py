@@ -15,8 +15,8 @@ from localnet.bulk_client import NodeClient
 from localnet.network import BOOKS, OBSERVER, LocalNetwork, wait_until
 from servers.patroni import PatroniCluster
 from tallystick.server.ratelimit.redis_address import redis_address
-from tallystick.services.books.cache.factory import create_cache_cipher
 from tallystick.services.books.config import load_config
+from tallystick.services.books.database.cache.factory import create_cache_cipher
 from tallystick.wallet.transport.network_file import NetworkFile
 
 ASSET = "USD"

@@ -19,7 +19,7 @@ from localnet.network import (
     tallystick_command,
 )
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
-from tallystick.services.books.bootstrap import BooksPlan, create_books_folder
+from tallystick.services.books.app.bootstrap import BooksPlan, create_books_folder
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.interbank.commands import open_gateway_admin
 

@@ -17,10 +17,10 @@ from localnet.network import (
 )
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.ids import AccountId
+from tallystick.services.books.app.processes import open_books
 from tallystick.services.books.config import load_config
-from tallystick.services.books.processes import open_books
-from tallystick.services.books.projection.table_generations import initialize_books
-from tallystick.services.books.store.migration_runner import migrate
+from tallystick.services.books.database.store.migration_runner import migrate
+from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.iso.config import load_config as load_hub
 from tallystick.services.iso.interbank.commands import open_gateway_admin
 from tallystick.services.personal_data.payee_directory import add_payees

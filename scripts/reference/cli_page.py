@@ -18,7 +18,7 @@ from reference.formatting import (
     render_page,
     render_table,
 )
-from tallystick.wallet.cli import register_commands
+from tallystick.cli.wallet_commands import register_commands
 
 Command = Any
 Parameter = Any

@@ -25,7 +25,7 @@ from tallystick.node.api import routes as node_api
 from tallystick.node.api.description import ABOUT as NODE_ABOUT
 from tallystick.server.http.openapi import build_openapi_document
 from tallystick.server.http.route import Route
-from tallystick.services.books.api import routes as books_api
+from tallystick.services.books.app import routes as books_api
 from tallystick.services.iso import api as gateway_api
 
 Json = dict[str, Any]

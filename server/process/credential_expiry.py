@@ -3,7 +3,8 @@
 
 Nodes, wallets and the books service authenticate each other by key and ignore certificate dates,
 but browsers, proxies and Prometheus enforce them. An expired token is rejected everywhere.
-`node.api.credential_expiry` and `services.books.http_server` list the files that each server uses.
+`node.api.credential_expiry` and `services.books.app.http_server` list the files that each server
+uses.
 """
 
 import asyncio

@@ -11,7 +11,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.server.config import load_settings
 from tallystick.server.ratelimit.redis_address import redis_address
 from tallystick.server.ratelimit.settings import REQUESTS_PER_S_MAX, parse_route_limits
-from tallystick.services.books.time_zones import load_time_zone
+from tallystick.services.books.database.time_zones import load_time_zone
 
 LogLevel = Literal["debug", "info", "warning", "error"]
 CACHE_MB_MAX: Final = 4_096

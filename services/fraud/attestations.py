@@ -23,7 +23,7 @@ from tallystick.network.wire.ids import AccountId, TxDigest
 from tallystick.network.wire.transactions import Attest, Subject
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.network.wire.transactions.controls import Assessment
-from tallystick.services.books.tables import id_suffix
+from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.scorer import ScoredPayment
 from tallystick.services.fraud.screening.screener import ScreeningResult

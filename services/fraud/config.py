@@ -11,9 +11,9 @@ from typing import Any, Final, Literal
 from tallystick.common.address import find_address_errors
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.config import load_settings
+from tallystick.services.books.app.reader import open_reader
 from tallystick.services.books.config import load_config as load_books
-from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.reader import open_reader
+from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.fraud.feature_settings import FeatureSettings, parse_thresholds
 from tallystick.services.fraud.history.customers import read_customer_kinds
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from tallystick.services.books.store.fraud_tables import Health
+from tallystick.services.books.database.store.fraud_tables import Health
 from tallystick.services.fraud.screening.metrics import ScreeningStatus
 
 

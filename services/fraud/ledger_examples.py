@@ -15,10 +15,13 @@ from msgspec.structs import replace
 from sqlalchemy import select
 
 from tallystick.network.proofs.receipts import Cause, Status
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.store.fraud_dispositions import (
+    has_fraud_tables,
+    list_dispositions,
+)
+from tallystick.services.books.database.store.fraud_tables import NOTICES, SUPERVISOR
 from tallystick.services.books.queries.reserved_funds import review_case_condition
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.store.fraud_dispositions import has_fraud_tables, list_dispositions
-from tallystick.services.books.store.fraud_tables import NOTICES, SUPERVISOR
 from tallystick.services.fraud.account_profile import DAY_MS
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.features import PaymentHistory

@@ -49,7 +49,7 @@ class ObservedPayment(Struct, frozen=True, array_like=True, gc=False):
     """One payment outcome on the ledger, as input to the fraud features."""
 
     position: int
-    """The ledger position, encoded as one integer (`services.books.cursor`)."""
+    """The ledger position, encoded as one integer (`services.books.database.cursor`)."""
     time_ms: int
     """The time of the payment's block."""
     payer: bytes

@@ -15,14 +15,14 @@ from tallystick.network.proofs.receipts import INTERIM_STATUSES, Cause, Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Issue, Seize
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
-from tallystick.services.books.cursor import INDEX_BITS, last_position_in
-from tallystick.services.books.markers import marker_condition
+from tallystick.services.books.database.cursor import INDEX_BITS, last_position_in
+from tallystick.services.books.database.markers import marker_condition
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.shard_access import is_foreign_bank
+from tallystick.services.books.database.unknown_entries import known_row_condition
+from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.queries.active_limits import make_limits_lookup
 from tallystick.services.books.queries.periods import height_expression
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.shard_access import is_foreign_bank
-from tallystick.services.books.unknown_entries import known_row_condition
-from tallystick.services.books.view_models import AsOf
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.payment_record import (
     NO_LIMIT,

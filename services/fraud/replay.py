@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.half_space_trees import DIGEST
 from tallystick.services.fraud.models.model_store import load_model

@@ -14,9 +14,9 @@ import msgspec
 from msgspec import Struct
 from sqlalchemy import Connection, delete, func, insert, select
 
-from tallystick.services.books.store.alerts import NewAlert, raise_alerts
-from tallystick.services.books.store.fraud_dispositions import has_fraud_tables
-from tallystick.services.books.store.fraud_tables import HEALTH, NOTICES, STRETCHES, Health
+from tallystick.services.books.compliance.alerts.store import NewAlert, raise_alerts
+from tallystick.services.books.database.store.fraud_dispositions import has_fraud_tables
+from tallystick.services.books.database.store.fraud_tables import HEALTH, NOTICES, STRETCHES, Health
 from tallystick.services.fraud.account_profile import HOUR_MS
 from tallystick.services.fraud.features import feature_values
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult

@@ -17,8 +17,8 @@ from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.network.wire.transactions.instructions import Leg
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.admission import BodyChecker
-from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.tables import id_suffix
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.fraud.attestations import PaymentResults, ScoreAttester
 from tallystick.services.fraud.features import Features
 from tallystick.services.fraud.monitoring.monitor import RuleMonitor

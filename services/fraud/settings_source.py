@@ -7,7 +7,7 @@ from typing import Final
 import structlog
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.fraud.config import FraudConfig, load_feature_settings
 from tallystick.services.fraud.score_recorder import ResultBuffer
 from tallystick.services.fraud.settings_log import SettingsLog

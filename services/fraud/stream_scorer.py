@@ -16,10 +16,10 @@ import structlog
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.cursor import decode_position
-from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.reader import retry_until_success
-from tallystick.services.books.store.fraud_tables import HEALTH_REPORT_INTERVAL_S, Health
+from tallystick.services.books.app.reader import retry_until_success
+from tallystick.services.books.database.cursor import decode_position
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.store.fraud_tables import HEALTH_REPORT_INTERVAL_S, Health
 from tallystick.services.fraud.drift import DRIFT_SAMPLE_MIN
 from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.monitoring.monitor import RuleMonitor

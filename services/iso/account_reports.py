@@ -35,7 +35,10 @@ from tallystick.network.iso20022.values import Account, Header
 from tallystick.network.wire.errors import Refused, invariant
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import INDEX_MAX, Place
+from tallystick.services.books.database.cursor import INDEX_MAX, Place
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.view_models import Asset
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.account_history import history
 from tallystick.services.books.queries.business_dates import (
     get_business_period,
@@ -49,9 +52,6 @@ from tallystick.services.books.queries.name_lookup import (
     require_readable_account,
 )
 from tallystick.services.books.queries.periods import get_block_time_ms
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.view_models import Asset
-from tallystick.services.books.visibility import Viewer
 from tallystick.services.iso.booked_balances import count_unknown_entries, fetch_balances
 from tallystick.services.iso.pending_entries import (
     PendingCursor,

@@ -41,7 +41,7 @@ from tallystick.server.http.openapi import (
 from tallystick.server.http.route import Route
 from tallystick.server.http.schemas import HealthResponse
 from tallystick.server.http.version import installed_version
-from tallystick.services.books.database import Database
+from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.inbox import Inbox
 from tallystick.services.iso.intake import Intake

@@ -7,13 +7,13 @@ balance. A statement shows both balances.
 
 from sqlalchemy import func, not_, select
 
-from tallystick.services.books.cursor import first_position_in, last_position_in
+from tallystick.services.books.database.cursor import first_position_in, last_position_in
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.unknown_entries import known_row_condition
+from tallystick.services.books.database.view_models import Line
 from tallystick.services.books.queries.index_ranges import entry_join_condition
 from tallystick.services.books.queries.reserved_funds import load_reserved_funds
 from tallystick.services.books.queries.running_totals import fetch_running_totals
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.unknown_entries import known_row_condition
-from tallystick.services.books.view_models import Line
 
 
 def booked_minor(line: Line) -> int:

@@ -21,8 +21,8 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Instruction, Seize
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.books.cursor import Place, decode_position
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.payment_lookup import find_id_use
 from tallystick.services.iso.payment_status import (
     DATE_WITHDRAWN,

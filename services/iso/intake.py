@@ -17,7 +17,7 @@ from typing import Final
 from tallystick.network.iso20022.errors import Unreadable
 from tallystick.network.iso20022.messages import Message, iter_messages
 from tallystick.network.proofs.uetr_ids import list_attempt_ids
-from tallystick.services.books.database import Database
+from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.execution_dates import FUTURE_DATE, find_future_date_error
 from tallystick.services.iso.interbank.original_payments import read_original_subjects

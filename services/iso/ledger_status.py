@@ -10,7 +10,7 @@ from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.wire.errors import OperationalError, fail_invariant
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.books.database import Database
+from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.amounts import resolve_ledger_amount
 from tallystick.services.iso.duplicate_check import (

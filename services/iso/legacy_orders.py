@@ -16,7 +16,7 @@ from sqlalchemy import Connection, bindparam, delete, func, select, update
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Initiation
-from tallystick.services.books.database import Database
+from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.message_ids import (
     derive_file_key,

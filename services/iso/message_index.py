@@ -12,7 +12,7 @@ from sqlalchemy import ColumnElement, Connection, Table, bindparam, select, true
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database import Database
+from tallystick.services.books.database.connections import Database
 from tallystick.services.iso.interbank import store as interbank_store
 from tallystick.services.iso.interbank.tables import PASSED
 from tallystick.services.iso.search_tokens import SearchTokens, compute_search_tokens

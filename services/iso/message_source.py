@@ -10,7 +10,7 @@ from tallystick.network.iso20022.entry_details import extract_details
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.status_writer import parse_status
 from tallystick.network.iso20022.values import Account, Agent, Party
-from tallystick.services.books.payment_messages import (
+from tallystick.services.books.database.payment_messages import (
     MessageMatch,
     MessageParty,
     PaymentKey,

@@ -10,7 +10,7 @@ from typing import Final
 import structlog
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database import Database
+from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store_ownership
 from tallystick.services.iso.identity import find_credential_error
 from tallystick.services.iso.worker import GatewayWorker

@@ -7,7 +7,7 @@ intermediaries and a return's chain. Addresses and free text are not extracted.
 from typing import Final
 from xml.etree.ElementTree import Element, fromstring
 
-from tallystick.services.books.store.screening_hits import ScreenedParty
+from tallystick.services.books.compliance.screening.hits import ScreenedParty
 from tallystick.services.personal_data.identifiers import iban_mark, number_mark
 from tallystick.services.personal_data.payee_entry import bank_mark
 

@@ -14,12 +14,12 @@ import structlog
 
 from tallystick.network.iso20022.camt_writer import NOTIFICATION, Money, Report, build_report_file
 from tallystick.network.wire.genesis import genesis_hash
-from tallystick.services.books.cursor import INDEX_MAX, Place
+from tallystick.services.books.app.reader import retry_until_success, sleep_unless_stopped
+from tallystick.services.books.database.cursor import INDEX_MAX, Place
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Line
 from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
 from tallystick.services.books.queries.payments import list_entries
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.reader import retry_until_success, sleep_unless_stopped
-from tallystick.services.books.view_models import Line
 from tallystick.services.iso.account_reports import Reporter, ReportFile, is_reportable_asset
 from tallystick.services.iso.report_entries import build_booked_entries
 

@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.cursor import Place, parse_position
+from tallystick.services.books.database.cursor import Place, parse_position
 from tallystick.services.iso.account_reports import ReportFile
 from tallystick.services.iso.interbank.atomic_folder import STAGING_DIR, AtomicFolder
 

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, next_attempt_id
-from tallystick.services.books.database import Database
+from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.duplicate_check import DuplicateCheck
 from tallystick.services.iso.execution_dates import value_date

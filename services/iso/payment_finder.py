@@ -21,7 +21,7 @@ from tallystick.network.proofs.uetr_ids import (
     next_attempt_id,
     parse_uetr_id,
 )
-from tallystick.services.books.database import Database
+from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.duplicate_check import DuplicateCheck
 from tallystick.services.iso.message_ids import (

@@ -11,10 +11,10 @@ from sqlalchemy import or_, select, true
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place, decode_position, first_position_in
-from tallystick.services.books.projection.decoded_transactions import SEIZE
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.tables import id_suffix
+from tallystick.services.books.database.cursor import Place, decode_position, first_position_in
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.tables import id_suffix
+from tallystick.services.books.index.projection.decoded_transactions import SEIZE
 
 SAME_ID_MAX = 100
 """Maximum number of payments read for one id. Different accounts may use the same id."""

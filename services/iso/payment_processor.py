@@ -26,7 +26,7 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.books.database import Database
+from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.amounts import get_currency
 from tallystick.services.iso.bank_codes import is_same_bank

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database import Database
+from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.duplicate_check import (
     DuplicateCheck,

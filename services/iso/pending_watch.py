@@ -13,9 +13,9 @@ from typing import Final
 from sqlalchemy import select
 
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.cursor import last_position_in
+from tallystick.services.books.database.cursor import last_position_in
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.queries.name_lookup import lookup_account_number
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso import store
 from tallystick.services.iso.tables import State
 

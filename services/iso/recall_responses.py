@@ -18,8 +18,8 @@ from tallystick.network.iso20022.values import (
 )
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import require_present
-from tallystick.services.books.database import Database
-from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.iso.interbank import store as passed
 from tallystick.services.iso.interbank.sender import OutboundNotice
 from tallystick.services.iso.interbank.tables import PASSED

@@ -19,14 +19,18 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Account, Agent, PaymentIds, Remittance
 from tallystick.network.proofs.receipts import Cause
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
-from tallystick.services.books.projection.decoded_transactions import INSTRUCTION, REDEEM, SEIZE
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Line
+from tallystick.services.books.index.projection.decoded_transactions import (
+    INSTRUCTION,
+    REDEEM,
+    SEIZE,
+)
 from tallystick.services.books.queries.business_dates import (
     find_assets_with_calendar,
     get_business_date,
 )
 from tallystick.services.books.queries.name_lookup import bank_name
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.view_models import Line
 from tallystick.services.iso.account_ids import short_account_number
 from tallystick.services.iso.booked_balances import booked_minor
 

@@ -11,11 +11,11 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.app.reader import open_reader
 from tallystick.services.books.config import load_config
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.books.queries.name_lookup import lookup_participant
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.reader import open_reader
-from tallystick.services.books.time_zones import load_time_zone
 from tallystick.services.iso.account_ids import parse_short_account_number
 from tallystick.services.iso.account_reports import Reporter
 from tallystick.services.iso.message_lookup import StoredMessages

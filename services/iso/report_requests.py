@@ -21,8 +21,8 @@ from tallystick.network.iso20022.status_writer import RespondingBank, build_reje
 from tallystick.network.iso20022.values import Account, AskedReport, ReportRequest
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.name_lookup import require_readable_account
-from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.iso.account_ids import parse_short_account_number, short_account_number
 from tallystick.services.iso.account_reports import Reporter, ReportFile
 

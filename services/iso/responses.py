@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 from tallystick.network.iso20022 import status_writer as answers
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.versions import PAIN_001_2009
-from tallystick.services.books.database import Database
+from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.intake import INVALID_FILE, NOT_ACCEPTED_REASON, FileRejection
 from tallystick.services.iso.interbank.atomic_folder import AtomicFolder

@@ -20,8 +20,8 @@ from tallystick.network.iso20022.values import (
 )
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.queries.name_lookup import bank_name, parties_by_account
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.bank_codes import BankCodes, is_same_bank
 from tallystick.services.iso.data_subjects import bank_identifier
 from tallystick.services.iso.payment_lookup import settled_with_uetr

@@ -11,14 +11,18 @@ from typing import Final, NamedTuple
 from sqlalchemy import Connection
 
 from tallystick.network.iso20022.messages import Message
-from tallystick.services.books.database import Database
-from tallystick.services.books.store.screening_lists import SILENT_MS, list_versions, load_progress
-from tallystick.services.books.store.screening_requests import (
+from tallystick.services.books.compliance.screening.lists import (
+    SILENT_MS,
+    list_versions,
+    load_progress,
+)
+from tallystick.services.books.compliance.screening.requests import (
     ScreeningRequest,
     add_requests,
     count_unscreened,
     outgoing_key,
 )
+from tallystick.services.books.database.connections import Database
 from tallystick.services.iso.named_parties import extract_parties
 from tallystick.services.iso.store import MessageRow
 from tallystick.services.iso.stored_messages import split_subject_ids

@@ -33,14 +33,18 @@ from tallystick.server.http.middleware import Handler, MiddlewareParts
 from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.server.process.supervisor import Supervisor, run_service, tune_garbage_collector
 from tallystick.server.ratelimit.quotas import Quotas
+from tallystick.services.books.app.credentials import load_credentials
 from tallystick.services.books.config import BooksConfig, database_url
 from tallystick.services.books.config import load_config as load_books
-from tallystick.services.books.credentials import load_credentials
-from tallystick.services.books.database import Database, open_database, write_when_reachable
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.shard import adopt_shard
-from tallystick.services.books.shard_access import check_service_bank
-from tallystick.services.books.time_zones import load_time_zone
+from tallystick.services.books.database.connections import (
+    Database,
+    open_database,
+    write_when_reachable,
+)
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.shard import adopt_shard
+from tallystick.services.books.database.shard_access import check_service_bank
+from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.iso import store_ownership
 from tallystick.services.iso.account_reports import Reporter
 from tallystick.services.iso.api import ERROR_STYLE, ApiParts, make_iso_app

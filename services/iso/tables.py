@@ -1,6 +1,6 @@
 """The gateway's tables in the bank's store.
 
-Any change requires a migration in `services/books/store/migrations/versions`.
+Any change requires a migration in `services/books/database/store/migrations/versions`.
 """
 
 from enum import IntEnum

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 import structlog
 
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.database import Database
+from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.inquiries import InquiryResults
 from tallystick.services.iso.message_ids import is_payment_message, list_message_keys

@@ -5,7 +5,7 @@
 Each bank has a separate directory. Entries are never edited, only ended and replaced, so every
 change has an author and a time. They are encrypted, and found by search tokens of their
 identifiers. This module enforces which identifiers must be unique. Access control is in
-`services.books.api.payees`, and normalization in `payee_entry`.
+`services.books.people.routes`, and normalization in `payee_entry`.
 """
 
 from collections import defaultdict

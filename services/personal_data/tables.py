@@ -1,8 +1,9 @@
 """The store's tables that link records to data subjects and pair the store with its key database.
 
 Every table that Alembic manages belongs to `STORE`, and any change requires a migration in
-`services/books/store/migrations/versions`. The store's records can be decrypted with only one key
-database. The store identifies it, so that records are never encrypted with new keys by mistake.
+`services/books/database/store/migrations/versions`. The store's records can be decrypted with only
+one key database. The store identifies it, so that records are never encrypted with new keys by
+mistake.
 """
 
 from collections.abc import Iterable, Sequence

@@ -3,11 +3,11 @@ the expected network.
 """
 
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.cursor import Place
-from tallystick.services.books.database import Database
-from tallystick.services.books.network_check import check_network
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.view_models import AsOf
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.network_check import check_network
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.relay.event_reader import EventBatch, EventFilter, read_events_after
 
 

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from tallystick.services.books.cursor import INDEX_MAX, Place
+from tallystick.services.books.database.cursor import INDEX_MAX, Place
 from tallystick.services.relay.errors import RelayMisconfigured
 
 KEY: Final = b"position"

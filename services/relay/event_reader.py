@@ -2,8 +2,8 @@
 audience may not see.
 
 Each read scans a bounded number of payments across all banks, so it costs no more for a bank with
-few payments. `services.books.visibility` defines the visibility rules. Each entry is filtered for
-its own account's side of the payment, because a consumer can read the whole topic.
+few payments. `services.books.database.visibility` defines the visibility rules. Each entry is
+filtered for its own account's side of the payment, because a consumer can read the whole topic.
 """
 
 from collections.abc import Sequence
@@ -19,8 +19,8 @@ from tallystick.network.proofs.aml_findings import DECISIONS
 from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
-from tallystick.services.books import view_models
-from tallystick.services.books.cursor import (
+from tallystick.services.books.database import view_models
+from tallystick.services.books.database.cursor import (
     INDEX_MAX,
     Cursor,
     Place,
@@ -28,7 +28,22 @@ from tallystick.services.books.cursor import (
     last_position_in,
     parse_position,
 )
-from tallystick.services.books.markers import is_marker_row
+from tallystick.services.books.database.markers import is_marker_row
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.shard_access import check_service_bank
+from tallystick.services.books.database.unknown_entries import (
+    STATUS_NAMES,
+    UnknownStatus,
+    decode_known_findings,
+    decode_limit_findings,
+    resolve_entry_status,
+)
+from tallystick.services.books.database.visibility import (
+    AML_REJECTION_REASONS,
+    VISIBLE_DETAILS,
+    PaymentDetail,
+    ViewerSide,
+)
 from tallystick.services.books.queries.index_ranges import (
     PAYEE,
     PAYER,
@@ -47,21 +62,6 @@ from tallystick.services.books.queries.pending_events import (
     list_pending_events,
 )
 from tallystick.services.books.queries.row_mapping import DETAILED_KINDS
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.shard_access import check_service_bank
-from tallystick.services.books.unknown_entries import (
-    STATUS_NAMES,
-    UnknownStatus,
-    decode_known_findings,
-    decode_limit_findings,
-    resolve_entry_status,
-)
-from tallystick.services.books.visibility import (
-    AML_REJECTION_REASONS,
-    VISIBLE_DETAILS,
-    PaymentDetail,
-    ViewerSide,
-)
 from tallystick.services.relay.cloud_events import Entry, Event, Finding, Party
 
 

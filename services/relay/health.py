@@ -11,7 +11,7 @@ from prometheus_client.registry import Collector
 
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.server.http.health_server import HealthServer
-from tallystick.services.books.view_models import AsOf
+from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.relay.publisher import RelayStatus
 
 Reading = tuple[str, str, Callable[[RelayStatus], float]]

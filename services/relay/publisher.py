@@ -15,9 +15,9 @@ from typing import Final, Protocol
 import structlog
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.cursor import Place
-from tallystick.services.books.reader import retry_until_success, sleep_unless_stopped
-from tallystick.services.books.view_models import AsOf
+from tallystick.services.books.app.reader import retry_until_success, sleep_unless_stopped
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.relay.checkpoint import Position, RelayIdentity, TopicState
 from tallystick.services.relay.cloud_events import Message, common_headers, encode_event
 from tallystick.services.relay.errors import KafkaUnavailable

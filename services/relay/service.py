@@ -21,8 +21,8 @@ from tallystick.server.process.supervisor import (
     run_service,
     tune_garbage_collector,
 )
+from tallystick.services.books.app.reader import open_reader
 from tallystick.services.books.config import load_config as load_books
-from tallystick.services.books.reader import open_reader
 from tallystick.services.relay.books_source import BooksSource
 from tallystick.services.relay.checkpoint import RelayIdentity
 from tallystick.services.relay.cloud_events import format_event_source

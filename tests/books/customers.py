@@ -1,7 +1,7 @@
 """A books database with two customers, for tests of erasure, separation and backup."""
 
-from tallystick.services.books.store import notes, payment_references
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.database.store import notes, payment_references
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.webhooks import subscriptions
 from tallystick.services.personal_data.identifiers import account_mark, iban_mark, name_mark
 from tests.books.ledgers import ALDER, FakeLedger, load_books

@@ -8,17 +8,17 @@ from msgspec.structs import replace
 from sqlalchemy import Connection
 
 from tallystick.network.proofs.receipts import Outcome
-from tallystick.services.books.cursor import Place
-from tallystick.services.books.officer import Officer
-from tallystick.services.books.store.alerts import (
+from tallystick.services.books.compliance.alerts.store import (
     AlertDetails,
     AlertSide,
     AlertSource,
     NewAlert,
     raise_alerts,
 )
-from tallystick.services.books.store.screening_hits import ScreenedParty, add_hit
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.compliance.screening.hits import ScreenedParty, add_hit
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.officer import Officer
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.personal_data.vault import Vault
 from tests.books.ledgers import (
     ALDER,

@@ -12,7 +12,7 @@ import asyncio, sys
 from pathlib import Path
 from tallystick.services.books.config import load_config
 from tallystick.services.books.sync.block_follower import follow
-from tallystick.services.books.processes import open_books
+from tallystick.services.books.app.processes import open_books
 
 config = load_config(path := Path(sys.argv[1]))
 asyncio.run(follow(config, open_books(config, path), asyncio.Event()))

@@ -23,16 +23,16 @@ from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.metrics import RequestMetrics
 from tallystick.server.http.middleware import MiddlewareParts
 from tallystick.server.ratelimit.quotas import Quotas
-from tallystick.services.books.api.app import ERROR_STYLE, RETRY_ADVICE, make_books_app
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.dependencies import BooksDependencies
-from tallystick.services.books.block_store.block_ranges import store_ranges
-from tallystick.services.books.database import open_database
-from tallystick.services.books.projection.block_writer import BlockWriter
-from tallystick.services.books.projection.table_generations import initialize_books
-from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.shard import adopt_shard
-from tallystick.services.books.store.migration_runner import migrate
+from tallystick.services.books.app.api import ERROR_STYLE, RETRY_ADVICE, make_books_app
+from tallystick.services.books.database.connections import open_database
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.shard import adopt_shard
+from tallystick.services.books.database.store.migration_runner import migrate
+from tallystick.services.books.index.block_store.block_ranges import store_ranges
+from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tests.books.keys import create_vault

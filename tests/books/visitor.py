@@ -16,9 +16,9 @@ from typing import Any
 from urllib.parse import urlencode
 
 from tallystick.services.books.api.viewer_scopes import build_viewer
+from tallystick.services.books.app.pages import add_pages
+from tallystick.services.books.payments.form import TransactionSubmitter
 from tallystick.services.books.web import IssuerSignIn, TokenSignIn
-from tallystick.services.books.web.payment_form import TransactionSubmitter
-from tallystick.services.books.web.routes import add_pages
 from tests.books.ledgers import FakeLedger
 from tests.books.stage import BooksHarness
 

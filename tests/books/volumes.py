@@ -1,7 +1,7 @@
 """Generates millions of payments in minutes, for benchmarks of the books service.
 
 The blocks have a realistic format and size, but are neither executed nor signed. Only
-`services.books.projection` accepts them, because they have no valid certificates, roots or
+`services.books.index.projection` accepts them, because they have no valid certificates, roots or
 signatures. Use `ledgers` for real blocks.
 
     python -m tests.books.volumes sqlite:///big.sqlite 1000000
@@ -23,10 +23,10 @@ from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genes
 from tallystick.network.wire.ids import AccountId, Link, ParticipantId, PaymentId
 from tallystick.network.wire.transactions import Issue, OpenAccount, Transfer, Witness
 from tallystick.network.wire.transactions.codec import TRANSACTION
-from tallystick.services.books.certified_block import Block
-from tallystick.services.books.database import open_database
-from tallystick.services.books.projection.block_writer import BlockWriter
-from tallystick.services.books.projection.table_generations import (
+from tallystick.services.books.database.connections import open_database
+from tallystick.services.books.index.certified_block import Block
+from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.books.index.projection.table_generations import (
     initialize_books,
     read_generation_state,
 )

@@ -17,29 +17,29 @@ from sqlalchemy import Connection, func, select, update
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.cursor import decode_position
-from tallystick.services.books.database import Database, SqliteDatabase
-from tallystick.services.books.projection.table_generations import initialize_books
+from tallystick.services.books.database.connections import Database, SqliteDatabase
+from tallystick.services.books.database.cursor import decode_position
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
+from tallystick.services.books.database.view_models import MemberState
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
+from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.queries import list_validator_statuses
-from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.books.sync.node_client import NodeConnections
 from tallystick.services.books.sync.node_monitor import HttpStatusSource, NodeMonitor
 from tallystick.services.books.sync.progress import read_follower_progress
 from tallystick.services.books.sync.reconciliation import BalanceReconciler
-from tallystick.services.books.tables import GENERATIONS, define_generation_tables
-from tallystick.services.books.view_models import MemberState
-from tallystick.services.books.visibility import Viewer
 from tallystick.testing import RunningNetwork, running_network
 from tests.books.ledgers import make_test_genesis
 
 FOLLOWER_SCRIPT = """
 import asyncio, sys
 from pathlib import Path
-from tallystick.services.books.database import SqliteDatabase
+from tallystick.services.books.database.connections import SqliteDatabase
 from tallystick.services.books.sync.block_follower import follow
 from tests.e2e.test_books_following import config_of
 

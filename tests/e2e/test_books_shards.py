@@ -10,10 +10,10 @@ from typer.testing import CliRunner
 
 from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
-from tallystick.cli.books import books_app
+from tallystick.cli.books.commands import books_app
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.config import load_config
-from tallystick.services.books.sharding import resharding
+from tallystick.services.books.sync import resharding
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.errors import NotAccepted
 from tallystick.wallet.transport.network_file import NetworkFile

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tallystick.cli.node_client import NodeClient
+from tallystick.cli.operator_support.node_client import NodeClient
 from tallystick.network.proofs.checkpoints import (
     CheckpointDocument,
     Statement,

@@ -14,14 +14,14 @@ import typer
 from typer.testing import CliRunner
 
 from tallystick import LocalSigner, RestrictionFlag
+from tallystick.cli import wallet_commands as cli
+from tallystick.cli.level import commands as protocol_upgrade
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.outcomes import Expired, Interim, Rejected
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet import cli
 from tallystick.wallet.blocking import BlockingWallet
-from tallystick.wallet.cli import protocol_upgrade
 from tallystick.wallet.errors import Denied, NotSent
 from tallystick.wallet.history.limit_replay import call_books
 

@@ -11,11 +11,11 @@ import typer
 from typer.testing import CliRunner
 
 from tallystick import RestrictionFlag, Settled, verify_receipt
-from tallystick.cli import people_app, rules_app
+from tallystick.cli.operator_commands import people_app, rules_app
+from tallystick.cli.wallet_commands import register_commands
 from tallystick.errors import NotFound, NotSent
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet.cli import register_commands
 from tests.e2e.test_controls import connect_new_customer, rejection_reason
 
 pytestmark = pytest.mark.slow

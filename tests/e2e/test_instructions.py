@@ -29,13 +29,13 @@ from tallystick import (
     receipt_to_bytes,
     verify_receipt,
 )
+from tallystick.cli.wallet_commands import register_commands
 from tallystick.errors import Archived, NotFound, NotSent, RefundTooLarge, Unreachable, Untrusted
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet.cli import register_commands
 from tallystick.wallet.core import instruction_builder
 from tallystick.wallet.core.deal import to_wire_legs
 from tallystick.wallet.core.payment_request import Share

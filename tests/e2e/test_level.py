@@ -9,9 +9,9 @@ import pytest
 from typer.testing import CliRunner
 
 from localnet.network import tallystick_command
+from tallystick.cli.level import commands as protocol_upgrade
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet.cli import protocol_upgrade
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES
 

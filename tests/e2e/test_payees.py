@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner, Result
 
+from tallystick.cli.pay.payment_file import payee_lookup
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet.cli.payment_file import payee_lookup
 from tests.unit.wallet.desk import make_wallet_app
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/guides/payees.md"

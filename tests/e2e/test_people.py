@@ -13,11 +13,11 @@ from typer.testing import CliRunner
 
 from tallystick import receipt_from_bytes
 from tallystick.__main__ import app
-from tallystick.cli.books_session import run_with_books
+from tallystick.cli.operator_support.books_session import run_with_books
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.books.queries.access_log import verify_log
-from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.store.alerts import AlertSource, NewAlert, raise_alerts
+from tallystick.services.books.compliance.alerts.store import AlertSource, NewAlert, raise_alerts
+from tallystick.services.books.compliance.cases.access_log_queries import verify_log
+from tallystick.services.books.database.read_snapshot import Books
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.unit.cli.whole_command import mount_all_commands

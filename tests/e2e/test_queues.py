@@ -18,11 +18,11 @@ import typer
 from typer.testing import CliRunner
 
 from tallystick import BusinessDay, Expired, Interim, LocalSigner, Rejected, Settled, Wallet
-from tallystick.cli import liquidity_app
+from tallystick.cli.operator_commands import liquidity_app
+from tallystick.cli.wallet_commands import register_commands
 from tallystick.errors import Denied, NotSent
 from tallystick.network.wire.transactions.queues import date_to_number
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet.cli import register_commands
 from tallystick.wallet.history.business_closes import fetch_early_closes
 
 pytestmark = pytest.mark.slow

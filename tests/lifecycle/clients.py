@@ -19,7 +19,7 @@ import tallystick.web3
 from servers.kafka import start_broker
 from servers.server_folder import ServerDirectory
 from tallystick.network.wire.ids import AccountId
-from tallystick.services.books.cursor import Place, parse_position
+from tallystick.services.books.database.cursor import Place, parse_position
 from tallystick.services.relay.cloud_events import common_headers, encode_event
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tallystick.testing import free_base_port

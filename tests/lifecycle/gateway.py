@@ -13,9 +13,9 @@ from typing import ClassVar
 from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
 from tallystick.network.wire.errors import Refused
+from tallystick.services.books.app.processes import open_books
 from tallystick.services.books.config import load_config
-from tallystick.services.books.processes import open_books
-from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.personal_data.payee_directory import add_payees
 from tallystick.services.personal_data.payee_entry import build_payee

@@ -13,16 +13,16 @@ from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.server.http.https_server import ApiServer
-from tallystick.services.books.api.app import HANDLERS, make_books_app
-from tallystick.services.books.api.routes import ROUTES
 from tallystick.services.books.api.viewer_scopes import build_viewer
-from tallystick.services.books.cases.filing import file_alerts
-from tallystick.services.books.database import open_database
-from tallystick.services.books.ethereum import server as web3
+from tallystick.services.books.app import web3_server as web3
+from tallystick.services.books.app.api import HANDLERS, make_books_app
+from tallystick.services.books.app.pages import add_pages
+from tallystick.services.books.app.routes import ROUTES
+from tallystick.services.books.app.web3_route import ETHEREUM, build_ethereum_handlers
+from tallystick.services.books.compliance.cases.filing import file_alerts
+from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
-from tallystick.services.books.ethereum.rpc_route import ETHEREUM, build_ethereum_handlers
 from tallystick.services.books.web import TokenSignIn
-from tallystick.services.books.web.routes import add_pages
 from tallystick.services.fraud import http as fraud
 from tallystick.services.fraud.health import FraudServiceStatus as FraudProgress
 from tallystick.services.iso.api import ApiParts, make_iso_app

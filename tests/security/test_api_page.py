@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tallystick.cli.pay.payment_file.journal import Journal
 from tallystick.network.wire.eip712 import Digester, Domain
-from tallystick.wallet.cli.payment_file.journal import Journal
 from tallystick.wallet.core.signed_transaction import decode_signed
 from tests.security.bad_inputs import encode_valid_transfer
 from tests.security.real_node import RealNetwork

@@ -7,7 +7,7 @@ from urllib.parse import quote
 import pytest
 
 from tallystick.server.auth.tokens import Scope
-from tallystick.services.books.api.routes import ROUTES
+from tallystick.services.books.app.routes import ROUTES
 from tests.books.ledgers import EverydayScenario, build_everyday_scenario
 from tests.books.stage import BooksHarness
 from tests.security.edge import Reply

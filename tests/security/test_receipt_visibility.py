@@ -11,8 +11,8 @@ from tallystick.network.proofs.json_format import receipt_from_document
 from tallystick.network.proofs.verifier import verify_receipt
 from tallystick.services.books.api.events import StreamSubscription, encode_event_page
 from tallystick.services.books.api.viewer_scopes import build_viewer
-from tallystick.services.books.cursor import Place
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.visibility import Viewer
 from tests.books.ledgers import (
     ALDER,
     BIRCH,

@@ -5,7 +5,12 @@ as CLI output.
 import pytest
 import typer
 
-from tallystick.wallet.cli.output import escape_controls, exit_with_error, show_pairs, show_table
+from tallystick.cli.wallet_support.output import (
+    escape_controls,
+    exit_with_error,
+    show_pairs,
+    show_table,
+)
 from tallystick.wallet.errors import Untrusted
 
 CONTROL_SEQUENCES = "\x1b]0;owned\x07\x1b[2J\r\n\u202eready"

@@ -39,7 +39,16 @@ def wallet(installation: Installation, network: RunningNetwork) -> None:
         "pay", payee, "1.00", "USD", "--as", "bank-a", TALLYSTICK_NETWORK=network_dir
     )
     assert "settled" in output.lower()
-    installation.import_all("wallet.cli", "wallet.core", "wallet.history")
+    installation.import_all(
+        "cli.account",
+        "cli.checkpoint",
+        "cli.pay",
+        "cli.receipt",
+        "cli.record",
+        "cli.wallet_support",
+        "wallet.core",
+        "wallet.history",
+    )
 
 
 def create_stopped_node(installation: Installation) -> str:

@@ -1,3 +1,3 @@
-"""HTTPS API of the books service: routes, exports and event streams. It uses the same server
-framework as the node API.
+"""What the routes of every feature share: parameters, schemas, serializers, exports and event
+streams. `app.routes` lists the routes.
 """

@@ -17,9 +17,9 @@ import structlog
 from tallystick.common.background_tasks import start_background_task
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.read_snapshot import WAIT_S, Books, ReadSnapshot
 from tallystick.services.books.queries import find_affected_accounts
-from tallystick.services.books.read_snapshot import WAIT_S, Books, ReadSnapshot
 
 P = ParamSpec("P")
 T = TypeVar("T")

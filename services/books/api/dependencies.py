@@ -17,10 +17,10 @@ from tallystick.services.books.api import bounds
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.query_parameters import parse_min_height
 from tallystick.services.books.api.viewer_scopes import build_viewer
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.time_zones import UTC
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.name_lookup import UnknownAccount
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.time_zones import UTC
-from tallystick.services.books.visibility import Viewer
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -43,9 +43,9 @@ from tallystick.services.books.api.query_parameters import (
     read_query_params,
 )
 from tallystick.services.books.api.viewer_scopes import build_viewer
-from tallystick.services.books.cursor import INDEX_MAX, Cursor, Place
+from tallystick.services.books.database.cursor import INDEX_MAX, Cursor, Place
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.pending_events import PAYMENT, parse_event_kinds
-from tallystick.services.books.read_snapshot import ReadSnapshot
 
 LAST_EVENT_ID: Final = "Last-Event-ID"
 EVENT_STREAM_TYPE: Final = "text/event-stream"

@@ -12,8 +12,13 @@ from tallystick.network.proofs.json_format import receipt_to_document
 from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.serializers import event_document, json_text
-from tallystick.services.books.block_store.receipts import ReceiptBuilder
-from tallystick.services.books.cursor import INDEX_MAX, Cursor, Place
+from tallystick.services.books.database.cursor import INDEX_MAX, Cursor, Place
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.shard_access import require_viewer
+from tallystick.services.books.database.unknown_entries import UnknownStatus
+from tallystick.services.books.database.view_models import Line, Page
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.queries import LIMIT_MAX, PaymentQuery, history, list_entries
 from tallystick.services.books.queries.index_scan import PositionSpan
 from tallystick.services.books.queries.name_lookup import require_readable_account
@@ -24,12 +29,7 @@ from tallystick.services.books.queries.pending_events import (
     PendingEvent,
     list_pending_events,
 )
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.receipt_redaction import redact_receipt
-from tallystick.services.books.shard_access import require_viewer
-from tallystick.services.books.unknown_entries import UnknownStatus
-from tallystick.services.books.view_models import Line, Page
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.queries.receipt_redaction import redact_receipt
 
 
 def read_events_after(

@@ -16,7 +16,7 @@ from aiohttp import web
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import (
+from tallystick.services.books.database.cursor import (
     HEIGHT_MAX,
     INDEX_MAX,
     Cursor,
@@ -24,13 +24,13 @@ from tallystick.services.books.cursor import (
     parse_cursor,
     parse_position,
 )
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries import (
     PaymentQuery,
     find_height_at,
     period_of,
     resolve_period,
 )
-from tallystick.services.books.read_snapshot import ReadSnapshot
 
 MIN_HEIGHT: Final = "min_height"
 MIN_HEIGHT_HEADER: Final = "Tallystick-Min-Height"

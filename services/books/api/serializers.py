@@ -14,15 +14,15 @@ from tallystick.network.proofs import receipts
 from tallystick.network.proofs.aml_findings import DECISIONS
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
-from tallystick.services.books import view_models
 from tallystick.services.books.api import schemas
-from tallystick.services.books.cursor import Place
-from tallystick.services.books.projection.decoded_transactions import INSTRUCTION
+from tallystick.services.books.database import view_models
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.unknown_entries import STATUS_NAMES
+from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
 from tallystick.services.books.queries.entry_advice import advice_for_entry
 from tallystick.services.books.queries.limit_findings import finding_document
 from tallystick.services.books.queries.message_details import message_asset
 from tallystick.services.books.queries.turnover import Turnover
-from tallystick.services.books.unknown_entries import STATUS_NAMES
 
 
 def json_text(document: Mapping[str, Any]) -> str:

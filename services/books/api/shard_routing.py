@@ -24,10 +24,14 @@ from tallystick.services.books.api.query_parameters import (
     parse_int_param,
     parse_min_height,
 )
-from tallystick.services.books.cursor import Place, parse_position
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.shard_access import find_foreign_bank, require_bank, require_viewer
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.database.cursor import Place, parse_position
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.shard_access import (
+    find_foreign_bank,
+    require_bank,
+    require_viewer,
+)
+from tallystick.services.books.database.visibility import Viewer
 
 SHARD_INDEPENDENT_PATHS: Final = frozenset(
     {"/v1/status", "/v1/clients", "/v1/genesis", "/metrics", "/v1/changes", "/v1/calendar"}

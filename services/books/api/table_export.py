@@ -19,15 +19,15 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server import bounds as common
 from tallystick.server.ratelimit.quotas import ConcurrencyLimit
 from tallystick.services.books.api import bounds
-from tallystick.services.books.spreadsheets.cells import Column, Row
-from tallystick.services.books.spreadsheets.csv_writer import (
+from tallystick.services.books.api.spreadsheets.cells import Column, Row
+from tallystick.services.books.api.spreadsheets.csv_writer import (
     BYTE_ORDER_MARK,
     PLAIN,
     CsvStyle,
     choose_csv_style,
     format_csv,
 )
-from tallystick.services.books.spreadsheets.xlsx_writer import Workbook
+from tallystick.services.books.api.spreadsheets.xlsx_writer import Workbook
 
 RowPages: TypeAlias = AsyncIterator[Sequence[Row]]
 Chunks: TypeAlias = AsyncIterator[str] | AsyncIterator[bytes]

@@ -3,7 +3,7 @@ see. This is the only module that does so.
 """
 
 from tallystick.server.auth.tokens import Principal, Scope
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.database.visibility import Viewer
 
 
 def build_viewer(principal: Principal) -> Viewer:

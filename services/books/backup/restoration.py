@@ -20,8 +20,9 @@ from sqlalchemy import Connection, inspect, select
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, genesis_hash
-from tallystick.services.books import key_reconciliation
+from tallystick.services.books.backup import key_reconciliation
 from tallystick.services.books.backup.creation import read_database_identity
+from tallystick.services.books.backup.key_reconciliation import RepairResult
 from tallystick.services.books.backup.manifest import (
     STORE_FILES,
     Manifest,
@@ -36,10 +37,9 @@ from tallystick.services.books.backup.screening_state import (
 )
 from tallystick.services.books.backup.sqlite_store import inherit_owner
 from tallystick.services.books.backup.stores import BackupStore, open_backup_store
-from tallystick.services.books.database import open_database
-from tallystick.services.books.key_reconciliation import RepairResult
-from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.store.tables import NOTES, REFERENCES, WEBHOOKS
+from tallystick.services.books.database.connections import open_database
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.store.tables import NOTES, REFERENCES, WEBHOOKS
 from tallystick.services.personal_data.key_database import KeyDatabase, SqliteKeyDatabase
 from tallystick.services.personal_data.key_merge import merge_backup, open_key_backup
 from tallystick.services.personal_data.key_upgrade import is_paired_with

@@ -13,16 +13,16 @@ from typing import Any, NamedTuple
 
 from sqlalchemy import Connection, Select, Table, insert, inspect, select, update
 
-from tallystick.services.books.store.alert_tables import ALERTS
-from tallystick.services.books.store.alerts import AlertSource
-from tallystick.services.books.store.screening_lists import (
+from tallystick.services.books.compliance.alerts.store import AlertSource
+from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.screening.lists import (
     ListVersion,
     list_versions,
     load_list_content,
     put_list,
     require_imports,
 )
-from tallystick.services.books.store.screening_tables import BLOCKED, HITS, LISTS
+from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, LISTS
 from tallystick.services.personal_data.vault import Vault
 
 _Rows = Sequence[Mapping[str, Any]]

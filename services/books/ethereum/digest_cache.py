@@ -7,8 +7,8 @@ from typing import Final
 from sqlalchemy import Connection
 
 from tallystick.network.proofs.receipts import OUTCOME
-from tallystick.services.books.block_store.block_ranges import load_stored_range
-from tallystick.services.books.cursor import Place
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.index.block_store.block_ranges import load_stored_range
 
 DIGESTS_MAX: Final = 200_000
 """Maximum number of cached digests, about 20 MB."""

@@ -30,24 +30,24 @@ from tallystick.network.wire.transactions import (
     Transfer,
 )
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
-from tallystick.services.books.block_store.receipts import ReceiptBuilder
-from tallystick.services.books.cursor import (
+from tallystick.services.books.database.cursor import (
     Place,
     decode_position,
     first_position_in,
     last_position_in,
 )
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.tables import REMOVAL_KINDS, id_suffix
+from tallystick.services.books.database.unknown_entries import known_row_condition
+from tallystick.services.books.database.view_models import Usage
+from tallystick.services.books.database.visibility import VISIBLE_DETAILS, PaymentDetail, Viewer
 from tallystick.services.books.ethereum.account_cache import AccountCache, read_latest_balance
 from tallystick.services.books.ethereum.digest_cache import DigestCache
-from tallystick.services.books.projection.decoded_transactions import ISSUE, REDEEM
+from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
+from tallystick.services.books.index.projection.decoded_transactions import ISSUE, REDEEM
 from tallystick.services.books.queries import get_limit_usage
 from tallystick.services.books.queries.periods import height_expression
 from tallystick.services.books.queries.running_totals import fetch_running_totals
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.tables import REMOVAL_KINDS, id_suffix
-from tallystick.services.books.unknown_entries import known_row_condition
-from tallystick.services.books.view_models import Usage
-from tallystick.services.books.visibility import VISIBLE_DETAILS, PaymentDetail, Viewer
 
 SCANNED_MAX: Final = 100_000
 """Maximum number of payments scanned for one log query."""

@@ -8,7 +8,10 @@ from sqlalchemy import ColumnElement, Select, and_, func, or_, select
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import last_position_in
+from tallystick.services.books.database.cursor import last_position_in
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Balance, KnownAccount
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.account_history import read_balances
 from tallystick.services.books.queries.account_lookup import list_accounts
 from tallystick.services.books.queries.name_lookup import (
@@ -18,9 +21,6 @@ from tallystick.services.books.queries.name_lookup import (
     lookup_asset_number,
     tier_expression,
 )
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.view_models import Balance, KnownAccount
-from tallystick.services.books.visibility import Viewer
 
 SORTED_MAX: Final = 100_000
 """Maximum number of accounts that can be sorted by balance. Each costs one index lookup."""

@@ -6,7 +6,10 @@ from sqlalchemy import ColumnElement
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import decode_position, last_position_in
+from tallystick.services.books.database.cursor import decode_position, last_position_in
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Balance, Line, Page
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.filter_sql import build_filter_conditions
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.index_ranges import (
@@ -38,9 +41,6 @@ from tallystick.services.books.queries.page_cache import (
 from tallystick.services.books.queries.reserved_funds import load_reserved_funds
 from tallystick.services.books.queries.running_totals import fetch_running_totals
 from tallystick.services.books.queries.totals_cache import BALANCES, get_or_compute_sums
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.view_models import Balance, Line, Page
-from tallystick.services.books.visibility import Viewer
 
 
 def read_balances(

@@ -18,7 +18,11 @@ from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.services.books.cursor import first_position_in, last_position_in
+from tallystick.services.books.database.cursor import first_position_in, last_position_in
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.unknown_entries import decode_known_findings
+from tallystick.services.books.database.view_models import KnownAccount, Usage
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.active_limits import get_current_limits
 from tallystick.services.books.queries.index_ranges import (
     bank_condition,
@@ -35,10 +39,6 @@ from tallystick.services.books.queries.name_lookup import (
 )
 from tallystick.services.books.queries.periods import find_height_at
 from tallystick.services.books.queries.running_totals import fetch_running_totals
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.unknown_entries import decode_known_findings
-from tallystick.services.books.view_models import KnownAccount, Usage
-from tallystick.services.books.visibility import Viewer
 
 ACCOUNTS_MAX: Final = 200
 """Maximum number of accounts per page."""

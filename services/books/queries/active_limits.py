@@ -16,9 +16,9 @@ from tallystick.network.wire.errors import fail_invariant
 from tallystick.network.wire.genesis import RuleEntry
 from tallystick.network.wire.transactions import Change, ChangePolicy
 from tallystick.network.wire.transactions.codec import decode_canonical
-from tallystick.services.books.cursor import INDEX_BITS, last_position_in
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.database.cursor import INDEX_BITS, last_position_in
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.visibility import Viewer
 
 _LIMITS_CACHE_SIZE: Final = 16
 

@@ -11,9 +11,12 @@ from sqlalchemy import ColumnElement, func, select
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.services.books.cursor import first_position_in, last_position_in
-from tallystick.services.books.projection.bank_flows import QUARTER_MS
-from tallystick.services.books.projection.decoded_transactions import REDEEM
+from tallystick.services.books.database.cursor import first_position_in, last_position_in
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Position, Supply
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.projection.bank_flows import QUARTER_MS
+from tallystick.services.books.index.projection.decoded_transactions import REDEEM
 from tallystick.services.books.queries.active_limits import load_rule_changes
 from tallystick.services.books.queries.index_ranges import issuance_condition, removal_condition
 from tallystick.services.books.queries.name_lookup import (
@@ -24,9 +27,6 @@ from tallystick.services.books.queries.name_lookup import (
 from tallystick.services.books.queries.periods import find_height_at
 from tallystick.services.books.queries.reserved_funds import load_reserved_funds
 from tallystick.services.books.queries.running_totals import fetch_running_totals
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.view_models import Position, Supply
-from tallystick.services.books.visibility import Viewer
 
 
 def list_bank_positions(

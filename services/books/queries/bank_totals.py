@@ -14,15 +14,15 @@ from sqlalchemy import ColumnElement, Row, select
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
-from tallystick.services.books.projection.bank_flows import QUARTER_MS, SETTLED
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Flow, RejectionCount, ThroughputInterval
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.projection.bank_flows import QUARTER_MS, SETTLED
 from tallystick.services.books.queries.name_lookup import (
     assets_by_number,
     bank_name,
     lookup_asset_number,
 )
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.view_models import Flow, RejectionCount, ThroughputInterval
-from tallystick.services.books.visibility import Viewer
 
 DAYS_MAX: Final = 7
 """Maximum length of a period, in days."""

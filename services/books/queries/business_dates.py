@@ -22,15 +22,15 @@ from tallystick.network.wire.transactions.queues import (
     date_from_number,
     date_to_number,
 )
-from tallystick.services.books.cursor import last_position_in
-from tallystick.services.books.projection.calendars import load_calendar
+from tallystick.services.books.database.cursor import last_position_in
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.index.projection.calendars import load_calendar
 from tallystick.services.books.queries.periods import (
     Period,
     find_height_at,
     get_block_time_ms,
     local_date,
 )
-from tallystick.services.books.read_snapshot import ReadSnapshot
 
 _DAY: Final = timedelta(days=1)
 

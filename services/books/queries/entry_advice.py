@@ -5,8 +5,8 @@ from types import MappingProxyType
 from typing import Final
 
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.database.view_models import KnownPayment, Line
 from tallystick.services.books.queries.rejection_advice import Advice, get_rejection_advice
-from tallystick.services.books.view_models import KnownPayment, Line
 
 DAY_CLOSED_ADVICE: Final = Advice(
     "The business day is closed for interbank payments",

@@ -7,15 +7,19 @@ for hidden data must match nothing, or the number of results would leak it.
 from sqlalchemy import ColumnElement, and_, not_, or_
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.markers import MarkerFilter, marker_condition, rejection_condition
+from tallystick.services.books.database.markers import (
+    MarkerFilter,
+    marker_condition,
+    rejection_condition,
+)
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.visibility import AML_REJECTION_REASONS, Viewer
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.index_ranges import (
     bank_condition,
     issuance_condition,
     settled_condition,
 )
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.visibility import AML_REJECTION_REASONS, Viewer
 
 
 def build_filter_conditions(

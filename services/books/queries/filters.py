@@ -12,9 +12,9 @@ from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place
-from tallystick.services.books.markers import MarkerFilter
-from tallystick.services.books.view_models import Page
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.markers import MarkerFilter
+from tallystick.services.books.database.view_models import Page
 
 LIMIT_MAX: Final = 200
 """Maximum number of lines per page."""

@@ -17,7 +17,17 @@ from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.money import asset_decimals
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, Change, NewLimit
-from tallystick.services.books.cursor import INDEX_BITS, Place, decode_position
+from tallystick.services.books.database.cursor import INDEX_BITS, Place, decode_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import (
+    Asset,
+    ChangeKind,
+    Decision,
+    Page,
+    Party,
+    SignedChange,
+)
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.active_limits import (
     build_genesis_limits,
     decode_change,
@@ -31,16 +41,6 @@ from tallystick.services.books.queries.name_lookup import (
 )
 from tallystick.services.books.queries.periods import height_expression
 from tallystick.services.books.queries.row_mapping import AnyRow
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.view_models import (
-    Asset,
-    ChangeKind,
-    Decision,
-    Page,
-    Party,
-    SignedChange,
-)
-from tallystick.services.books.visibility import Viewer
 
 CHANGES_MAX: Final = 100
 """Maximum number of signed changes per page."""

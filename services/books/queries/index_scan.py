@@ -14,17 +14,17 @@ from typing import Any, Final
 from sqlalchemy import ColumnElement, Row, Select
 
 from tallystick.network.wire.bounds import LEGS_MAX
-from tallystick.services.books.cursor import (
+from tallystick.services.books.database.cursor import (
     Place,
     decode_position,
     first_position_in,
     last_position_in,
 )
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.payment_lookup import find_positions_by_id
 from tallystick.services.books.queries.periods import find_height_at
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.visibility import Viewer
 
 SCAN_STEP_ROWS: Final = (512, 2_048, 4_096)
 """Number of rows examined in each step. The scan stops after any step that fills the page."""

@@ -12,8 +12,8 @@ from sqlalchemy import Select, Table, and_, bindparam, exists, func, literal_col
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.transactions import OpenAccount
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
-from tallystick.services.books.cursor import decode_position, last_position_in
-from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.cursor import decode_position, last_position_in
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
 
 BLOCKS_MAX: Final = 100
 """Maximum number of blocks scanned for late openings.

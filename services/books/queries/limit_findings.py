@@ -14,8 +14,8 @@ from tallystick.contracts.aml.explanations import (
 from tallystick.contracts.aml.measures import MEASURES, RESTRICTION_RULE, decode_rule_number
 from tallystick.network.proofs.aml_findings import DECISIONS, Finding2, Unit
 from tallystick.network.wire.transactions.controls import LimitRow, RestrictionFlag
+from tallystick.services.books.database.view_models import Asset
 from tallystick.services.books.queries.rejection_advice import format_money
-from tallystick.services.books.view_models import Asset
 
 
 def finding_document(finding: Finding2) -> dict[str, Any]:

@@ -12,8 +12,11 @@ from sqlalchemy import ColumnElement, and_, false, or_, select
 
 from tallystick.contracts.aml.measures import Source
 from tallystick.network.wire.transactions.controls import LimitRow
-from tallystick.services.books.cursor import Place, decode_position
-from tallystick.services.books.projection.controls import NO_ROWS, decode_rows
+from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Asset, Page, Party
+from tallystick.services.books.database.visibility import ControlDetail, Viewer
+from tallystick.services.books.index.projection.controls import NO_ROWS, decode_rows
 from tallystick.services.books.queries.active_limits import last_position
 from tallystick.services.books.queries.name_lookup import (
     assets_by_code,
@@ -27,9 +30,6 @@ from tallystick.services.books.queries.versions import (
     in_force_condition,
     visible_banks_condition,
 )
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.view_models import Asset, Page, Party
-from tallystick.services.books.visibility import ControlDetail, Viewer
 
 
 @dataclass(frozen=True, slots=True)

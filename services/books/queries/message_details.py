@@ -5,11 +5,11 @@ from dataclasses import replace
 from typing import TypeVar
 
 from tallystick.network.wire.money import asset_decimals
-from tallystick.services.books.payment_messages import PaymentKey, PaymentMessage
+from tallystick.services.books.database.payment_messages import PaymentKey, PaymentMessage
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Asset, KnownPayment, Line, Party
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.name_lookup import parties_by_account
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.view_models import Asset, KnownPayment, Line, Party
-from tallystick.services.books.visibility import Viewer
 
 Entry = TypeVar("Entry", Line, KnownPayment)
 

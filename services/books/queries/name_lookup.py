@@ -9,11 +9,11 @@ from sqlalchemy import ColumnElement, Select, Table, bindparam, func, select
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import last_position_in
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.shard_access import require_bank
-from tallystick.services.books.view_models import AsOf, Asset, Party
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.database.cursor import last_position_in
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.shard_access import require_bank
+from tallystick.services.books.database.view_models import AsOf, Asset, Party
+from tallystick.services.books.database.visibility import Viewer
 
 UNKNOWN_ACCOUNT_NUMBER: Final = -1
 """Internal number for an account that is not in the tables."""

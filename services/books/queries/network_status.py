@@ -7,13 +7,18 @@ from sqlalchemy import ColumnElement, and_, or_, select
 
 from tallystick.network.proofs.receipts import EPOCH_STEP
 from tallystick.network.wire.membership import MemberEntry
-from tallystick.services.books.block_store.stored_range import decode_range
-from tallystick.services.books.node_status import NodeState, load_node_states
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.tables import ALARMS, EPOCHS, RECORDS
+from tallystick.services.books.database.view_models import (
+    AsOf,
+    MemberState,
+    OpenAlert,
+    ValidatorStatus,
+)
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.block_store.stored_range import decode_range
+from tallystick.services.books.index.node_status import NodeState, load_node_states
 from tallystick.services.books.queries.name_lookup import bank_name
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.tables import ALARMS, EPOCHS, RECORDS
-from tallystick.services.books.view_models import AsOf, MemberState, OpenAlert, ValidatorStatus
-from tallystick.services.books.visibility import Viewer
 
 ALARMS_MAX: Final = 100
 CERTIFICATES_MAX: Final = 16

@@ -14,7 +14,15 @@ import msgspec
 from sqlalchemy import Select, Table, bindparam, func, literal_column, select
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.cursor import INDEX_MAX, Place, decode_position, last_position_in
+from tallystick.services.books.database.cursor import (
+    INDEX_MAX,
+    Place,
+    decode_position,
+    last_position_in,
+)
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Asset, KnownPayment, Line, Page, Party
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.index_scan import FoundRows, truncate_page
 from tallystick.services.books.queries.row_mapping import (
@@ -26,9 +34,6 @@ from tallystick.services.books.queries.row_mapping import (
     build_payments,
     resolve_names,
 )
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.view_models import Asset, KnownPayment, Line, Page, Party
-from tallystick.services.books.visibility import Viewer
 
 R = TypeVar("R")
 T = TypeVar("T", Line, KnownPayment)

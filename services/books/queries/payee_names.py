@@ -7,9 +7,9 @@ service cannot be erased.
 from collections.abc import Mapping
 from dataclasses import replace
 
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.view_models import Party
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Party
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.personal_data.payee_directory import find_entries, find_payee_names
 from tallystick.services.personal_data.payee_entry import parse_payee_query
 

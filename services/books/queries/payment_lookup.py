@@ -10,12 +10,12 @@ from sqlalchemy import ColumnElement, select
 
 from tallystick.network.proofs.uetr_ids import ids_for_uetr, parse_uetr_id
 from tallystick.network.wire.errors import Refused
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.store import payment_references
+from tallystick.services.books.database.tables import id_suffix
+from tallystick.services.books.database.visibility import VISIBLE_DETAILS, PaymentDetail, Viewer
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.name_lookup import lookup_account_number, lookup_participant
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.store import payment_references
-from tallystick.services.books.tables import id_suffix
-from tallystick.services.books.visibility import VISIBLE_DETAILS, PaymentDetail, Viewer
 
 SAME_ID_MAX: Final = 1_000
 """Maximum number of payments examined per id. Any account may use an id, and may resubmit it."""

@@ -15,9 +15,9 @@ from tallystick.network.proofs.payment_refs import (
     encode_refund_reference,
 )
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.cursor import Place, decode_position
-from tallystick.services.books.projection.decoded_transactions import INSTRUCTION
-from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
 
 AnyRow: TypeAlias = Any
 REFUNDS_SHOWN_MAX = 100

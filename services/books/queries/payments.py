@@ -12,9 +12,14 @@ from sqlalchemy import ColumnElement, Select, or_, select
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place, decode_position
-from tallystick.services.books.markers import rejection_condition
-from tallystick.services.books.projection.decoded_transactions import INSTRUCTION, SEIZE
+from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.markers import rejection_condition
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.shard_access import find_foreign_bank, require_viewer
+from tallystick.services.books.database.tables import id_suffix
+from tallystick.services.books.database.view_models import KnownPayment, Line, Page
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION, SEIZE
 from tallystick.services.books.queries.account_history import (
     build_index_ranges,
     read_customer_entries,
@@ -60,11 +65,6 @@ from tallystick.services.books.queries.page_cache import (
 )
 from tallystick.services.books.queries.pending_events import find_notified_accounts
 from tallystick.services.books.queries.row_mapping import build_lines, build_payments
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.shard_access import find_foreign_bank, require_viewer
-from tallystick.services.books.tables import id_suffix
-from tallystick.services.books.view_models import KnownPayment, Line, Page
-from tallystick.services.books.visibility import Viewer
 
 AFFECTED_PAYMENTS_MAX: Final = 2_000
 """Maximum number of payments for which `find_affected_accounts` lists the affected accounts."""

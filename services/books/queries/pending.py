@@ -16,7 +16,11 @@ from tallystick.network.wire.errors import Refused, fail_invariant
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Leg, all_parties
 from tallystick.network.wire.transactions.codec import decode_canonical
-from tallystick.services.books.cursor import Place, decode_position
+from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.tables import id_suffix
+from tallystick.services.books.database.view_models import Asset, Page, Party
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.active_limits import last_position
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.name_lookup import (
@@ -26,10 +30,6 @@ from tallystick.services.books.queries.name_lookup import (
     require_readable_account,
 )
 from tallystick.services.books.queries.periods import height_expression
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.tables import id_suffix
-from tallystick.services.books.view_models import Asset, Page, Party
-from tallystick.services.books.visibility import Viewer
 
 STATE_NAMES: Final = {
     PendingState.CAPTURE: "authorization",

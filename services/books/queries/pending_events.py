@@ -22,13 +22,13 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import all_parties
-from tallystick.services.books.cursor import Cursor, Place, decode_position
+from tallystick.services.books.database.cursor import Cursor, Place, decode_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Page, Party
 from tallystick.services.books.queries.index_scan import PositionSpan, truncate_page
 from tallystick.services.books.queries.name_lookup import assets_by_code, parties_by_account
 from tallystick.services.books.queries.pending import decode_instruction
 from tallystick.services.books.queries.periods import height_expression
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.view_models import Page, Party
 
 PAYMENT: Final = "payment"
 _STATES: Final = {"authorization": PendingState.CAPTURE, "deal": PendingState.COUNTERPARTY}

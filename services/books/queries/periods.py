@@ -11,8 +11,8 @@ from zoneinfo import ZoneInfo
 from sqlalchemy import ColumnElement, literal_column, select
 
 from tallystick.network.wire.date_periods import midnight_ms, parse_period
-from tallystick.services.books.cursor import INDEX_BITS
-from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.cursor import INDEX_BITS
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,9 +10,9 @@ current form, such as an account's tier, are reconstructed for that height (`tie
 
 from dataclasses import replace
 
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.queries.periods import find_height_at, get_block_time_ms
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.view_models import AsOf
 
 
 def snapshot_as_of(snapshot: ReadSnapshot, time_ms: int) -> ReadSnapshot:

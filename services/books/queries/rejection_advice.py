@@ -16,8 +16,8 @@ from tallystick.contracts.aml.rules.fraud_score import NO_SCORE, R28
 from tallystick.network.proofs.receipts import Finding, Status
 from tallystick.network.wire.money import format_amount
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.unknown_entries import EntryStatus, UnknownStatus
-from tallystick.services.books.view_models import Asset
+from tallystick.services.books.database.unknown_entries import EntryStatus, UnknownStatus
+from tallystick.services.books.database.view_models import Asset
 from tallystick.wallet.core.change_description import format_score
 
 MINUS: Final = "\N{MINUS SIGN}"

@@ -5,7 +5,7 @@ from collections import Counter
 from sqlalchemy import ColumnElement, and_, select
 
 from tallystick.network.proofs.pending_records import PendingState
-from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
 
 
 def load_reserved_funds(snapshot: ReadSnapshot, account: int, position: int) -> Counter[int]:

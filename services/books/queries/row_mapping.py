@@ -10,22 +10,17 @@ from sqlalchemy import select
 from tallystick.network.proofs.aml_findings import Finding2
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, Finding, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
-from tallystick.services.books.cursor import decode_position, last_position_in
-from tallystick.services.books.markers import is_marker_row
-from tallystick.services.books.projection.decoded_transactions import INSTRUCTION, REDEEM, SEIZE
-from tallystick.services.books.queries.message_details import attach_messages, replace_placeholders
-from tallystick.services.books.queries.name_lookup import assets_by_number, parties_by_number
-from tallystick.services.books.queries.payee_names import attach_payee_names
-from tallystick.services.books.queries.payment_refs import find_refund_originals, get_request_hash
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.store import payment_references
-from tallystick.services.books.unknown_entries import (
+from tallystick.services.books.database.cursor import decode_position, last_position_in
+from tallystick.services.books.database.markers import is_marker_row
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.store import payment_references
+from tallystick.services.books.database.unknown_entries import (
     UnknownStatus,
     decode_known_findings,
     decode_limit_findings,
     resolve_entry_status,
 )
-from tallystick.services.books.view_models import (
+from tallystick.services.books.database.view_models import (
     Asset,
     HoldOutcome,
     KnownPayment,
@@ -33,12 +28,21 @@ from tallystick.services.books.view_models import (
     Line,
     Party,
 )
-from tallystick.services.books.visibility import (
+from tallystick.services.books.database.visibility import (
     AML_REJECTION_REASONS,
     VISIBLE_DETAILS,
     PaymentDetail,
     Viewer,
 )
+from tallystick.services.books.index.projection.decoded_transactions import (
+    INSTRUCTION,
+    REDEEM,
+    SEIZE,
+)
+from tallystick.services.books.queries.message_details import attach_messages, replace_placeholders
+from tallystick.services.books.queries.name_lookup import assets_by_number, parties_by_number
+from tallystick.services.books.queries.payee_names import attach_payee_names
+from tallystick.services.books.queries.payment_refs import find_refund_originals, get_request_hash
 
 
 def fetch_hold_outcomes(snapshot: ReadSnapshot, rows: Sequence[Any]) -> Mapping[int, HoldOutcome]:

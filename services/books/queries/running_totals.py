@@ -10,9 +10,9 @@ from typing import Any, Final, NamedTuple
 
 from sqlalchemy import ColumnElement, Select, func, select
 
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.index_scan import PositionSpan
 from tallystick.services.books.queries.periods import height_expression
-from tallystick.services.books.read_snapshot import ReadSnapshot
 
 INDIVIDUAL_ENTRIES_MAX: Final = 1_024
 """Maximum number of entries read individually. Larger ranges use each chunk's lowest balance."""

@@ -12,8 +12,15 @@ from sqlalchemy import func, select
 from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import decode_position, first_position_in, last_position_in
-from tallystick.services.books.markers import marker_condition
+from tallystick.services.books.database.cursor import (
+    decode_position,
+    first_position_in,
+    last_position_in,
+)
+from tallystick.services.books.database.markers import marker_condition
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Asset, Point, Totals
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.account_history import resolve_height
 from tallystick.services.books.queries.index_ranges import list_held_assets, unsettled_condition
 from tallystick.services.books.queries.index_scan import PositionSpan
@@ -30,9 +37,6 @@ from tallystick.services.books.queries.running_totals import (
     sample_balances,
 )
 from tallystick.services.books.queries.totals_cache import TOTALS, get_or_compute_sums
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.view_models import Asset, Point, Totals
-from tallystick.services.books.visibility import Viewer
 
 POINTS_MAX: Final = 1_000
 """Maximum number of points in a balance chart, which is more than a screen can show."""

@@ -9,10 +9,10 @@ from typing import Final, Generic, TypeVar
 
 import msgspec
 
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Balance, Totals
 from tallystick.services.books.queries.index_ranges import list_held_assets
 from tallystick.services.books.queries.page_cache import has_no_activity_since
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.view_models import Balance, Totals
 
 S = TypeVar("S")
 

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from sqlalchemy import or_, select
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.cursor import first_position_in, last_position_in
+from tallystick.services.books.database.cursor import first_position_in, last_position_in
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Totals
 from tallystick.services.books.queries.name_lookup import lookup_asset_number
 from tallystick.services.books.queries.reserved_funds import reserving_condition
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.view_models import Totals
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,12 +8,12 @@ from sqlalchemy import ColumnElement, Table, and_, false, or_, select, true
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place, decode_position
+from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.visibility import ControlDetail, Viewer
 from tallystick.services.books.queries.active_limits import last_position
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.periods import height_expression
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.visibility import ControlDetail, Viewer
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,23 +21,23 @@ from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError, Refused, require_present
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.block_store.block_ranges import (
+from tallystick.services.books.config import BooksConfig
+from tallystick.services.books.database.connections import Database, write_when_reachable
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.shard import adopt_shard
+from tallystick.services.books.index.block_store.block_ranges import (
     load_blocks_from,
     load_epoch_steps,
     store_conflicting_range,
     store_ranges,
 )
-from tallystick.services.books.certified_block import VerifiedRange
-from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.database import Database, write_when_reachable
-from tallystick.services.books.projection.block_writer import BlockWriter, ConcurrentWriter
-from tallystick.services.books.projection.table_generations import (
+from tallystick.services.books.index.certified_block import VerifiedRange
+from tallystick.services.books.index.projection.block_writer import BlockWriter, ConcurrentWriter
+from tallystick.services.books.index.projection.table_generations import (
     initialize_books,
     read_generation_state,
 )
-from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.rebuild import rebuild_if_outdated
-from tallystick.services.books.shard import adopt_shard
+from tallystick.services.books.index.rebuild import rebuild_if_outdated
 from tallystick.services.books.sync.alerts import (
     BooksAlertKind,
     list_open_alerts_of_kind,

@@ -16,8 +16,13 @@ from sqlalchemy.exc import SQLAlchemyError
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.incoming_findings import IncomingBatch, IncomingHead, verify_batch
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.database import Database
-from tallystick.services.books.incoming_findings import GAP_ALERT, Gap, record_head, store_batches
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.index.incoming_findings import (
+    GAP_ALERT,
+    Gap,
+    record_head,
+    store_batches,
+)
 from tallystick.services.books.sync.alerts import BooksAlertKind, raise_alert, resolve_alert
 from tallystick.services.books.sync.node_client import NoAnswer
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from sqlalchemy import Column, Connection, Integer, String, Table, insert, inspect, select, update
 
-from tallystick.services.books.tables import PERMANENT_METADATA, Number
+from tallystick.services.books.database.tables import PERMANENT_METADATA, Number
 
 _PROGRESS_TABLE = Table(
     "following",

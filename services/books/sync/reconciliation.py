@@ -16,9 +16,10 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.shard_access import find_foreign_bank
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.account_history import read_balances
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.shard_access import find_foreign_bank
 from tallystick.services.books.sync.alerts import (
     BooksAlertKind,
     list_open_alerts_of_kind,
@@ -27,7 +28,6 @@ from tallystick.services.books.sync.alerts import (
 )
 from tallystick.services.books.sync.node_client import NoAnswer, ProvenBalances
 from tallystick.services.books.sync.progress import record_reconciled_height
-from tallystick.services.books.visibility import Viewer
 
 ACCOUNTS_PER_ROUND: Final = 8
 """Accounts per round: those with open alerts first, then recently active ones, then the next in

@@ -1,5 +1,5 @@
-"""Web interface of the books service, for treasurers, compliance officers and supervisors.
-`routes` adds it to an aiohttp application.
+"""What the web pages of every feature share: sign-in, sessions, formatting, templates and static
+files. `app.pages` lists the pages.
 """
 
 from tallystick.services.books.web.login_methods import SignIn, TokenSignIn

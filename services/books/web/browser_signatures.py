@@ -1,7 +1,7 @@
 """Helpers for pages that sign with a browser wallet (EIP-712): form validation and signature
 handling.
 
-The key never leaves the wallet, which displays the fields being signed. `payment_form` and
+The key never leaves the wallet, which displays the fields being signed. `payments.form` and
 `hold_review` build the transactions.
 """
 

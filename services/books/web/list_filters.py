@@ -13,8 +13,8 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import BY_CODE
-from tallystick.services.books.cursor import Place, parse_position
-from tallystick.services.books.markers import MarkerFilter
+from tallystick.services.books.database.cursor import Place, parse_position
+from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.queries import PaymentQuery
 from tallystick.services.books.web.formatting import Zone
 

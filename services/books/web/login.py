@@ -7,7 +7,7 @@ from aiohttp import BodyPartReader, hdrs, web
 
 from tallystick.network.wire.errors import Refused
 from tallystick.server.bounds import TOKEN_BYTES_MAX
-from tallystick.services.books.store.access_log import AccessAction
+from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.web.request_context import WEB_DEPENDENCIES, WebDependencies
 from tallystick.services.books.web.sessions import (
     CSRF_COOKIE,

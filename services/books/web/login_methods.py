@@ -12,7 +12,7 @@ from typing import Protocol
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Principal, Scope, TokenVerifier
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.web.sessions import Identity
 
 

@@ -16,14 +16,14 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import RETRY_AFTER_S
 from tallystick.server.http.middleware import MIDDLEWARE
-from tallystick.services.books.access_recorder import AccessRecorder
+from tallystick.services.books.api.access_recorder import AccessRecorder
 from tallystick.services.books.api.shard_routing import require_page_on_shard
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.store.access_log import AccessAction
+from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import snapshot_as_of
 from tallystick.services.books.queries.payee_names import with_payee_names
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.store.access_log import AccessAction
-from tallystick.services.books.view_models import AsOf
-from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.formatting import Day, Zone
 from tallystick.services.books.web.login_methods import SignIn
 from tallystick.services.books.web.oidc_login import IssuerSignIn

@@ -18,10 +18,10 @@ from markupsafe import Markup
 from tallystick.contracts.aml.explanations import format_restrictions
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.money import asset_decimals, format_amount
+from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.books.database.visibility import ComplianceDetail
 from tallystick.services.books.queries import limit_findings, rejection_advice
 from tallystick.services.books.queries.entry_advice import DAY_CLOSED_ADVICE, advice_for_entry
-from tallystick.services.books.view_models import AsOf
-from tallystick.services.books.visibility import ComplianceDetail
 from tallystick.services.books.web import formatting
 from tallystick.services.books.web.formatting import Zone
 from tallystick.services.books.web.sessions import (

@@ -13,17 +13,17 @@ from sqlalchemy import ColumnElement, Connection, Row, and_, delete, func, inser
 from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import decode_position, parse_position
-from tallystick.services.books.queries.pending_events import PAYMENTS_ONLY
-from tallystick.services.books.store.encryption import (
+from tallystick.services.books.database.cursor import decode_position, parse_position
+from tallystick.services.books.database.store.encryption import (
     BANK_PERSON_MARK,
     WEBHOOK_PURPOSE,
     decode_people,
     encode_people,
     lookup_account_owners,
 )
-from tallystick.services.books.store.tables import DELIVERIES, WEBHOOKS
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.database.store.tables import DELIVERIES, WEBHOOKS
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.pending_events import PAYMENTS_ONLY
 from tallystick.services.books.webhooks.signatures import generate_secret
 from tallystick.services.personal_data.vault import Vault
 

@@ -17,7 +17,7 @@ from sqlalchemy import Connection
 from tallystick.common.background_tasks import start_background_task
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.database import Database
+from tallystick.services.books.database.connections import Database
 from tallystick.services.books.webhooks import subscriptions
 from tallystick.services.books.webhooks.delivery import DeliveryAttempt, WebhookSender
 from tallystick.services.books.webhooks.subscriptions import Delivery, Webhook

@@ -14,7 +14,12 @@ import structlog
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.store.alerts import AlertDetails, AlertSide, AlertSource, NewAlert
+from tallystick.services.books.compliance.alerts.store import (
+    AlertDetails,
+    AlertSide,
+    AlertSource,
+    NewAlert,
+)
 from tallystick.services.fraud.account_profile import HOUR_MS
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.fraud.features import Features, PaymentHistory

@@ -11,7 +11,7 @@ from sqlalchemy import select
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.money import asset_decimals
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.fraud.config import FraudConfig, load_feature_settings, open_books_database
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.history.cells import parse_bank

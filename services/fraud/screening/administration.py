@@ -7,9 +7,8 @@ from sqlalchemy import Connection, inspect
 from tallystick.network.iso20022.identifier_codes import parse_typed_bic
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.store.screening_hits import ListMatch, ScreenedParty, count_hits
-from tallystick.services.books.store.screening_lists import (
+from tallystick.services.books.compliance.screening.hits import ListMatch, ScreenedParty, count_hits
+from tallystick.services.books.compliance.screening.lists import (
     SILENT_MS,
     ListVersion,
     Progress,
@@ -17,7 +16,8 @@ from tallystick.services.books.store.screening_lists import (
     list_versions,
     load_progress,
 )
-from tallystick.services.books.store.screening_tables import LISTS
+from tallystick.services.books.compliance.screening.tables import LISTS
+from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.fraud.screening.loaded_lists import load_lists
 from tallystick.services.personal_data.payee_entry import compact_iban
 

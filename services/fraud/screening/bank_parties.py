@@ -11,9 +11,9 @@ from typing import Final, NamedTuple
 
 from sqlalchemy import Connection, func, select
 
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.store.screening_hits import ScreenedParty, list_uncleared_hits
-from tallystick.services.books.store.screening_requests import load_requests, outgoing_key
+from tallystick.services.books.compliance.screening.hits import ScreenedParty, list_uncleared_hits
+from tallystick.services.books.compliance.screening.requests import load_requests, outgoing_key
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.identifiers import account_mark
 from tallystick.services.personal_data.payee_directory import PAYEES, Entry

@@ -5,9 +5,9 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
 from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.app.reader import open_reader
 from tallystick.services.books.config import load_config as load_books
-from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.reader import open_reader
+from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.fraud.screening.screener import Screener
 from tallystick.services.personal_data.vault import open_vault

@@ -5,14 +5,14 @@ from typing import Final, NamedTuple
 
 from sqlalchemy import Connection
 
-from tallystick.services.books.store.alerts import (
+from tallystick.services.books.compliance.alerts.store import (
     AlertDetails,
     AlertSide,
     AlertSource,
     NewAlert,
     raise_alerts,
 )
-from tallystick.services.books.store.screening_hits import (
+from tallystick.services.books.compliance.screening.hits import (
     BlockedPayment,
     Hit,
     ListMatch,

@@ -11,19 +11,19 @@ from typing import Final
 from sqlalchemy import Connection
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.store.access_log import (
-    OPERATOR_AUTHOR,
-    Access,
-    AccessAction,
-    append_access,
-)
-from tallystick.services.books.store.screening_lists import (
+from tallystick.services.books.compliance.screening.lists import (
     ListVersion,
     end_list,
     list_versions,
     put_list,
 )
-from tallystick.services.books.store.screening_tables import LIST_NAME_MAX
+from tallystick.services.books.compliance.screening.tables import LIST_NAME_MAX
+from tallystick.services.books.database.store.access_log import (
+    OPERATOR_AUTHOR,
+    Access,
+    AccessAction,
+    append_access,
+)
 from tallystick.services.fraud.screening import ofac
 from tallystick.services.fraud.screening.entries import SanctionsList, encode_entries
 from tallystick.services.fraud.screening.opensanctions import read_opensanctions

@@ -10,13 +10,13 @@ from sqlalchemy import Connection
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database import Database
-from tallystick.services.books.store.screening_hits import ListMatch, ScreenedParty
-from tallystick.services.books.store.screening_lists import (
+from tallystick.services.books.compliance.screening.hits import ListMatch, ScreenedParty
+from tallystick.services.books.compliance.screening.lists import (
     ListVersion,
     list_set_digest,
     load_list_content,
 )
+from tallystick.services.books.database.connections import Database
 from tallystick.services.fraud.screening.entries import decode_entries
 from tallystick.services.fraud.screening.name_index import Match, NameIndex
 

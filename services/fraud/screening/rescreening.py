@@ -15,9 +15,9 @@ from sqlalchemy import Connection
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.store import screening_requests
-from tallystick.services.books.store.screening_hits import ScreenedParty
-from tallystick.services.books.store.screening_lists import (
+from tallystick.services.books.compliance.screening import requests as screening_requests
+from tallystick.services.books.compliance.screening.hits import ScreenedParty
+from tallystick.services.books.compliance.screening.lists import (
     REPORT_INTERVAL_MS,
     Progress,
     list_versions,

@@ -14,13 +14,13 @@ import structlog
 from sqlalchemy import Connection
 
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.store.screening_hits import BlockedPayment, ScreenedParty
-from tallystick.services.books.store.screening_lists import (
+from tallystick.services.books.compliance.screening.hits import BlockedPayment, ScreenedParty
+from tallystick.services.books.compliance.screening.lists import (
     ListVersion,
     list_set_digest,
     list_versions,
 )
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
 from tallystick.services.fraud.screening.hit_alerts import Finding, is_cleared, record_findings
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists, load_lists

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from random import Random
 from typing import Final
 
-from tallystick.services.books.cursor import first_position_in
+from tallystick.services.books.database.cursor import first_position_in
 from tallystick.services.fraud.payment_record import (
     CustomerKind,
     LabelledPayment,

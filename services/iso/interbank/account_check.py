@@ -7,8 +7,8 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Underlying
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, ParticipantId
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.name_lookup import parties_by_account
-from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, RejectedMessage
 from tallystick.services.iso.interbank.message_validation import build_rejection
 from tallystick.services.personal_data.payee_directory import build_lookup_mark

@@ -19,10 +19,10 @@ from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.app.processes import open_books
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.config import load_config as load_books
-from tallystick.services.books.processes import open_books
-from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.iso.interbank.composition import open_descriptor_store
 from tallystick.services.iso.interbank.descriptor_store import DescriptorStore
 from tallystick.services.iso.interbank.gateway_descriptor import (

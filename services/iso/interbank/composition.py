@@ -16,7 +16,7 @@ import structlog
 from tallystick.network.iso20022.status_writer import RespondingBank
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.iso.interbank.account_check import Directory
 from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
 from tallystick.services.iso.interbank.descriptor_store import DescriptorStore

@@ -14,7 +14,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database import Database
+from tallystick.services.books.database.connections import Database
 from tallystick.services.iso.interbank.gateway_descriptor import (
     CARD,
     GatewayDescriptor,

@@ -19,9 +19,9 @@ from tallystick.network.iso20022.status_writer import RespondingBank, build_forw
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.cursor import Place, decode_position
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.store.screening_requests import incoming_key
+from tallystick.services.books.compliance.screening.requests import incoming_key
+from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.interbank import store
 from tallystick.services.iso.interbank.app_header import header_from_wire
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice

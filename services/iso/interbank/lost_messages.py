@@ -20,8 +20,8 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.cursor import first_position_in, last_position_in
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.cursor import first_position_in, last_position_in
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.interbank import store
 from tallystick.services.iso.interbank.sender import InterbankSender
 from tallystick.services.iso.interbank.store import Key, Side

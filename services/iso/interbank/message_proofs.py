@@ -8,9 +8,9 @@ from tallystick.network.iso20022.message_proof import MessageProof, build_messag
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.block_store.receipts import build_receipt_at
-from tallystick.services.books.cursor import decode_position
-from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.cursor import decode_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.index.block_store.receipts import build_receipt_at
 from tallystick.services.iso.interbank import store
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.interbank.store import Key, Row, Side

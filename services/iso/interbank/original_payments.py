@@ -7,7 +7,7 @@ from sqlalchemy import Connection, select
 
 from tallystick.network.iso20022.values import Content
 from tallystick.network.proofs.uetr_ids import derive_attempt_id, ids_for_uetr
-from tallystick.services.books.database import Database
+from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.data_subjects import Originals, referenced_uetrs
 from tallystick.services.iso.interbank import store as passed

@@ -21,7 +21,7 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError, Refused, fail_invariant
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import problem
-from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.iso.interbank import bounds, store
 from tallystick.services.iso.interbank.account_check import Directory, find_account_mismatches
 from tallystick.services.iso.interbank.descriptor_store import DescriptorStore

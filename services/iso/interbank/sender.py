@@ -24,7 +24,7 @@ from tallystick.network.iso20022.values import Content
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError, Refused, fail_invariant
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database import Database
+from tallystick.services.books.database.connections import Database
 from tallystick.services.iso.interbank import bounds, store
 from tallystick.services.iso.interbank.app_header import header_to_wire
 from tallystick.services.iso.interbank.descriptor_store import DescriptorStore

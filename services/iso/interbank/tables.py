@@ -1,6 +1,6 @@
 """The tables for interbank messages and gateway descriptors in the bank's store.
 
-Any change requires a migration in `services/books/store/migrations/versions`.
+Any change requires a migration in `services/books/database/store/migrations/versions`.
 """
 
 from typing import Final

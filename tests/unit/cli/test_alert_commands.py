@@ -11,7 +11,7 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
-from tallystick.cli.alert_commands import write_alarms
+from tallystick.cli.alerts.commands import write_alarms
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.network.transport.tls import create_identity
 

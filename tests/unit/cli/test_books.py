@@ -8,7 +8,7 @@ import shutil
 import pytest
 from typer.testing import CliRunner
 
-from tallystick.cli.books import books_app
+from tallystick.cli.books.commands import books_app
 
 
 def run_books_init(made, folder, **files):

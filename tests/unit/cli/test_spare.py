@@ -12,6 +12,7 @@ from typer.testing import CliRunner
 
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.cli.bootstrap.spare_node import prepare_spare
+from tallystick.cli.members import commands as membership
 from tallystick.cli.node.commands import node_app
 from tallystick.cli.onboarding.add_peer import add_peer
 from tallystick.cli.onboarding.node_descriptors import Card
@@ -21,7 +22,6 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.keys import is_valid_vote_key
 from tallystick.node.composition import compose_node
 from tallystick.node.config import NodeConfig, load_config
-from tallystick.wallet.cli import membership
 
 NOW_MS = 1_700_000_000_000
 

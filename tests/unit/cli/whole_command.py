@@ -1,7 +1,7 @@
 """Assembles the complete `tallystick` command for tests that invoke it in-process."""
 
 from tallystick.__main__ import _register_node_commands, app
-from tallystick.wallet.cli import register_commands
+from tallystick.cli.wallet_commands import register_commands
 
 
 def mount_all_commands() -> None:

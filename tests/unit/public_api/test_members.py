@@ -10,10 +10,10 @@ from typer.testing import CliRunner
 
 from tallystick import Settled, verify_receipt
 from tallystick.cli.bootstrap.spare_node import PreparedSpare, prepare_spare
+from tallystick.cli.members import commands as membership
 from tallystick.node.config import load_config
 from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.blocking import BlockingWallet
-from tallystick.wallet.cli import membership
 
 OLD_ID, SPARE_ID = 1, 501
 """The validator id and spare id of bank-b."""

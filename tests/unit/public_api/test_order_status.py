@@ -157,7 +157,7 @@ async def test_returned_hold_is_not_incoming_payment(
 async def test_request_status_classifies_payments_across_pages(
     scenario: ShopScenario, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tallystick.services.books.queries.payment_requests.LIMIT_MAX", 2)
+    monkeypatch.setattr("tallystick.services.books.payments.requests.queries.LIMIT_MAX", 2)
     request = scenario.create_request("5.00")
     for amount in ("0.01", "5.00", "5.00"):
         await scenario.buyer.pay(

@@ -12,15 +12,15 @@ from typing import Any
 import typer
 from typer.testing import CliRunner, Result
 
+from tallystick.cli.wallet_commands import register_commands
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.wallet.cli import register_commands
 from tallystick.wallet.keys import keystore
 from tests.unit.wallet.fake_node import FakeLedger, FakeNode, settle_all
 from tests.unit.wallet.networks import small_network
 
 LONG_TIMEOUT_SCRIPT = """
 from runpy import run_module
-from tallystick.wallet.cli import reference_upload
+from tallystick.cli.pay import reference_upload
 from tallystick.wallet.transport.endpoints import PATIENCE
 reference_upload.NOTING_S = 120.0
 for limit in ("connect_s", "answer_s"):

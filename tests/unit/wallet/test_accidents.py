@@ -16,9 +16,9 @@ from typing import Any
 
 import pytest
 
+from tallystick.cli.wallet_support import output, submission
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.cli import output, submission
 from tallystick.wallet.core import approvals, tx_builder
 from tests.unit.wallet.desk import LONG_TIMEOUT_SCRIPT, CliHarness
 from tests.unit.wallet.fake_node import FakeNode, never_respond
@@ -171,7 +171,7 @@ def test_interrupt_before_sending_reports_nothing_sent(
     def raise_interrupt(*_: Any) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("tallystick.wallet.cli.wallet_factory.read_secret", raise_interrupt)
+    monkeypatch.setattr("tallystick.cli.wallet_support.wallet_factory.read_secret", raise_interrupt)
     result = desk.run("pay", desk.creditor, "4.00", "USD")
     assert (result.exit_code, "Nothing was sent" in result.stderr) == (
         output.EXIT_INTERRUPTED,
@@ -246,7 +246,7 @@ def test_ctrl_c_after_outcome_keeps_exit_code(desk):
 def test_background_job_ignores_sigint_but_handles_sigterm() -> None:
     program = """
 import os, signal
-from tallystick.wallet.cli.interrupts import like_ctrl_c
+from tallystick.cli.wallet_support.interrupts import like_ctrl_c
 signal.signal(signal.SIGINT, signal.SIG_IGN)
 with like_ctrl_c():
     os.kill(os.getpid(), signal.SIGINT)

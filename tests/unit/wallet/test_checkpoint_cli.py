@@ -10,6 +10,7 @@ import pytest
 import typer
 from typer.testing import CliRunner, Result
 
+from tallystick.cli.checkpoint import commands as checkpoints
 from tallystick.network.proofs.checkpoints import (
     StoredCheckpoint,
     document_from_bytes,
@@ -18,7 +19,6 @@ from tallystick.network.proofs.checkpoints import (
 from tallystick.network.proofs.quorum_certificates import CertVote
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.ids import NodeId
-from tallystick.wallet.cli import checkpoints
 from vectors.examples import ExampleNetwork, make_vote_key
 
 VECTORS = json.loads((Path(__file__).parents[2] / "vectors" / "formats.json").read_text())

@@ -7,8 +7,8 @@ import sys
 import typer
 from typer.testing import CliRunner
 
-from tallystick.wallet.cli import holds
-from tallystick.wallet.cli.help_sections import FALLBACK_SECTION, SECTIONS, SectionedHelp
+from tallystick.cli.waiting import commands as holds
+from tallystick.cli.wallet_support.help_sections import FALLBACK_SECTION, SECTIONS, SectionedHelp
 
 
 def parse_help_sections(text: str) -> dict[str, tuple[str, ...]]:

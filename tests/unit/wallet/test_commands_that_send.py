@@ -6,9 +6,9 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
+from tallystick.cli.wallet_support.option_groups import Group, expand_option_groups
 from tallystick.network.wire.transactions import ChangeMembers
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.cli.option_groups import Group, expand_option_groups
 from tallystick.wallet.core.tx_builder import parse_id
 from tests.unit.wallet.desk import CliHarness
 

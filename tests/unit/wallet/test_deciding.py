@@ -1,9 +1,9 @@
 """What reviewers and signing devices are shown for a decision on a held payment."""
 
+from tallystick.cli.wallet_support.outcome_output import build_payment_document
 from tallystick.network.wire.eip712 import Domain, build_typed_data
 from tallystick.network.wire.transactions import sender_and_payee
 from tallystick.network.wire.transactions.codec import encode
-from tallystick.wallet.cli.outcome_output import build_payment_document
 from tallystick.wallet.core.tx_builder import Terms
 from tests.books.ledgers import make_test_genesis
 from tests.unit.network.wire.examples import decide

@@ -9,7 +9,7 @@ import pytest
 import typer
 from typer.testing import CliRunner, Result
 
-from tallystick.wallet.cli import evidence
+from tallystick.cli.evidence import commands as evidence
 
 BLOCK = json.loads((Path(__file__).parents[2] / "vectors" / "formats.json").read_text())
 TEXTS = {

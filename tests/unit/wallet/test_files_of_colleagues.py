@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from tallystick.cli.pay.payment_file import command, network_lookup
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.cli.payment_file import command, network_lookup
 from tallystick.wallet.core.payment_table import read_tables
 from tallystick.wallet.core.retry_ids import retry_id_text
 from tallystick.wallet.core.tx_builder import parse_id

@@ -10,11 +10,11 @@ from decimal import Decimal
 
 import pytest
 
+from tallystick.cli.account.history import _print_history, format_entry_line
 from tallystick.network.proofs.statement_file import compute_asset_totals
 from tallystick.network.transport.tls import spki_hash
-from tallystick.services.books.historical_proofs.replay import generate_proofs
+from tallystick.services.books.statements.historical_proofs.replay import generate_proofs
 from tallystick.wallet.blocking import BlockingWallet
-from tallystick.wallet.cli.history import _print_history, format_entry_line
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import BadFile, Denied, NotTaken, Unreachable
 from tallystick.wallet.transport.endpoints import Patience

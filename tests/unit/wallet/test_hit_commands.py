@@ -5,14 +5,14 @@ import json
 import pytest
 from typer.testing import CliRunner
 
-from tallystick.services.books.store.alerts import (
+from tallystick.cli.hits import commands as hits
+from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.services.books.compliance.alerts.store import (
     AlertDetails,
     AlertSource,
     NewAlert,
     raise_alerts,
 )
-from tallystick.wallet.cli import hits
-from tallystick.wallet.cli.wallet_factory import WalletOptions
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.transport.endpoints import Endpoints, Silent
 from tallystick.wallet.transport.responses import BRACKETS_MAX

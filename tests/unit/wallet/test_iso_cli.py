@@ -9,7 +9,7 @@ import pytest
 import typer
 from typer.testing import CliRunner, Result
 
-from tallystick.wallet.cli import iso
+from tallystick.cli.iso import commands as iso
 from tests.unit.network.iso20022.samples import (
     parse_single_message,
     sample_document,

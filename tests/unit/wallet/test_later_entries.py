@@ -9,10 +9,10 @@ from unittest.mock import AsyncMock
 import pytest
 from msgspec import structs
 
+from tallystick.cli.account.history import _print_history, format_entry_line
+from tallystick.cli.record.commands import _label_fields
+from tallystick.cli.wallet_support.outcome_output import build_outcome_document, show_outcome
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet.cli.history import _print_history, format_entry_line
-from tallystick.wallet.cli.outcome_output import build_outcome_document, show_outcome
-from tallystick.wallet.cli.state_records import _label_fields
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Interim
 from tallystick.wallet.errors import Untrusted

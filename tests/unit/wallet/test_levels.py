@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from tallystick.cli.level.commands import PendingUpgradeFile
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.contracts.upgrade import ready_count_required
 from tallystick.network.proofs.validator_set import MemberSet
@@ -15,7 +16,6 @@ from tallystick.network.wire.ids import Epoch, NodeId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.network.wire.vote_signing import ready_message
-from tallystick.wallet.cli.protocol_upgrade import PendingUpgradeFile
 from tallystick.wallet.core import approvals, tx_builder
 from tallystick.wallet.core.signed_transaction import encode_signed
 from tallystick.wallet.core.upgrade_readiness import (

@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
+from tallystick.cli.pay.payment_file import command, loader
+from tallystick.cli.pay.payment_file import duplicate_detection as earlier
+from tallystick.cli.pay.payment_file.journal import Journal
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.cli.payment_file import command, loader
-from tallystick.wallet.cli.payment_file import duplicate_detection as earlier
-from tallystick.wallet.cli.payment_file.journal import Journal
 from tallystick.wallet.submission import bulk
 from tests.unit.wallet.desk import CliHarness
 from tests.unit.wallet.fake_node import FakeNode, never_respond, reject_with, settle_all

@@ -6,8 +6,8 @@ import time
 
 import pytest
 
+from tallystick.cli.pay import commands as pay
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.cli import pay
 from tallystick.wallet.client import Wallet
 from tests.unit.wallet.desk import CliHarness
 from tests.unit.wallet.fake_node import reply_received, settle_all

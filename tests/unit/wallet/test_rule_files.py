@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
+from tallystick.cli.controls.reports import STARTER_TEMPLATE
 from tallystick.contracts.aml.explanations import describe_row, explain_control
 from tallystick.contracts.aml.measures import MEASURES
 from tallystick.contracts.aml.profile import MISSING
@@ -15,7 +16,6 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import NO_ACCOUNT
 from tallystick.network.wire.transactions.controls import LimitRow, Period
-from tallystick.wallet.cli.control_reports import STARTER_TEMPLATE
 from tallystick.wallet.core.avoidable_rules import build_replacement_file, find_avoidable_rules
 from tallystick.wallet.core.change_description import GovernanceState
 from tallystick.wallet.core.change_file import read_entries

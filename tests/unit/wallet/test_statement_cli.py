@@ -5,9 +5,9 @@ import json
 import pytest
 from typer.testing import CliRunner
 
+from tallystick.cli.wallet_commands import register_commands
 from tallystick.network.proofs.statement_file import statement_to_bytes
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.wallet.cli import register_commands
 from tests.unit.network.proofs.test_statement_verifier import get_fixture, statement
 
 

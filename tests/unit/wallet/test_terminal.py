@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from tallystick.cli.wallet_support.output import show_table
+from tallystick.cli.wallet_support.proof_files import read_proof
 from tallystick.common.terminal_output import SafeStream
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.wallet.cli.output import show_table
-from tallystick.wallet.cli.proof_files import read_proof
 from tests.unit.wallet.desk import CliHarness
 
 

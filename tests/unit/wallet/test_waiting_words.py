@@ -8,6 +8,8 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from tallystick.cli.waiting.commands import _parse_asset_amounts, _show_held_payment
+from tallystick.cli.wallet_support.outcome_output import build_outcome_document, show_details
 from tallystick.network.proofs.aml_findings import Finding2, ShownFindings, Unit
 from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.network.proofs.receipts import Receipt2, strip_findings
@@ -15,8 +17,6 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions import Appoint, NewLimit
 from tallystick.node.core.sync.ledger_reader import LedgerReader
-from tallystick.wallet.cli.holds import _parse_asset_amounts, _show_held_payment
-from tallystick.wallet.cli.outcome_output import build_outcome_document, show_details
 from tallystick.wallet.core.hold_builder import build_appoint
 from tallystick.wallet.core.outcomes import RuleFinding
 from tallystick.wallet.core.tx_builder import Terms

@@ -2,8 +2,8 @@
 limits.
 """
 
-from tallystick.wallet.cli.outcome_output import build_finding_document, format_finding_line
-from tallystick.wallet.cli.payment_file.results import describe_limit
+from tallystick.cli.pay.payment_file.results import describe_limit
+from tallystick.cli.wallet_support.outcome_output import build_finding_document, format_finding_line
 from tallystick.wallet.core.outcomes import RuleFinding
 from tallystick.wallet.core.tx_builder import Terms
 from tests.unit.wallet.networks import small_network

@@ -26,8 +26,8 @@ from tallystick.server.http.middleware import MiddlewareParts, make_application
 from tallystick.server.process.credential_expiry import CredentialKind, Expiry, ExpiryMonitor
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.redis_quotas import create_sharing_gauge
-from tallystick.services.books.api.status_handlers import BooksGauges
-from tallystick.services.books.cache.metrics import CacheMetrics
+from tallystick.services.books.app.status_handlers import BooksGauges
+from tallystick.services.books.database.cache.metrics import CacheMetrics
 from tallystick.services.fraud.health import FraudServiceStatus as FraudProgress
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.relay.health import RelayCollector as RelayMeters

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tallystick.cli.pay.payment_file.journal import Journal
 from tallystick.network.transport.tls import create_identity
 from tallystick.node.maintenance.data_folder import DataFolder, write_file
 from tallystick.node.runtime.checkpoint_key import write_checkpoint_key
@@ -16,7 +17,6 @@ from tallystick.node.storage.guard_file import GuardFile
 from tallystick.node.storage.key_encryption_key import KeyInMemory
 from tallystick.node.storage.key_sources import create_key_file
 from tallystick.node.storage.keyring import KEYRING_FILES, Keyring
-from tallystick.wallet.cli.payment_file.journal import Journal
 from tallystick.wallet.keys.keystore import write_private
 from tests.unit.node.storage.power import DirectoryModel
 

@@ -3,15 +3,15 @@
 import pytest
 from sqlalchemy import text
 
-from tallystick.cli.record_kinds import KINDS
+from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books import payee_directory
-from tallystick.services.books.erasure import erase_subject, load_subject_data
-from tallystick.services.books.fraud_dispositions import record_disposition
-from tallystick.services.books.key_reconciliation import prepare_databases
-from tallystick.services.books.queries.fraud_alerts import require_fraud_alert
-from tallystick.services.books.store import fraud_dispositions, notes
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.backup.key_reconciliation import prepare_databases
+from tallystick.services.books.compliance.fraud_alerts.dispositions import record_disposition
+from tallystick.services.books.compliance.fraud_alerts.queries import require_fraud_alert
+from tallystick.services.books.database.store import fraud_dispositions, notes
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.people import payee_directory
+from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.personal_data.identifiers import account_mark
 from tests.books.ledgers import ALDER, load_books
 from tests.books.noticed import build_fraud_alert_scenario

@@ -10,24 +10,20 @@ from types import SimpleNamespace
 import pytest
 from sqlalchemy import text
 
-from tallystick.cli.record_kinds import KINDS
+from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books import key_reconciliation
-from tallystick.services.books.backup import restoration
+from tallystick.services.books.backup import key_reconciliation, restoration
 from tallystick.services.books.backup.creation import create_backup
 from tallystick.services.books.backup.postgres_store import build_client_settings
 from tallystick.services.books.backup.restoration import RestoreSource
 from tallystick.services.books.backup.stores import open_backup_store
-from tallystick.services.books.cases.filing import file_alerts
-from tallystick.services.books.database import open_database
-from tallystick.services.books.erasure import erase_subject, load_subject_data
-from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.store import (
-    notes,
-    payment_references,
-    screening_hits,
-    screening_lists,
-)
+from tallystick.services.books.compliance.cases.filing import file_alerts
+from tallystick.services.books.compliance.screening import hits as screening_hits
+from tallystick.services.books.compliance.screening import lists as screening_lists
+from tallystick.services.books.database.connections import open_database
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.store import notes, payment_references
+from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.personal_data.identifiers import account_mark, name_mark

@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from tallystick.services.books.api.status_handlers import next_business_day_ms
+from tallystick.services.books.app.status_handlers import next_business_day_ms
 
 ZURICH = ZoneInfo("Europe/Zurich")
 

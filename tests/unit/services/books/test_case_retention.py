@@ -5,22 +5,27 @@ from datetime import date
 import pytest
 from sqlalchemy import text
 
+from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.cli.personal_data.report import format_subject_data, subject_data_to_json
-from tallystick.cli.record_kinds import KINDS
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books import key_reconciliation
-from tallystick.services.books.case_views import CaseOutcome
-from tallystick.services.books.cases.actions import CaseAction, CaseChange, change_case, open_case
-from tallystick.services.books.cases.filing import file_alerts
-from tallystick.services.books.erasure import (
+from tallystick.services.books.backup import key_reconciliation
+from tallystick.services.books.compliance.alerts.store import raise_alerts
+from tallystick.services.books.compliance.cases.access_log_queries import verify_log
+from tallystick.services.books.compliance.cases.actions import (
+    CaseAction,
+    CaseChange,
+    change_case,
+    open_case,
+)
+from tallystick.services.books.compliance.cases.filing import file_alerts
+from tallystick.services.books.compliance.cases.queries import load_case_file
+from tallystick.services.books.compliance.cases.views import CaseOutcome
+from tallystick.services.books.people.erasure import (
     erase_subject,
     find_confidential_obstacles,
     load_subject_data,
 )
-from tallystick.services.books.person_separation import separate_person
-from tallystick.services.books.queries.access_log import verify_log
-from tallystick.services.books.queries.cases import load_case_file
-from tallystick.services.books.store.alerts import raise_alerts
+from tallystick.services.books.people.person_separation import separate_person
 from tallystick.services.personal_data.identifiers import account_mark
 from tests.books.investigated import ANNA, LISTED_NAME, build_mule_scenario
 from tests.books.keys import share_one_key

@@ -7,19 +7,24 @@ import pytest
 from sqlalchemy import text
 
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.case_views import CaseOutcome
-from tallystick.services.books.cases import filing
-from tallystick.services.books.cases.actions import TEXT_MAX, CaseChange, change_case, open_case
-from tallystick.services.books.cases.actions import CaseAction as Do
-from tallystick.services.books.cases.filing import file_alerts
-from tallystick.services.books.fraud_dispositions import record_disposition
-from tallystick.services.books.queries.access_log import verify_log
-from tallystick.services.books.queries.cases import CaseQuery, list_cases, load_case_file
-from tallystick.services.books.queries.review_statistics import compute_review_statistics
-from tallystick.services.books.rebuild import rebuild_tables
-from tallystick.services.books.store.alerts import AlertSource, raise_alerts
-from tallystick.services.books.store.screening_hits import load_hits
-from tallystick.services.books.visibility import ComplianceDetail, Viewer
+from tallystick.services.books.compliance.alerts.store import AlertSource, raise_alerts
+from tallystick.services.books.compliance.cases import filing
+from tallystick.services.books.compliance.cases.access_log_queries import verify_log
+from tallystick.services.books.compliance.cases.actions import (
+    TEXT_MAX,
+    CaseChange,
+    change_case,
+    open_case,
+)
+from tallystick.services.books.compliance.cases.actions import CaseAction as Do
+from tallystick.services.books.compliance.cases.filing import file_alerts
+from tallystick.services.books.compliance.cases.queries import CaseQuery, list_cases, load_case_file
+from tallystick.services.books.compliance.cases.views import CaseOutcome
+from tallystick.services.books.compliance.fraud_alerts.dispositions import record_disposition
+from tallystick.services.books.compliance.screening.hits import load_hits
+from tallystick.services.books.database.visibility import ComplianceDetail, Viewer
+from tallystick.services.books.index.rebuild import rebuild_tables
+from tallystick.services.books.supervision.queries import compute_review_statistics
 from tests.books.investigated import ANNA, BIRCH_OFFICER, DAY_MS, LISTED_NAME, build_mule_scenario
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, load_books
 from tests.books.noticed import MANY_PAYERS, build_fraud_alert_scenario
@@ -83,7 +88,7 @@ async def test_alerts_are_filed_once_per_bank_and_customer(books, monkeypatch):
 
 async def test_accounts_of_one_customer_share_case(books, monkeypatch):
     accounts = STORY.mule.account, STORY.other.account
-    for module in ("cases.filing", "queries.cases"):
+    for module in ("compliance.cases.filing", "compliance.cases.queries"):
         monkeypatch.setattr(
             f"tallystick.services.books.{module}.customer_accounts", lambda *_: accounts
         )

@@ -7,7 +7,10 @@ from hashlib import sha256
 import pytest
 
 from tallystick.network.wire.genesis import genesis_hash
-from tallystick.services.books.cases.export_verification import receipt_path, verify_export
+from tallystick.services.books.compliance.cases.export_verification import (
+    receipt_path,
+    verify_export,
+)
 from tests.books.settlement import shared_settlement_scenario
 from tests.books.stage import BooksHarness
 

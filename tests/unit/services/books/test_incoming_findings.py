@@ -14,13 +14,13 @@ from tallystick.network.wire.transactions import NO_ACCOUNT
 from tallystick.network.wire.transactions.controls import LimitSet
 from tallystick.node.core.sync import block_ranges
 from tallystick.node.core.sync.ledger_reader import LedgerReader
-from tallystick.services.books.api.control_schemas import IncomingFindings
-from tallystick.services.books.queries.incoming_findings import list_incoming_findings
+from tallystick.services.books.compliance.controls.incoming_findings import list_incoming_findings
+from tallystick.services.books.compliance.controls.schemas import IncomingFindings
+from tallystick.services.books.database.shard import record_shard
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.versions import ControlQuery
-from tallystick.services.books.shard import record_shard
 from tallystick.services.books.sync.incoming_collector import RETRY_MS, IncomingCollector
 from tallystick.services.books.sync.node_client import NoAnswer
-from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, load_books
 from tests.books.settlement import SettlementScenario
 from tests.books.visitor import PageClient, PagesHarness

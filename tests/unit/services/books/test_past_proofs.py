@@ -7,13 +7,16 @@ import pytest
 from tallystick.network.proofs.statement_file import compute_asset_totals
 from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.database import Database
-from tallystick.services.books.historical_proofs import jobs
-from tallystick.services.books.historical_proofs.jobs import add_proof_job, find_proof_job
-from tallystick.services.books.historical_proofs.replay import generate_proofs
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import fetch_statement_totals
-from tallystick.services.books.statement_proofs import build_proven_statement
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.statements.historical_proofs import jobs
+from tallystick.services.books.statements.historical_proofs.jobs import (
+    add_proof_job,
+    find_proof_job,
+)
+from tallystick.services.books.statements.historical_proofs.replay import generate_proofs
+from tallystick.services.books.statements.proofs import build_proven_statement
 from tallystick.wallet.history.receipt_checks import check_period
 from tests.books.ledgers import ALDER, FakeLedger, load_books
 from tests.unit.network.proofs.test_statement_verifier import get_fixture
@@ -80,7 +83,8 @@ async def test_divergent_replay_fails_proof_job(
     await load_books(database, town)
     await database.write_durably(add_proof_job, alice.account, 1, 2)
     monkeypatch.setattr(
-        "tallystick.services.books.historical_proofs.replay.compute_link", lambda *_: b"another"
+        "tallystick.services.books.statements.historical_proofs.replay.compute_link",
+        lambda *_: b"another",
     )
     with pytest.raises(OperationalError, match="block 1 with this release does not reproduce"):
         await generate_proofs(database, town.genesis)

@@ -6,13 +6,13 @@ from itertools import count
 
 import pytest
 
+from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.cli.personal_data.report import subject_data_to_json
-from tallystick.cli.record_kinds import KINDS
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books import payee_directory, person_separation
-from tallystick.services.books.erasure import erase_subject, load_subject_data
-from tallystick.services.books.store import notes, payment_references
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.database.store import notes, payment_references
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.people import payee_directory, person_separation
+from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.books.webhooks import subscriptions
 from tallystick.services.personal_data import person_keys
 from tallystick.services.personal_data.identifiers import account_mark, iban_mark

@@ -6,8 +6,8 @@ import pytest
 
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.network_check import WrongNetwork
-from tallystick.services.books.reader import retry_until_success
+from tallystick.services.books.app.reader import retry_until_success
+from tallystick.services.books.database.network_check import WrongNetwork
 
 
 async def test_temporary_errors_are_reported_and_retried() -> None:

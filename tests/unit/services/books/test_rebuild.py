@@ -9,19 +9,19 @@ import pytest
 from sqlalchemy import Connection, inspect, select, update
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books import rebuild as rebuilding
-from tallystick.services.books.block_store.block_ranges import store_ranges
-from tallystick.services.books.certified_block import VerifiedRange
-from tallystick.services.books.database import Database, open_database
-from tallystick.services.books.projection.block_writer import BlockWriter
-from tallystick.services.books.projection.table_generations import (
+from tallystick.services.books.database.connections import Database, open_database
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.tables import FORMAT, GENERATIONS
+from tallystick.services.books.index import rebuild as rebuilding
+from tallystick.services.books.index.block_store.block_ranges import store_ranges
+from tallystick.services.books.index.certified_block import VerifiedRange
+from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.books.index.projection.table_generations import (
     initialize_books,
     read_generation_state,
 )
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.rebuild import rebuild_if_outdated, rebuild_tables
+from tallystick.services.books.index.rebuild import rebuild_if_outdated, rebuild_tables
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
-from tallystick.services.books.tables import FORMAT, GENERATIONS
 from tests.books.ledgers import FakeLedger, build_random_ledger
 from tests.books.postgres import Server
 from tests.books.runs import iter_encoded_ranges

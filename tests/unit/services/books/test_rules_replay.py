@@ -21,10 +21,10 @@ from tallystick.network.proofs.governance_records import Limit, limits_in_force
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NewLimit
-from tallystick.services.books.certified_block import Block
-from tallystick.services.books.database import Database
-from tallystick.services.books.store import payment_references
-from tallystick.services.books.tables import GENERATIONS
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.store import payment_references
+from tallystick.services.books.database.tables import GENERATIONS
+from tallystick.services.books.index.certified_block import Block
 from tallystick.services.personal_data.vault import Vault
 from tests.books.ledgers import (
     ALDER,
@@ -97,7 +97,7 @@ def make_busy_ledger(seed: int, cap: int = CAP_MINOR, rolling: int = ROLLING_MIN
 
 
 def list_transfer_reasons(ledger: FakeLedger) -> list[int]:
-    from tallystick.services.books.projection.decoded_transactions import (
+    from tallystick.services.books.index.projection.decoded_transactions import (
         TRANSFER,
         decode_with_outcomes,
     )

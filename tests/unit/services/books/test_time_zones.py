@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from tallystick.services.books.time_zones import load_time_zone
+from tallystick.services.books.database.time_zones import load_time_zone
 
 
 @pytest.fixture

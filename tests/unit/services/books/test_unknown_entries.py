@@ -19,17 +19,17 @@ from tallystick.network.wire.errors import InvariantError
 from tallystick.services.books.api import schemas
 from tallystick.services.books.api.events import StreamSubscription, encode_event_page
 from tallystick.services.books.api.serializers import payment_document
-from tallystick.services.books.api.statement_rows import COLUMNS, StatementHead, iter_statement_rows
-from tallystick.services.books.api.webhook_events import LedgerEvents
-from tallystick.services.books.cursor import Place
-from tallystick.services.books.database import Database
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.time_zones import load_time_zone
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
 from tallystick.services.books.queries import PaymentQuery, history
 from tallystick.services.books.queries.payments import get_payment
-from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.time_zones import load_time_zone
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.statements.rows import COLUMNS, StatementHead, iter_statement_rows
+from tallystick.services.books.webhooks.events import LedgerEvents
 from tallystick.services.books.webhooks.subscriptions import Webhook
 from tallystick.services.fraud.payment_source import BEFORE_ALL, fetch_payments_after
 from tallystick.services.iso.account_reports import Reporter, ReportFile

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner, Result
 
-from tallystick.cli.fraud import fraud_app
+from tallystick.cli.fraud.commands import fraud_app
 from tallystick.services.fraud.config import load_config
 from tallystick.wallet.keys.signers import LocalSigner
 

@@ -6,9 +6,12 @@ import pytest
 from sqlalchemy import delete, select
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.store.alert_tables import ALERTS
-from tallystick.services.books.store.fraud_dispositions import DispositionRecord, store_disposition
-from tallystick.services.books.store.fraud_tables import STRETCHES
+from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.database.store.fraud_dispositions import (
+    DispositionRecord,
+    store_disposition,
+)
+from tallystick.services.books.database.store.fraud_tables import STRETCHES
 from tallystick.services.fraud import service
 from tallystick.services.fraud.config import FraudConfig, MonitoredBank
 from tallystick.services.fraud.feature_settings import FeatureSettings

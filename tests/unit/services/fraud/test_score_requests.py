@@ -19,7 +19,7 @@ from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.node.api.fraud_client import ScoredSubmitter
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
-from tallystick.services.books.database import open_database
+from tallystick.services.books.database.connections import open_database
 from tallystick.services.fraud import score_requests
 from tallystick.services.fraud.attestations import SCORE_VALIDITY_MS
 from tallystick.services.fraud.features import PaymentHistory

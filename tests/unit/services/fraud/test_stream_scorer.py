@@ -12,8 +12,8 @@ from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.transactions import NewAsset
-from tallystick.services.books.queries.fraud_alerts import read_last_health_report
-from tallystick.services.books.store.fraud_tables import NOTICES, STRETCHES
+from tallystick.services.books.compliance.fraud_alerts.queries import read_last_health_report
+from tallystick.services.books.database.store.fraud_tables import NOTICES, STRETCHES
 from tallystick.services.fraud import score_recorder, service, stream_scorer
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.fraud.model_approval import LOG_FILE, DecisionLogReader, record_decision

@@ -10,7 +10,7 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Instruction, Leg
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.network.wire.transactions.queues import BusinessDay, SetCalendar, date_to_number
-from tallystick.services.books.cursor import Place
+from tallystick.services.books.database.cursor import Place
 from tallystick.services.books.queries.periods import local_date
 from tallystick.services.iso.account_reports import Reporter
 from tallystick.services.iso.notifications import Notifier

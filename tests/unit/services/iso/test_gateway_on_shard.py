@@ -9,9 +9,9 @@ import pytest
 from tallystick.network.iso20022.camt_writer import STATEMENT
 from tallystick.network.proofs.receipts import OUTCOME
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.cursor import Place
-from tallystick.services.books.database import open_database
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.connections import open_database
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.account_reports import Reporter, ReportFile
 from tallystick.services.iso.interbank.message_proofs import prove
 from tallystick.services.iso.notifications import Notifier

@@ -5,7 +5,7 @@ from pathlib import Path
 from lxml import etree
 
 from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT, NOTIFICATION
-from tallystick.services.books.cursor import Place
+from tallystick.services.books.database.cursor import Place
 from tallystick.services.iso.account_reports import Reporter, ReportFile
 from tallystick.services.iso.notifications import Notifier
 from tallystick.services.iso.outbox import FolderOutbox

@@ -15,8 +15,8 @@ from lxml import etree
 
 from tallystick.network.iso20022.status_writer import RespondingBank
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.cursor import Place
-from tallystick.services.books.time_zones import UTC
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.time_zones import UTC
 from tallystick.services.iso.account_reports import Reporter, ReportFile
 from tallystick.services.iso.interbank.atomic_folder import STAGING_DIR, AtomicFolder
 from tallystick.services.iso.notifications import Notifier

@@ -9,10 +9,10 @@ import typer
 from lxml import etree
 from typer.testing import CliRunner
 
-from tallystick.cli import report_account
+from tallystick.cli.operator_commands import report_account
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.services.books.database import open_database
-from tallystick.services.books.time_zones import load_time_zone
+from tallystick.services.books.database.connections import open_database
+from tallystick.services.books.database.time_zones import load_time_zone
 from tests.books.ledgers import ALDER, load_books
 from tests.books.lively import build_statement_scenario, get_open_day, list_closed_days
 

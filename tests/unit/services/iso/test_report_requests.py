@@ -10,7 +10,7 @@ from lxml import etree
 from tallystick.network.iso20022.messages import NAMESPACE
 from tallystick.network.iso20022.status_writer import RespondingBank
 from tallystick.network.iso20022.values import Account
-from tallystick.services.books.time_zones import load_time_zone
+from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.iso.account_reports import Reporter
 from tallystick.services.iso.report_entries import NoReportData
 from tallystick.services.iso.report_requests import DAYS_MAX, generate_requested_reports

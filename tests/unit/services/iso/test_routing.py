@@ -7,7 +7,7 @@ import pytest
 
 from tallystick.network.iso20022.messages import iter_messages
 from tallystick.network.iso20022.values import Agent
-from tallystick.services.books.database import open_database
+from tallystick.services.books.database.connections import open_database
 from tallystick.services.iso.message_ids import derive_message_key
 from tallystick.services.iso.payment_routes import Route
 from tallystick.services.iso.routing import DirectoryRouter

@@ -2,9 +2,9 @@
 
 from types import SimpleNamespace
 
-from tallystick.services.books import person_separation
-from tallystick.services.books.database import open_database
-from tallystick.services.books.erasure import erase_subject
+from tallystick.services.books.database.connections import open_database
+from tallystick.services.books.people import person_separation
+from tallystick.services.books.people.erasure import erase_subject
 from tallystick.services.iso.personal_records import GATEWAY_RECORDS
 from tallystick.services.personal_data.identifiers import iban_mark
 from tallystick.services.personal_data.record_kinds import DataSubject

@@ -11,8 +11,8 @@ import pytest
 from sqlalchemy import delete
 
 from tallystick.network.wire.errors import InvariantError, OperationalError
-from tallystick.services.books.database import open_database
-from tallystick.services.books.store.migration_runner import migrate
+from tallystick.services.books.database.connections import open_database
+from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.personal_data.identifiers import (
     account_mark,
     iban_mark,

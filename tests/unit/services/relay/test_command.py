@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from tallystick.cli import relay
+from tallystick.cli.relay import commands as relay
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.relay.cloud_events import EVENT_TYPE
 from tests.books.ledgers import make_test_genesis

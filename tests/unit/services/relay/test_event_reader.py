@@ -6,10 +6,10 @@ import msgspec
 import pytest
 
 from tallystick.services.books.api.serializers import event_document
-from tallystick.services.books.cursor import Place
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.visibility import AML_REJECTION_REASONS, Viewer
 from tallystick.services.books.queries import PaymentQuery as Question
 from tallystick.services.books.queries import list_entries
-from tallystick.services.books.visibility import AML_REJECTION_REASONS, Viewer
 from tallystick.services.relay.cloud_events import Event
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger, build_random_ledger

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.cursor import INDEX_MAX, Place
-from tallystick.services.books.view_models import AsOf
+from tallystick.services.books.database.cursor import INDEX_MAX, Place
+from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.relay.checkpoint import Position, RelayIdentity, TopicState
 from tallystick.services.relay.cloud_events import Entry, Event, Message
 from tallystick.services.relay.errors import KafkaUnavailable, RelayMisconfigured, RelayReplaced

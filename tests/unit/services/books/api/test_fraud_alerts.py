@@ -6,8 +6,12 @@ import json
 
 import pytest
 
-from tallystick.services.books.api.fraud_alerts import OneNotice, PageOfNotices, Verdict
-from tallystick.services.books.store.fraud_tables import DriftedFeature
+from tallystick.services.books.compliance.fraud_alerts.routes import (
+    OneNotice,
+    PageOfNotices,
+    Verdict,
+)
+from tallystick.services.books.database.store.fraud_tables import DriftedFeature
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.noticed import MODEL, NEW_PAYEES, build_fraud_alert_scenario
 from tests.books.stage import BooksHarness

@@ -7,8 +7,8 @@ from typing import Any
 
 from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES, KIND_BY_NUMBER
 from tallystick.server.http.openapi import build_openapi_document
-from tallystick.services.books.api.app import HANDLERS
-from tallystick.services.books.api.routes import ABOUT, ROUTES
+from tallystick.services.books.app.api import HANDLERS
+from tallystick.services.books.app.routes import ABOUT, ROUTES
 
 DOCUMENT = build_openapi_document(ROUTES, "1", ABOUT)
 

@@ -7,16 +7,16 @@ from dataclasses import replace
 
 import pytest
 
+from tallystick.cli.account.history import _format_pending_event
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.services.books.api.webhook_events import LedgerEvents
-from tallystick.services.books.cursor import Place
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.pending_events import EVENT_KINDS
-from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.webhooks import subscriptions
+from tallystick.services.books.webhooks.events import LedgerEvents
 from tallystick.services.relay.cloud_events import common_headers, encode_event
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tallystick.wallet.blocking import BlockingWallet
-from tallystick.wallet.cli.history import _format_pending_event
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Untrusted
 from tallystick.wallet.history.pending_events import _verify_event

@@ -4,9 +4,9 @@ from pathlib import Path
 
 from tallystick.services.books.api.schemas import Line, Payment
 from tallystick.services.books.api.serializers import event_document, json_text, payment_document
-from tallystick.services.books.database import open_database
+from tallystick.services.books.database.connections import open_database
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import PaymentQuery, list_entries, payments
-from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import build_everyday_scenario, load_books
 
 

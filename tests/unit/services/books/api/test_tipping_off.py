@@ -9,12 +9,14 @@ import pytest
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import NO_ACCOUNT
 from tallystick.network.wire.transactions.controls import LimitSet
-from tallystick.services.books.api import control_schemas, pending, schemas
+from tallystick.services.books.api import schemas
 from tallystick.services.books.api.events import StreamSubscription, encode_event_page
-from tallystick.services.books.api.webhook_events import LedgerEvents
-from tallystick.services.books.cursor import Place
+from tallystick.services.books.compliance.controls import schemas as control_schemas
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.payments.pending import routes as pending
 from tallystick.services.books.queries.pending_events import EVENT_KINDS
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.webhooks.events import LedgerEvents
 from tallystick.services.books.webhooks.subscriptions import Webhook
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL

@@ -10,7 +10,7 @@ import pytest
 import trustme
 from aiohttp import web
 
-from tallystick.services.books.cursor import parse_position
+from tallystick.services.books.database.cursor import parse_position
 from tallystick.services.books.webhooks import delivery, subscriptions
 from tests.books.ledgers import build_everyday_scenario
 from tests.books.stage import BooksHarness

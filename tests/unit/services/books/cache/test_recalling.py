@@ -8,11 +8,15 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cache.local_cache import QueryCache
-from tallystick.services.books.cursor import Place
-from tallystick.services.books.database import Database
-from tallystick.services.books.projection.block_writer import BlockWriter
-from tallystick.services.books.projection.table_generations import initialize_books
+from tallystick.services.books.database.cache.local_cache import QueryCache
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.store import payment_references
+from tallystick.services.books.database.store.migration_runner import migrate
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.queries import (
     PaymentQuery,
     fetch_statement_totals,
@@ -21,10 +25,6 @@ from tallystick.services.books.queries import (
     payments,
     read_balances,
 )
-from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.store import payment_references
-from tallystick.services.books.store.migration_runner import migrate
-from tallystick.services.books.visibility import Viewer
 from tallystick.services.personal_data.vault import Vault
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, AccountHolder, FakeLedger, build_random_ledger
 

@@ -3,9 +3,9 @@
 import pytest
 from sqlalchemy import select
 
-from tallystick.services.books.cursor import last_position_in
-from tallystick.services.books.database import Database
-from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.cursor import last_position_in
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tests.books.ledgers import build_random_ledger, load_books
 
 

@@ -8,15 +8,15 @@ from sqlalchemy import Connection, select
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import account_id
-from tallystick.services.books.database import Database
-from tallystick.services.books.projection.address_index import derive_address
-from tallystick.services.books.projection.block_writer import BlockWriter, ConcurrentWriter
-from tallystick.services.books.projection.table_generations import (
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.tables import CHUNK_ENTRIES
+from tallystick.services.books.index.projection.address_index import derive_address
+from tallystick.services.books.index.projection.block_writer import BlockWriter, ConcurrentWriter
+from tallystick.services.books.index.projection.table_generations import (
     initialize_books,
     read_generation_state,
 )
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.tables import CHUNK_ENTRIES
 from tests.books.ledgers import (
     ALDER,
     BIRCH,

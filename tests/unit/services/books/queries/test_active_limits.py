@@ -9,17 +9,17 @@ from tallystick.network.proofs.governance_records import (
 )
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import NewAsset, NewLimit, NewTier
-from tallystick.services.books.database import Database
-from tallystick.services.books.projection.block_writer import BlockWriter
-from tallystick.services.books.projection.table_generations import create_generation
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.tables import define_generation_tables
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.books.index.projection.table_generations import create_generation
 from tallystick.services.books.queries import (
     get_current_limits,
     get_limit_usage,
     list_accounts,
     list_asset_codes,
 )
-from tallystick.services.books.tables import define_generation_tables
-from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, AccountHolder, FakeLedger, load_books
 
 SUPERVISOR = Viewer("supervisor", everything=True)

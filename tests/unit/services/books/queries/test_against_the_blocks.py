@@ -15,7 +15,9 @@ from tallystick.network.proofs.receipts import OUTCOME, Outcome, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Issue, Transfer
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.books.cursor import Place
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.view_models import Line
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import (
     PaymentQuery,
     fetch_balance_curve,
@@ -27,8 +29,6 @@ from tallystick.services.books.queries import (
     payments,
     read_balances,
 )
-from tallystick.services.books.view_models import Line
-from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger, build_random_ledger
 from tests.unit.services.books.queries.conftest import RunQuery
 

@@ -12,9 +12,12 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import Assessment, LimitSet
-from tallystick.services.books.api.controls import _decode_change, _serialize_difference
-from tallystick.services.books.queries.limit_replay import replay_change
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.compliance.controls.limit_replay import replay_change
+from tallystick.services.books.compliance.controls.routes import (
+    _decode_change,
+    _serialize_difference,
+)
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.wallet.core.replay_report import result_lines
 from tests.books.ledgers import ALDER, CAP_MINOR, CENTRAL, load_books
 from tests.books.settlement import SettlementScenario

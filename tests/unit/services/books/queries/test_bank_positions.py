@@ -7,6 +7,8 @@ import pytest
 
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books import queries
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import (
     AccountQuery,
     account_balances,
@@ -17,8 +19,6 @@ from tallystick.services.books.queries import (
     read_balances,
     snapshot_as_of,
 )
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import (
     ALDER,
     BIRCH,

@@ -12,6 +12,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import (
     count_rejections,
     find_accounts_near_limit,
@@ -20,7 +21,6 @@ from tallystick.services.books.queries import (
     list_bank_flows,
     list_throughput,
 )
-from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import (
     ALDER,
     BIRCH,

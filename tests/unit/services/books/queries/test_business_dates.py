@@ -9,8 +9,11 @@ from msgspec.structs import replace
 
 from tallystick.network.proofs.business_calendar import NO_CALENDAR
 from tallystick.network.wire.transactions.queues import date_from_number
-from tallystick.services.books.projection.block_writer import BlockWriter
-from tallystick.services.books.projection.table_generations import initialize_books
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.time_zones import UTC
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.queries import PaymentQuery, period_of
 from tallystick.services.books.queries.business_dates import (
     business_days,
@@ -18,15 +21,12 @@ from tallystick.services.books.queries.business_dates import (
     get_business_period,
     load_current_calendar,
 )
-from tallystick.services.books.queries.statement_periods import (
+from tallystick.services.books.statements.periods import (
     fetch_period_lines,
     fetch_period_totals,
     resolve_statement_period,
 )
-from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.statement_proofs import resolve_proof_heights
-from tallystick.services.books.time_zones import UTC
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.statements.proofs import resolve_proof_heights
 from tests.books.ledgers import ALDER, CEDAR, FakeLedger
 from tests.books.queues import (
     MILLION,

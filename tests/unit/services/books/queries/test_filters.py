@@ -7,9 +7,9 @@ import pytest
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.view_models import AsOf, Page
 from tallystick.services.books.queries import LIMIT_MAX, PaymentQuery
-from tallystick.services.books.view_models import AsOf, Page
 
 
 @pytest.mark.parametrize(

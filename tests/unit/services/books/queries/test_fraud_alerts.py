@@ -8,10 +8,9 @@ from sqlalchemy import update
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books import queries
-from tallystick.services.books.fraud_dispositions import record_disposition
-from tallystick.services.books.fraud_views import Verdict
-from tallystick.services.books.queries import fraud_alerts as questions
-from tallystick.services.books.queries.fraud_alerts import (
+from tallystick.services.books.compliance.fraud_alerts import queries as questions
+from tallystick.services.books.compliance.fraud_alerts.dispositions import record_disposition
+from tallystick.services.books.compliance.fraud_alerts.queries import (
     BEHIND_AFTER_MS,
     REDACTED_REASON,
     UNRESPONSIVE_AFTER_MS,
@@ -22,9 +21,20 @@ from tallystick.services.books.queries.fraud_alerts import (
     notices,
     require_fraud_alert,
 )
-from tallystick.services.books.store.fraud_dispositions import list_dispositions
-from tallystick.services.books.store.fraud_tables import HEALTH, NOTICES, SUPERVISOR, VERDICTS
-from tallystick.services.books.visibility import VISIBLE_DETAILS, PaymentDetail, Viewer, ViewerSide
+from tallystick.services.books.compliance.fraud_alerts.views import Verdict
+from tallystick.services.books.database.store.fraud_dispositions import list_dispositions
+from tallystick.services.books.database.store.fraud_tables import (
+    HEALTH,
+    NOTICES,
+    SUPERVISOR,
+    VERDICTS,
+)
+from tallystick.services.books.database.visibility import (
+    VISIBLE_DETAILS,
+    PaymentDetail,
+    Viewer,
+    ViewerSide,
+)
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.noticed import (
     AMOUNT,

@@ -8,6 +8,9 @@ from tallystick.network.proofs.governance_records import latest_limits, setting_
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions import NewAsset, NewLimit, NewRole, NewTier
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import ChangeKind
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import (
     ChangeQuery,
     find_accounts_near_limit,
@@ -19,9 +22,6 @@ from tallystick.services.books.queries import (
     list_governance_changes,
     snapshot_as_of,
 )
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.view_models import ChangeKind
-from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, CENTRAL, AccountHolder, FakeLedger
 from tests.unit.services.books.queries.conftest import RunQuery
 

@@ -17,28 +17,28 @@ from tallystick.network.wire.transactions import NO_ACCOUNT
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet, Period
 from tallystick.services.books import queries
-from tallystick.services.books.block_store.receipts import build_receipt_at
-from tallystick.services.books.cache.local_cache import QueryCache
-from tallystick.services.books.cursor import Place
-from tallystick.services.books.projection.block_writer import BlockWriter
-from tallystick.services.books.projection.table_generations import initialize_books
-from tallystick.services.books.queries import PaymentQuery
-from tallystick.services.books.queries.customers import find_customer
-from tallystick.services.books.queries.holds import waiting
-from tallystick.services.books.queries.limit_findings import describe_limit_finding
-from tallystick.services.books.queries.limit_replay import replay_change
-from tallystick.services.books.queries.name_lookup import lookup_account_number
-from tallystick.services.books.queries.payment_refs import list_refunds
-from tallystick.services.books.queries.pending import PendingQuery, list_pending_payments
-from tallystick.services.books.queries.restrictions import (
+from tallystick.services.books.compliance.controls.limit_replay import replay_change
+from tallystick.services.books.compliance.holds.queries import waiting
+from tallystick.services.books.compliance.restrictions.customers import find_customer
+from tallystick.services.books.compliance.restrictions.queries import (
     count_restrictions_by_bank,
     list_active_restrictions,
     list_restriction_history,
 )
+from tallystick.services.books.database.cache.local_cache import QueryCache
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.block_store.receipts import build_receipt_at
+from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.books.index.projection.table_generations import initialize_books
+from tallystick.services.books.queries import PaymentQuery
+from tallystick.services.books.queries.limit_findings import describe_limit_finding
+from tallystick.services.books.queries.name_lookup import lookup_account_number
+from tallystick.services.books.queries.payment_refs import list_refunds
+from tallystick.services.books.queries.pending import PendingQuery, list_pending_payments
 from tallystick.services.books.queries.turnover import compute_turnover
 from tallystick.services.books.queries.versions import ControlQuery
-from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.visibility import Viewer
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.payment_source import BEFORE_ALL, fetch_payments_after
 from tallystick.services.relay.event_reader import EventFilter, read_events_after

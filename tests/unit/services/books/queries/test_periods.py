@@ -9,8 +9,8 @@ import pytest
 from tallystick.network.wire.date_periods import parse_period
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import fetch_statement_totals, find_height_at, period_of
-from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER, FakeLedger
 from tests.unit.services.books.queries.conftest import RunQuery
 

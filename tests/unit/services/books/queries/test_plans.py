@@ -13,11 +13,11 @@ from sqlalchemy import Connection, event, select, text
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books import queries
-from tallystick.services.books.cursor import Place
-from tallystick.services.books.markers import MarkerFilter
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.markers import MarkerFilter
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import PaymentQuery
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import (
     ALDER,
     BIRCH,

@@ -10,17 +10,18 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NewRole
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.services.books import queries, statement_proofs
+from tallystick.services.books import queries
 from tallystick.services.books.api.events import read_events_after
-from tallystick.services.books.cursor import Place
-from tallystick.services.books.projection.block_writer import BlockWriter
-from tallystick.services.books.projection.table_generations import initialize_books
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.time_zones import UTC
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.queries import PaymentQuery
-from tallystick.services.books.queries.liquidity import get_bank_liquidity, list_gridlocks
-from tallystick.services.books.queries.queues import find_queued_payment, get_bank_queue
-from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.time_zones import UTC
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.statements import proofs as statement_proofs
+from tallystick.services.books.treasury.queues.liquidity import get_bank_liquidity, list_gridlocks
+from tallystick.services.books.treasury.queues.queries import find_queued_payment, get_bank_queue
 from tallystick.services.relay import event_reader
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, FakeLedger, load_books
 from tests.books.queues import MILLION, build_queue_scenario, january_time_ms, shared_queue_scenario

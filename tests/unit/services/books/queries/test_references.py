@@ -8,7 +8,9 @@ from sqlalchemy import Connection
 from tallystick.network.proofs.payment_details import id_from_reference, id_from_uetr
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.store import payment_references
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import (
     PaymentQuery,
     get_payment,
@@ -16,8 +18,6 @@ from tallystick.services.books.queries import (
     list_entries,
     payments,
 )
-from tallystick.services.books.store import payment_references
-from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER, BIRCH, AccountHolder, FakeLedger
 from tests.unit.services.books.queries.conftest import PopulatedBooks, RunQuery
 

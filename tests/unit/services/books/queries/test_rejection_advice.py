@@ -7,6 +7,7 @@ from tallystick.contracts.aml.rules.per_payment import R01, PaymentCap, check_pa
 from tallystick.contracts.aml.rules.rolling_total import R04, RollingTotal, check_rolling_total
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.database.view_models import Asset
 from tallystick.services.books.queries import rejection_advice
 from tallystick.services.books.queries.rejection_advice import (
     Advice,
@@ -15,7 +16,6 @@ from tallystick.services.books.queries.rejection_advice import (
     get_rejection_advice,
     most_severe_finding,
 )
-from tallystick.services.books.view_models import Asset
 
 USD, YEN = Asset("USD", 2), Asset("JPY", 0)
 

@@ -6,8 +6,10 @@ from random import Random
 
 import pytest
 
-from tallystick.services.books.cursor import Place
-from tallystick.services.books.projection import block_writer, row_builder
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.projection import block_writer, row_builder
 from tallystick.services.books.queries import (
     fetch_balance_curve,
     fetch_statement_totals,
@@ -15,8 +17,6 @@ from tallystick.services.books.queries import (
 )
 from tallystick.services.books.queries.index_scan import PositionSpan
 from tallystick.services.books.queries.running_totals import find_lowest_balance, sample_balances
-from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import FakeLedger, build_random_ledger
 from tests.unit.services.books.queries.conftest import RunQuery
 

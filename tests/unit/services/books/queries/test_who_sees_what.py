@@ -12,7 +12,14 @@ import pytest
 from tallystick.network.proofs.receipts import OUTCOME, Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
-from tallystick.services.books.cursor import Place
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.visibility import (
+    AML_REJECTION_REASONS,
+    VISIBLE_DETAILS,
+    PaymentDetail,
+    Viewer,
+    ViewerSide,
+)
 from tallystick.services.books.queries import (
     PaymentQuery,
     count_rejections,
@@ -29,13 +36,6 @@ from tallystick.services.books.queries import (
     list_throughput,
     payments,
     read_balances,
-)
-from tallystick.services.books.visibility import (
-    AML_REJECTION_REASONS,
-    VISIBLE_DETAILS,
-    PaymentDetail,
-    Viewer,
-    ViewerSide,
 )
 from tests.books.keys import create_vault
 from tests.books.ledgers import (

@@ -21,14 +21,14 @@ from tallystick.network.wire.transactions.codec import decode_canonical, encode
 from tallystick.network.wire.transactions.controls import LimitSet
 from tallystick.server.http.route import Route
 from tallystick.services.books.api.events import read_events_after
-from tallystick.services.books.api.routes import ROUTES
 from tallystick.services.books.api.shard_routing import SHARD_INDEPENDENT_PATHS
-from tallystick.services.books.api.webhook_events import LedgerEvents
-from tallystick.services.books.cursor import Place
+from tallystick.services.books.app.pages import _AUTHENTICATED_PAGES
+from tallystick.services.books.app.routes import ROUTES
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.network_check import WrongShard
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
-from tallystick.services.books.network_check import WrongShard
-from tallystick.services.books.visibility import Viewer
-from tallystick.services.books.web.routes import _AUTHENTICATED_PAGES
+from tallystick.services.books.webhooks.events import LedgerEvents
 from tallystick.services.books.webhooks.subscriptions import Webhook
 from tallystick.services.fraud.payment_source import fetch_payers, fetch_payments_after
 from tallystick.services.relay import event_reader

@@ -12,27 +12,28 @@ from sqlalchemy import Connection, select
 from tallystick.network.proofs.merkle import Tree
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.hashing import leaf_hashes
-from tallystick.services.books import erasure, rebuild
-from tallystick.services.books.block_store.block_ranges import load_full_range, store_ranges
-from tallystick.services.books.block_store.pruned_tree import PrunedTree, gap_roots
-from tallystick.services.books.block_store.receipts import ReceiptBuilder
-from tallystick.services.books.cursor import decode_position
-from tallystick.services.books.database import Database, open_database
-from tallystick.services.books.historical_proofs.jobs import add_proof_job
-from tallystick.services.books.historical_proofs.replay import generate_proofs
-from tallystick.services.books.personal_records import find_received_payments
-from tallystick.services.books.projection.block_writer import BlockWriter
-from tallystick.services.books.projection.table_generations import initialize_books
-from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.shard import adopt_shard
-from tallystick.services.books.sharding.node_history import NodeHistory
-from tallystick.services.books.sharding.resharding import rebuild_for_shard
-from tallystick.services.books.statement_proofs import build_proven_statement
-from tallystick.services.books.store.migration_runner import migrate
+from tallystick.services.books.database.connections import Database, open_database
+from tallystick.services.books.database.cursor import decode_position
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.shard import adopt_shard
+from tallystick.services.books.database.store.migration_runner import migrate
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index import rebuild
+from tallystick.services.books.index.block_store.block_ranges import load_full_range, store_ranges
+from tallystick.services.books.index.block_store.pruned_tree import PrunedTree, gap_roots
+from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
+from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.books.index.projection.table_generations import initialize_books
+from tallystick.services.books.people import erasure
+from tallystick.services.books.people.personal_records import find_received_payments
+from tallystick.services.books.statements.historical_proofs.jobs import add_proof_job
+from tallystick.services.books.statements.historical_proofs.replay import generate_proofs
+from tallystick.services.books.statements.proofs import build_proven_statement
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
+from tallystick.services.books.sync.node_history import NodeHistory
 from tallystick.services.books.sync.node_selection import NodeSelector
 from tallystick.services.books.sync.reconciliation import BalanceReconciler
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.sync.resharding import rebuild_for_shard
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.runs import build_range_response, iter_encoded_ranges
 from tests.books.shards import shared_mixed_scenario

@@ -7,15 +7,15 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from tallystick.services.books.spreadsheets import xlsx_writer
-from tallystick.services.books.spreadsheets.cells import Amount, Column, TimestampCell
-from tallystick.services.books.spreadsheets.csv_writer import (
+from tallystick.services.books.api.spreadsheets import xlsx_writer
+from tallystick.services.books.api.spreadsheets.cells import Amount, Column, TimestampCell
+from tallystick.services.books.api.spreadsheets.csv_writer import (
     PLAIN,
     CsvStyle,
     choose_csv_style,
     format_csv,
 )
-from tallystick.services.books.spreadsheets.xlsx_writer import Workbook
+from tallystick.services.books.api.spreadsheets.xlsx_writer import Workbook
 from tallystick.wallet.tabular.spreadsheet_writer import escape_formulas
 from tests.books.workbooks import read_sheets
 

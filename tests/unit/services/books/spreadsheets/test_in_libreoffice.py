@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.services.books.store import payment_references
+from tallystick.services.books.database.store import payment_references
 from tests.books.ledgers import EverydayScenario, build_everyday_scenario
 from tests.books.visitor import PageClient, PagesHarness
 from tests.books.workbooks import GERMAN_CSV_FILTER, Cell, read_with_libreoffice

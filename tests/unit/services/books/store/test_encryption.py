@@ -7,10 +7,10 @@ from alembic import command
 from sqlalchemy import text
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database import open_database
-from tallystick.services.books.store import migration_runner, notes, payment_references
-from tallystick.services.books.store.migration_runner import migrate
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.database.connections import open_database
+from tallystick.services.books.database.store import migration_runner, notes, payment_references
+from tallystick.services.books.database.store.migration_runner import migrate
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.webhooks import subscriptions
 
 ALICE, BOB = b"a" * 20, b"b" * 20

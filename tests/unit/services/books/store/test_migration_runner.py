@@ -14,10 +14,10 @@ from sqlalchemy import insert, inspect, select, text
 
 import tallystick.services
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.store import migrations, notes
-from tallystick.services.books.store.migration_runner import VERSION_TABLE, migrate
-from tallystick.services.books.store.tables import NOTES, STORE_METADATA
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.database.store import migrations, notes
+from tallystick.services.books.database.store.migration_runner import VERSION_TABLE, migrate
+from tallystick.services.books.database.store.tables import NOTES, STORE_METADATA
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.iso.interbank.tables import PASSED
 from tallystick.services.iso.tables import ANSWERS, MESSAGES
 from tallystick.services.personal_data.payee_directory import PAYEES

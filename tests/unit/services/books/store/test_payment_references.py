@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.database import open_database
-from tallystick.services.books.store import payment_references
-from tallystick.services.books.store.migration_runner import migrate
+from tallystick.services.books.database.connections import open_database
+from tallystick.services.books.database.store import payment_references
+from tallystick.services.books.database.store.migration_runner import migrate
 
 ACCOUNT, OTHER, ID = bytes(20), b"o" * 20, b"i" * 32
 

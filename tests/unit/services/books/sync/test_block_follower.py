@@ -12,15 +12,15 @@ from sqlalchemy import Connection, func, select
 from tallystick.network.proofs.block_range import BlockRangeResponse
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.block_store.block_ranges import load_blocks_from
-from tallystick.services.books.database import Database
-from tallystick.services.books.projection.table_generations import initialize_books
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.tables import GENERATIONS, RECORDS, define_generation_tables
+from tallystick.services.books.index.block_store.block_ranges import load_blocks_from
+from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.services.books.sync.block_follower import BlockFollower
 from tallystick.services.books.sync.node_client import NoAnswer
 from tallystick.services.books.sync.node_selection import NodeSelector
 from tallystick.services.books.sync.progress import read_follower_progress
-from tallystick.services.books.tables import GENERATIONS, RECORDS, define_generation_tables
 from tests.books.ledgers import ALDER, FakeLedger, build_random_ledger, make_test_genesis
 from tests.books.runs import build_range_response
 

@@ -9,12 +9,12 @@ from sqlalchemy import Connection, select
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX
 from tallystick.node.core.sync.ledger_reader import LedgerReader
-from tallystick.services.books.account_proofs import (
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.index.account_proofs import (
     ACCOUNT_PROOFS,
     PROOF_INTERVAL_MS,
     enable_proofs,
 )
-from tallystick.services.books.database import Database
 from tallystick.services.books.sync.node_client import NoAnswer
 from tallystick.services.books.sync.proof_collector import ProofCollector
 from tests.books.ledgers import build_everyday_scenario, load_books

@@ -19,14 +19,18 @@ from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import Assessment, LimitSet, RestrictionFlag
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books import queries
-from tallystick.services.books.cases.filing import file_alerts
-from tallystick.services.books.queries.holds import waiting
-from tallystick.services.books.queries.past_assessments import PastAssessments
-from tallystick.services.books.queries.restrictions import list_active_restrictions
+from tallystick.services.books.compliance.cases.filing import file_alerts
+from tallystick.services.books.compliance.controls.pages import USAGE
+from tallystick.services.books.compliance.controls.past_assessments import PastAssessments
+from tallystick.services.books.compliance.holds.queries import waiting
+from tallystick.services.books.compliance.restrictions.queries import list_active_restrictions
+from tallystick.services.books.compliance.screening.hits import (
+    BlockedPayment,
+    ListMatch,
+    ScreenedParty,
+)
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.versions import ControlQuery
-from tallystick.services.books.store.screening_hits import BlockedPayment, ListMatch, ScreenedParty
-from tallystick.services.books.visibility import Viewer
-from tallystick.services.books.web.account_controls import USAGE
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tests.books.ledgers import ALDER, CENTRAL, load_books
 from tests.books.settlement import SCREENING_ROW

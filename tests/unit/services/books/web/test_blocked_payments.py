@@ -5,9 +5,9 @@ from collections.abc import Iterator
 import pytest
 
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.compliance import blocked_payments
+from tallystick.services.books.database.visibility import AML_REJECTION_REASONS
 from tallystick.services.books.queries import index_scan
-from tallystick.services.books.visibility import AML_REJECTION_REASONS
-from tallystick.services.books.web import blocked_payments
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, CEDAR, AccountHolder, FakeLedger
 from tests.books.visitor import PageClient, PageResponse, PagesHarness
 

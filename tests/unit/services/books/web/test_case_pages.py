@@ -10,12 +10,16 @@ from hashlib import sha256
 import pytest
 from typer.testing import CliRunner
 
-from tallystick.cli.cases import cases_app
+from tallystick.cli.cases.commands import cases_app
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.services.books.api import case_schemas, case_sheets
-from tallystick.services.books.cases.export_verification import read_export, verify_export
-from tallystick.services.books.store.alerts import raise_alerts
+from tallystick.services.books.compliance.alerts.store import raise_alerts
+from tallystick.services.books.compliance.cases import schemas as case_schemas
+from tallystick.services.books.compliance.cases import sheets as case_sheets
+from tallystick.services.books.compliance.cases.export_verification import (
+    read_export,
+    verify_export,
+)
 from tests.books.investigated import LISTED_NAME, THRESHOLD, build_mule_scenario
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.visitor import PageClient, PagesHarness

@@ -15,12 +15,19 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.reason_codes import RejectReason, reason_from_number
 from tallystick.network.wire.transactions import Appoint, Attest, Subject
 from tallystick.network.wire.transactions.controls import Assessment, RestrictionFlag
-from tallystick.services.books.api.control_schemas import BankRoleChanges
-from tallystick.services.books.cases.export_verification import read_export, verify_export
-from tallystick.services.books.cases.filing import file_alerts
-from tallystick.services.books.node_limits import AccountUsage, RowUsage
-from tallystick.services.books.store.screening_hits import BlockedPayment, ListMatch, ScreenedParty
-from tallystick.services.books.web.account_controls import USAGE
+from tallystick.services.books.compliance.cases.export_verification import (
+    read_export,
+    verify_export,
+)
+from tallystick.services.books.compliance.cases.filing import file_alerts
+from tallystick.services.books.compliance.controls.node_limits import AccountUsage, RowUsage
+from tallystick.services.books.compliance.controls.pages import USAGE
+from tallystick.services.books.compliance.controls.schemas import BankRoleChanges
+from tallystick.services.books.compliance.screening.hits import (
+    BlockedPayment,
+    ListMatch,
+    ScreenedParty,
+)
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.wallet.core.outcomes import Rejected, Settled
 from tests.books.ledgers import ALDER, BIRCH

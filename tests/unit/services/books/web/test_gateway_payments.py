@@ -10,14 +10,15 @@ from urllib.parse import quote
 import pytest
 from sqlalchemy import text, update
 
+from tallystick.cli.account import history as history_command
 from tallystick.network.proofs.payment_refs import is_marker
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.services.books import queries
 from tallystick.services.books.api import schemas
-from tallystick.services.books.cursor import Place
-from tallystick.services.books.erasure import erase_subject
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.people.erasure import erase_subject
 from tallystick.services.books.queries import index_scan
-from tallystick.services.books.visibility import Viewer
 from tallystick.services.fraud.payment_source import fetch_payments_after
 from tallystick.services.iso.interbank.personal_records import PASSED_RECORDS
 from tallystick.services.iso.interbank.tables import PASSED
@@ -26,7 +27,6 @@ from tallystick.services.iso.personal_records import GATEWAY_RECORDS
 from tallystick.services.iso.tables import MESSAGES
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
-from tallystick.wallet.cli import history as history_command
 from tallystick.wallet.history.entries import Entry, line_to_entry
 from tallystick.wallet.history.line_decoder import decode_line
 from tests.books.gateway_day import (

@@ -9,7 +9,8 @@ import pytest
 
 from tallystick.network.wire.transactions import Ruling
 from tallystick.services.books.api import schemas
-from tallystick.services.books.web import compliance, payment_form
+from tallystick.services.books.compliance import overview as compliance
+from tallystick.services.books.payments import form as payment_form
 from tallystick.wallet.errors import Unreachable
 from tests.books.ledgers import ALDER, CAP_MINOR
 from tests.books.visitor import PageClient, PagesHarness

@@ -12,7 +12,8 @@ from eth_account.messages import encode_typed_data
 from msgspec import json
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.api import queue_schemas, schemas
+from tallystick.services.books.api import schemas
+from tallystick.services.books.treasury.queues import schemas as queue_schemas
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import OutcomeUnknown
 from tests.books.ledgers import ALDER, BIRCH

@@ -12,7 +12,7 @@ from aiohttp.test_utils import make_mocked_request
 
 from tallystick.network.wire.errors import Refused
 from tallystick.server.bounds import TOKEN_BYTES_MAX
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.web.sessions import (
     ALL_CHARACTERS_MAX,
     COOKIE_CHARACTERS_MAX,

@@ -8,7 +8,7 @@ import pytest
 
 from tallystick.network.proofs.statement_file import statement_from_bytes
 from tallystick.network.proofs.statement_verifier import verify_statement
-from tallystick.services.books.historical_proofs.replay import generate_proofs
+from tallystick.services.books.statements.historical_proofs.replay import generate_proofs
 from tests.books.ledgers import EverydayScenario, build_everyday_scenario
 from tests.books.visitor import PageClient, PagesHarness
 

@@ -12,7 +12,7 @@ from msgspec import json
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.transactions import Priority
 from tallystick.services.books import queries
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.database.visibility import Viewer
 from tests.books.ledgers import ALDER
 from tests.books.queues import (
     HOUR_MS,

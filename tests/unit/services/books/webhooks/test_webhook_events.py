@@ -5,10 +5,10 @@ from datetime import datetime
 
 import pytest
 
-from tallystick.services.books.api.webhook_events import LedgerEvents
-from tallystick.services.books.cursor import INDEX_MAX, Place
-from tallystick.services.books.database import Database
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.cursor import INDEX_MAX, Place
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.webhooks.events import LedgerEvents
 from tallystick.services.books.webhooks.subscriptions import Webhook
 from tests.books.ledgers import build_random_ledger, load_books
 

@@ -10,10 +10,10 @@ from aiohttp import web
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place
-from tallystick.services.books.database import open_database
-from tallystick.services.books.store.migration_runner import migrate
-from tallystick.services.books.visibility import Viewer
+from tallystick.services.books.database.connections import open_database
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.store.migration_runner import migrate
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.webhooks import subscriptions
 from tallystick.services.books.webhooks.delivery import (
     RETRY_AFTER_S_MAX,

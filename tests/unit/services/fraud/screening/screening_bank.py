@@ -8,12 +8,12 @@ from pathlib import Path
 
 from sqlalchemy import Connection, select
 
-from tallystick.services.books.database import Database
-from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.store.alert_tables import ALERTS
-from tallystick.services.books.store.alerts import decrypt_alert_details
-from tallystick.services.books.store.screening_hits import BlockedPayment, clear_hit
-from tallystick.services.books.store.screening_tables import BLOCKED
+from tallystick.services.books.compliance.alerts.store import decrypt_alert_details
+from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.screening.hits import BlockedPayment, clear_hit
+from tallystick.services.books.compliance.screening.tables import BLOCKED
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
 from tallystick.services.fraud.screening.list_import import import_list

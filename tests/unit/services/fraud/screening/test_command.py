@@ -7,10 +7,11 @@ from types import SimpleNamespace
 import pytest
 from typer.testing import CliRunner
 
-from tallystick.cli import fraud_app, fraud_screening
+from tallystick.cli.fraud import screening as fraud_screening
+from tallystick.cli.operator_commands import fraud_app
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.services.books.database import open_database
-from tallystick.services.books.queries.blocked_amounts import BlockedAmount
+from tallystick.services.books.compliance.cases.blocked_amount_queries import BlockedAmount
+from tallystick.services.books.database.connections import open_database
 from tests.books.ledgers import ALDER, FakeLedger
 from tests.unit.services.fraud.screening.screening_bank import screening_bank
 

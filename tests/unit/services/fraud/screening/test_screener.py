@@ -8,16 +8,16 @@ from prometheus_client import CollectorRegistry, generate_latest
 from sqlalchemy import select, update
 from structlog.testing import capture_logs
 
-from tallystick.cli.record_kinds import KINDS
+from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.network.iso20022.messages import iter_messages
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.database import open_database
-from tallystick.services.books.erasure import delete_records, erase_subject
-from tallystick.services.books.store import screening_hits
-from tallystick.services.books.store.case_tables import ACCESS_LOG
-from tallystick.services.books.store.screening_lists import require_imports
-from tallystick.services.books.store.screening_requests import incoming_key, outgoing_key
-from tallystick.services.books.store.screening_tables import BLOCKED, HITS, LISTS, REQUESTS
+from tallystick.services.books.compliance.screening import hits as screening_hits
+from tallystick.services.books.compliance.screening.lists import require_imports
+from tallystick.services.books.compliance.screening.requests import incoming_key, outgoing_key
+from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, LISTS, REQUESTS
+from tallystick.services.books.database.connections import open_database
+from tallystick.services.books.database.store.case_tables import ACCESS_LOG
+from tallystick.services.books.people.erasure import delete_records, erase_subject
 from tallystick.services.fraud.screening import rescreening
 from tallystick.services.fraud.screening.administration import read_bank_status
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList

@@ -17,8 +17,8 @@ from prometheus_client import CollectorRegistry
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.status_writer import RespondingBank
 from tallystick.network.iso20022.values import StatusReport
-from tallystick.services.books.database import Database
-from tallystick.services.books.store.migration_runner import migrate
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.iso import store
 from tallystick.services.iso.duplicate_check import EarlierTransaction
 from tallystick.services.iso.inbox import Inbox

@@ -4,7 +4,7 @@ message one final response.
 
 import pytest
 
-from tallystick.services.books.database import open_database
+from tallystick.services.books.database.connections import open_database
 from tallystick.services.iso import store
 from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
 from tests.unit.services.iso.gateway.stage import Killed, make_uetrs, payment_xml, running_gateway

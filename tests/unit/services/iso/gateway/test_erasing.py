@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from tallystick.services.books.database import open_database
-from tallystick.services.books.erasure import erase_subject
+from tallystick.services.books.database.connections import open_database
+from tallystick.services.books.people.erasure import erase_subject
 from tallystick.services.iso import store
 from tallystick.services.iso.personal_records import GATEWAY_RECORDS
 from tallystick.services.iso.responses import Reply

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.services.books.database import open_database
+from tallystick.services.books.database.connections import open_database
 from tallystick.services.iso import inbox, open_files
 from tallystick.services.iso.inbox import Inbox
 from tallystick.services.iso.open_files import WriterState, detect_writer

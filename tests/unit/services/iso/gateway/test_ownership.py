@@ -5,7 +5,7 @@ import pytest
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import encode
-from tallystick.services.books.database import open_database
+from tallystick.services.books.database.connections import open_database
 from tallystick.services.iso import store, store_ownership
 from tallystick.services.iso.identity import Identity
 from tallystick.services.iso.store_ownership import LEASE_MS

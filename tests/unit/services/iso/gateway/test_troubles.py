@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database import open_database
+from tallystick.services.books.database.connections import open_database
 from tallystick.services.iso import inbox, store, worker
 from tallystick.services.iso.interbank import atomic_folder
 from tallystick.services.iso.interbank.atomic_folder import AtomicFolder

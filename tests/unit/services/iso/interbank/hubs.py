@@ -23,9 +23,9 @@ from tallystick.network.iso20022.status_writer import RespondingBank
 from tallystick.network.transport.tls import create_identity
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import genesis_hash
-from tallystick.services.books.block_store.block_ranges import store_ranges
-from tallystick.services.books.database import open_database
-from tallystick.services.books.projection.block_writer import BlockWriter
+from tallystick.services.books.database.connections import open_database
+from tallystick.services.books.index.block_store.block_ranges import store_ranges
+from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
 from tallystick.services.iso.interbank.descriptor_store import DescriptorStore

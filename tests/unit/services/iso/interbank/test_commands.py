@@ -8,7 +8,7 @@ import typer
 from typer.testing import CliRunner
 
 from tallystick.__main__ import app
-from tallystick.cli import make_card, prove_message, trust_card
+from tallystick.cli.operator_commands import make_card, prove_message, trust_card
 from tests.unit.cli.whole_command import mount_all_commands
 
 

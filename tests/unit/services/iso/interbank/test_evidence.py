@@ -3,6 +3,7 @@
 import pytest
 from typer.testing import CliRunner
 
+from tallystick.cli.receipt.commands import app
 from tallystick.network.iso20022.message_proof import (
     MessageProof,
     proof_from_bytes,
@@ -13,7 +14,6 @@ from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.iso.interbank.message_proofs import prove
-from tallystick.wallet.cli.receipts import app
 from tests.books.ledgers import ALDER, BIRCH
 from tests.unit.services.iso.interbank.hubs import (
     make_outbound_payment,

@@ -1,0 +1,1 @@
+"""The `tallystick account` commands, and `issue` and `watch`."""

@@ -1,0 +1,284 @@
+"""The `tallystick account` and `tallystick issue` commands: open and inspect accounts, replace
+their keys and seeds, and issue assets.
+"""
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.options import Amount, Holder, Json
+from tallystick.cli.wallet_support.output import (
+    format_timestamp,
+    report_errors,
+    show_json,
+    show_pairs,
+    show_table,
+)
+from tallystick.cli.wallet_support.submission import Sending
+from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.errors import NotSent
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.outcomes import Outcome
+    from tallystick.wallet.reads.node_reader import Balance
+
+app = typer.Typer(no_args_is_help=True, help="Open, inspect and manage ledger accounts.")
+
+AccountArgument = Annotated[
+    str,
+    typer.Argument(
+        metavar="[ACCOUNT]", help="Account id (40 hex digits). Defaults to your own account."
+    ),
+]
+
+Confirmed = Annotated[
+    bool,
+    typer.Option(
+        "--confirmed",
+        help="Read only from a node that has confirmed with a quorum that it is up to date.",
+    ),
+]
+
+
+@app.command("open")
+@expand_option_groups
+def open_(
+    key: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--key",
+            help="Public key of the new account, in hex. Repeat for each key. Defaults to your own "
+            "key.",
+        ),
+    ] = None,
+    threshold: Annotated[
+        int, typer.Option(help="Number of signatures required for a payment.")
+    ] = 1,
+    tier: Annotated[
+        int,
+        typer.Option(
+            min=0,
+            max=3,
+            help="Tier that determines the account's AML limits. See `record show rules`.",
+        ),
+    ] = 0,
+    *,
+    sender: Sending,
+) -> None:
+    """Open an account at your bank. The ledger assigns the account id."""
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        keys = [_parse_public_key(text) for text in key or []] or [
+            wallet.signer.key if wallet.signer else b""
+        ]
+        return await wallet.open_account(
+            keys, threshold, tier, id=sender.id, timeout_s=sender.timeout_s
+        )
+
+    sender.send(call)
+
+
+@app.command("replace-keys")
+@expand_option_groups
+def replace_keys(
+    key: Annotated[
+        list[str], typer.Option("--key", help="New public key, in hex. Repeat for each key.")
+    ],
+    threshold: Annotated[
+        int, typer.Option(help="Number of signatures required for a payment.")
+    ] = 1,
+    holder: Annotated[
+        str,
+        typer.Option(
+            metavar="ACCOUNT",
+            help="Account whose keys to replace. Defaults to your own. To replace the keys of "
+            "another account at your bank, sign as the bank's root account.",
+        ),
+    ] = "",
+    *,
+    sender: Sending,
+) -> None:
+    """Replace an account's keys. The old keys stop working immediately."""
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        keys = [_parse_public_key(text) for text in key]
+        return await wallet.replace_keys(
+            keys, threshold, holder=holder or None, id=sender.id, timeout_s=sender.timeout_s
+        )
+
+    sender.send(call)
+
+
+@app.command("replace-seed")
+@expand_option_groups
+def replace_seed(
+    holder: Annotated[
+        str,
+        typer.Option(
+            metavar="ACCOUNT",
+            help="Account whose seed to replace. Defaults to your own. To replace the seed of "
+            "another account at your bank, sign as the bank's root account.",
+        ),
+    ] = "",
+    *,
+    sender: Sending,
+) -> None:
+    """Replace the secret seed that hides an account's balances from other banks.
+
+    Every bank runs this once for its root account, whose first seed is in the genesis file.
+    Pending payments are unaffected. Keep the receipt and any approval file within your bank.
+    Requires protocol level 7.
+    """
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        return await wallet.replace_seed(
+            holder=holder or None, id=sender.id, timeout_s=sender.timeout_s
+        )
+
+    sender.send(call)
+
+
+@app.command()
+@expand_option_groups
+def show(
+    which: AccountArgument = "",
+    *,
+    holder: Holder,
+    confirmed: Confirmed = False,
+    json: Json = False,
+) -> None:
+    """Show an account's keys, tier and balances, and how much it can still send.
+
+    The data is verified against the genesis file.
+    """
+    options = replace(holder, account=which or holder.account)
+    with report_errors(json):
+        balance, terms = _read_balance(options, confirmed)
+        document = _build_account_document(balance, terms)
+        if json:
+            show_json(document)
+            return
+        show_pairs(
+            {
+                "account": document["account"],
+                "participant": balance.participant,
+                "serial": balance.serial,
+                "tier": balance.tier,
+                "keys": ", ".join(document["keys"]),
+                "threshold": balance.threshold,
+                "as of": f"block {balance.height}, {format_timestamp(balance.time_ms)}",
+            }
+        )
+        _show_balances(document)
+
+
+@app.command()
+@expand_option_groups
+def balance(
+    which: AccountArgument = "",
+    *,
+    holder: Holder,
+    confirmed: Confirmed = False,
+    json: Json = False,
+) -> None:
+    """Show an account's balances, verified against the genesis file."""
+    options = replace(holder, account=which or holder.account)
+    with report_errors(json):
+        account_balance, terms = _read_balance(options, confirmed)
+        document = _build_account_document(account_balance, terms)
+        if json:
+            fields = ("account", "height", "time_ms", "balances", "reserved")
+            show_json({field: document[field] for field in fields if field in document})
+        else:
+            _show_balances(document)
+
+
+@expand_option_groups
+def issue(
+    creditor: Annotated[str, typer.Argument(help="Account to credit (40 hex digits).")],
+    amount: Amount,
+    asset: Annotated[str, typer.Argument(help="Asset code, such as USD.")],
+    *,
+    sender: Sending,
+) -> None:
+    """Issue new units of an asset. Only the asset's issuer can issue new units."""
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        return await wallet.issue(creditor, amount, asset, id=sender.id, timeout_s=sender.timeout_s)
+
+    sender.send(call)
+
+
+def _read_balance(options: WalletOptions, confirmed: bool) -> "tuple[Balance, Terms]":
+    """Return the balance, with its headroom lowered to what the visible limit rows allow."""
+    from tallystick.wallet.reads.controls import read_usage
+
+    async def call(wallet: "Wallet") -> "tuple[Balance, Terms]":
+        account_balance = await wallet.balance(confirmed=confirmed)
+        usage, headroom = await read_usage(wallet.reader, wallet.terms, account_balance.account), {}
+        for code, headroom_minor in account_balance.headroom_minor.items():
+            limit_minor = usage.headroom_minor(code, wallet.terms)
+            headroom[code] = (
+                headroom_minor if limit_minor is None else min(headroom_minor, limit_minor)
+            )
+        return replace(account_balance, headroom_minor=headroom), wallet.terms
+
+    return options.run(call, key=not options.account)
+
+
+def _parse_public_key(text: str) -> bytes:
+    from tallystick.network.wire.reason_codes import RejectReason
+
+    try:
+        return bytes.fromhex(text.removeprefix("0x"))
+    except ValueError:
+        raise NotSent(RejectReason.BAD_KEY, f"{text!r} is not valid hex") from None
+
+
+def _build_account_document(balance: "Balance", terms: Terms) -> dict[str, Any]:
+    reserved = {code: str(amount) for code, amount in sorted(balance.reserved.items())}
+    return {
+        "account": balance.account.hex(),
+        "participant": balance.participant,
+        "serial": balance.serial,
+        "tier": balance.tier,
+        "threshold": balance.threshold,
+        "keys": [key.hex() for key in balance.keys],
+        "height": balance.height,
+        "time_ms": balance.time_ms,
+        "balances": {
+            code: terms.text(amount_minor, code)
+            for code, amount_minor in sorted(balance.minor.items())
+        },
+        **({"reserved": reserved} if reserved else {}),
+        "headroom": {
+            code: terms.text(amount_minor, code)
+            for code, amount_minor in sorted(balance.headroom_minor.items())
+        },
+    }
+
+
+def _show_balances(document: dict[str, Any]) -> None:
+    if reserved := document.get("reserved"):
+        columns = (document["balances"], reserved, document["headroom"])
+        table = [
+            (
+                code,
+                *(
+                    column.get(code, default)
+                    for column, default in zip(columns, ("0", "0", "no limit"), strict=True)
+                ),
+            )
+            for code in sorted({*document["balances"], *reserved})
+        ]
+        show_table(("asset", "available", "reserved", "next payment up to"), table)
+        return
+    rows = [
+        (code, amount, document["headroom"].get(code, "no limit"))
+        for code, amount in document["balances"].items()
+    ]
+    show_table(("asset", "balance", "next payment up to"), rows)

@@ -1,0 +1,224 @@
+"""The `tallystick approval` commands, which collect several signatures for one transaction in a
+file.
+
+Each signer is shown the transaction before signing. Any signing command writes an approval file
+instead of sending when it is given `--approvals FILE`. `wallet.core.approvals` validates the file.
+"""
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from tallystick.cli.change.commands import describe_transaction_change
+from tallystick.cli.change.replay import (
+    DEFAULT_REPLAY_DAYS,
+    Days,
+    build_replay_document,
+    format_replay_lines,
+)
+from tallystick.cli.level.commands import report_next_steps
+from tallystick.cli.level.outdated_clients import warn_of_outdated_clients
+from tallystick.cli.wallet_support.instruction_output import format_leg
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.options import (
+    DEFAULT_NETWORK_FILE,
+    TIMEOUT_S,
+    As,
+    Holder,
+    Json,
+    Keystore,
+    Network,
+    PasswordFile,
+    Reader,
+    Timeout,
+)
+from tallystick.cli.wallet_support.outcome_output import build_payment_document
+from tallystick.cli.wallet_support.output import (
+    escape_controls,
+    format_timestamp,
+    report_errors,
+    show_json,
+    show_pairs,
+)
+from tallystick.cli.wallet_support.submission import send_and_report
+from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.network.wire.transactions import Instruction, RaiseLevel, ReplaceSeed
+from tallystick.wallet.errors import BadFile
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.approvals import Approval
+    from tallystick.wallet.core.outcomes import Outcome
+    from tallystick.wallet.submission.retry import Wait
+
+app = typer.Typer(
+    no_args_is_help=True, help="Collect several signatures for one transaction in a file."
+)
+
+File = Annotated[
+    Path,
+    typer.Argument(help="Approval file written by a command run with --approvals, such as `pay`."),
+]
+
+
+@app.command()
+def show(file: File, network: Network = DEFAULT_NETWORK_FILE, json: Json = False) -> None:
+    """Show the transaction, its signers so far, and how many signatures are missing."""
+    with report_errors(json):
+        wallet = WalletOptions(network).create_wallet(key=False)
+        _show_approval(_read_approval(file, wallet), wallet, json)
+
+
+@app.command()
+def sign(
+    file: File,
+    network: Network = DEFAULT_NETWORK_FILE,
+    name: As = "",
+    keystore: Keystore = None,
+    password_file: PasswordFile = None,
+    json: Json = False,
+) -> None:
+    """Show the transaction and add your signature to the file. Works offline."""
+    from tallystick.wallet.core import approvals
+
+    options = WalletOptions(network, name, keystore, password_file)
+    with report_errors(json):
+        wallet = options.create_wallet(key=False)
+        approval = _read_approval(file, wallet)
+        if not json:
+            _show_approval(approval, wallet, json)
+        check_writable(file)
+        approval = approvals.sign(approval, options.signer())
+        write_output(file, approvals.to_bytes(approval))
+        if json:
+            _show_approval(approval, wallet, json)
+        elif approval.is_complete:
+            typer.echo(f"all required signatures collected; next: tallystick approval send {file}")
+        else:
+            typer.echo(f"signed; {approval.missing} more needed")
+
+
+@app.command("send")
+@expand_option_groups
+def send_(file: File, reader: Reader, timeout: Timeout = TIMEOUT_S, json: Json = False) -> None:
+    """Submit a transaction that has all required signatures."""
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        from tallystick.wallet.core import approvals
+
+        signed = approvals.build_signed_transaction(_read_approval(file, wallet))
+        await wallet.check_endorsement(signed)
+        # An authorization or the first side of a deal can stay pending for days.
+        wait: Wait = "ordered" if isinstance(signed, Instruction) else "final"
+        if isinstance(signed, RaiseLevel):
+            await warn_of_outdated_clients(wallet, signed.level)
+        outcome = await wallet.send(signed, wait=wait, timeout_s=timeout)
+        if outcome and isinstance(signed, RaiseLevel):
+            await report_next_steps(wallet, signed.level)
+        return outcome
+
+    send_and_report(reader, call, json, needs_key=False)
+
+
+@app.command()
+@expand_option_groups
+def endorse(file: File, holder: Holder, timeout: Timeout = TIMEOUT_S, json: Json = False) -> None:
+    """Endorse a change of limits as its author, or a seizure or extension as its cosigner.
+
+    The endorsement is a transaction from your account. Another account must sign the file.
+    """
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        transaction = _read_approval(file, wallet).transaction
+        description_lines = list(
+            describe_transaction_change(transaction, wallet.terms, wallet.network.genesis)
+        )
+        if not description_lines:
+            raise BadFile(f"{file} needs no endorsement", hint="Use `tallystick approval sign`.")
+        typer.echo("\n".join(map(escape_controls, description_lines)), err=json)
+        return await wallet.endorse(transaction, timeout_s=timeout)
+
+    send_and_report(holder, call, json)
+
+
+@app.command()
+@expand_option_groups
+def review(
+    file: File, reader: Reader, days: Days = DEFAULT_REPLAY_DAYS, json: Json = False
+) -> None:
+    """Show a change next to the current values, and replay it on past payments."""
+    from tallystick.network.wire.transactions import Change, ChangePolicy
+
+    async def call(wallet: "Wallet") -> dict[str, Any]:
+        change = _read_approval(file, wallet).transaction
+        if not isinstance(change, Change | ChangePolicy):
+            raise BadFile(f"{file} is not a change", hint="Use `tallystick approval show`.")
+        planned = await wallet.review_change(change)
+        return {"sentences": planned.sentences} | await build_replay_document(wallet, planned, days)
+
+    with report_errors(json):
+        document = reader.run(call, key=False)
+        if json:
+            show_json(document)
+        else:
+            typer.echo(
+                "\n".join(
+                    map(escape_controls, (*document["sentences"], *format_replay_lines(document)))
+                )
+            )
+
+
+def _read_approval(file: Path, wallet: "Wallet") -> "Approval":
+    from tallystick.wallet.core import approvals
+    from tallystick.wallet.transport.network_file import read_bounded
+
+    return approvals.from_bytes(read_bounded(file, approvals.FILE_BYTES_MAX + 1), wallet.digester)
+
+
+def _show_approval(approval: "Approval", wallet: "Wallet", json: bool) -> None:
+    terms, genesis = wallet.terms, wallet.network.genesis
+    from tallystick.network.proofs.json_format import transaction_to_document
+    from tallystick.network.wire.transactions.codec import encode
+
+    fields: dict[str, Any] = transaction_to_document(approval.transaction)
+    fields |= build_payment_document(encode(approval.transaction), terms)
+    for hidden_field in ("chain", "lane", "witnesses", "amount_minor", "uetr"):
+        fields.pop(hidden_field, None)
+    if isinstance(approval.transaction, ReplaceSeed):
+        del fields["seed"]  # a secret, which must not reach a terminal log
+    signers = [key.hex() for key, _ in approval.signatures]
+    signature_fields = {
+        "threshold": approval.threshold,
+        "keys": [key.hex() for key in approval.keys],
+        "signed_by": signers,
+        "missing": approval.missing,
+    }
+    description_lines = list(describe_transaction_change(approval.transaction, terms, genesis))
+    if json:
+        show_json(
+            {"transaction": fields}
+            | ({"sentences": description_lines} if description_lines else {})
+            | signature_fields
+        )
+        return
+    if description_lines:
+        for list_field in ("limits", "tiers", "assets", "roles", "limit_sets", "days", "changes"):
+            fields.pop(list_field, None)
+        for time_field in ("customer_cutoff_ms", "interbank_cutoff_ms", "close_ms"):
+            fields.pop(time_field, None)
+        typer.echo("\n".join(map(escape_controls, description_lines)) + "\n")
+    if "decides" in fields:
+        fields.pop("verdict" if "verdict" in fields else "action")  # "decides" as a number
+    fields |= {f"leg {index}": format_leg(leg) for index, leg in enumerate(fields.pop("legs", ()))}
+    for duplicate_field in ("payer", "payee"):  # duplicates of "account" and "creditor"
+        fields.pop(duplicate_field, None)
+    if settle_by_ms := fields.pop("settle_by_ms", 0):
+        fields["settle by"] = format_timestamp(settle_by_ms)
+    if fields.get("payload_root") == "00" * 32:
+        del fields["payload_root"]
+    fields["valid until"] = format_timestamp(fields.pop("valid_until_ms"))
+    fields["signatures"] = f"{len(signers)} of {approval.threshold}"
+    fields["signed by"] = ", ".join(signers)
+    show_pairs(fields)

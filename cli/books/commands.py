@@ -1,0 +1,402 @@
+"""The `tallystick books` commands: run, set up, rebuild, back up and restore the indexer."""
+
+import json
+import sys
+from contextlib import closing
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tallystick.cli.operator_support.books_session import (
+    CommandError,
+    read_erased_key_ids,
+    reporting_errors,
+)
+from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.common.install_hint import pip_install_command
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.node.storage.folder_contents import is_folder_unused
+
+_ERASURE_LOGS_LOST = (
+    "Warning: the erasure logs were lost. Repeat each erasure made after the key backup"
+    " with `tallystick people repair --certificate FILE`, and place later legal holds again."
+)
+_SCREENING_RESTORED = (
+    "Warning: no payment is attested as clear until you import every sanctions list again. First"
+    " add the payees that are newer than the backup, because a missing name cannot be screened."
+    " Decide the later hits again, and check the blocked amounts with"
+    " `tallystick fraud screening payments`."
+)
+
+books_app = typer.Typer(
+    no_args_is_help=True,
+    help="Run the books service (the indexer): history, statements, streams and web pages.",
+)
+
+
+def books_install_hint() -> str:
+    """Return installation instructions for the books service's optional dependencies."""
+    return f"""\
+This command requires the books service's database library. Install it with:
+    {pip_install_command("books")}\
+"""
+
+
+Config = Annotated[Path, typer.Option("--config", help="Path to books.toml.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+
+
+@books_app.callback()
+def require_books() -> None:
+    """Exit with installation instructions if the `books` extra is not installed."""
+    try:
+        import sqlalchemy  # noqa: F401  # the import is the check
+    except ModuleNotFoundError:
+        typer.echo(books_install_hint(), err=True)
+        raise typer.Exit(1) from None
+
+
+@books_app.command("run")
+def run(
+    config: Config,
+    follow: Annotated[
+        bool,
+        typer.Option(
+            help="Also index new blocks. With --no-follow, only serve a database that another "
+            "process updates."
+        ),
+    ] = True,
+    as_json: Json = False,
+) -> None:
+    """Index certified blocks and serve the API and web pages until SIGTERM. Logs JSON lines to
+    standard error.
+    """
+    from tallystick.services.books.app.processes import run_books
+    from tallystick.services.books.config import load_config
+    from tallystick.services.iso.message_source import GatewayMessages
+
+    def on_ready(address: str) -> None:
+        document: dict[str, object] = {"name": settings.name, "address": address}
+        print_result(as_json, document, f"{settings.name} runs; open {address}")
+
+    try:
+        settings = load_config(config)
+        code = run_books(settings, config, follow, on_ready, GatewayMessages())
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    raise typer.Exit(code)
+
+
+@books_app.command("follow")
+def follow(
+    config: Config,
+    with_input: Annotated[
+        bool,
+        typer.Option(
+            "--with-input",
+            help="Exit when standard input closes, which means that the parent process has exited.",
+        ),
+    ] = False,
+    as_json: Json = False,
+) -> None:
+    """Index certified blocks without serving requests, for API servers that run elsewhere. `run`
+    includes this.
+    """
+    from tallystick.services.books.app.processes import run_follower
+    from tallystick.services.books.config import load_config
+
+    try:
+        code = run_follower(load_config(config), config, with_input)
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    raise typer.Exit(code)
+
+
+@books_app.command("rebuild")
+def rebuild(config: Config, as_json: Json = False) -> None:
+    """Rebuild the tables from the stored block records, and switch to the new tables when they are
+    complete.
+
+    The books service can keep running during this command. User data such as references, webhooks
+    and notes is kept. If the setting `banks` has changed, the command applies it, and fetches the
+    blocks from the nodes again if it adds a bank. Restart the services afterwards.
+    """
+    from tallystick.services.books.app.processes import run_rebuild
+    from tallystick.services.books.config import load_config
+
+    heights = [0]
+
+    def show_progress(height: int, last: int) -> None:
+        heights.append(height)
+        if sys.stderr.isatty():
+            typer.echo(f"\rblock {height:,} of {last:,}", nl=False, err=True)
+
+    try:
+        seconds = run_rebuild(load_config(config), config, show_progress)
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    document: dict[str, object] = {"height": heights[-1], "seconds": round(seconds, 1)}
+    print_result(
+        as_json, document, f"rebuilt the tables up to block {heights[-1]:,} in {seconds:.1f} s"
+    )
+
+
+@books_app.command("backup")
+def backup(
+    config: Config,
+    to: Annotated[Path, typer.Option("--to", help="Directory in which to create the backup.")],
+    keys_to: Annotated[
+        Path | None,
+        typer.Option(
+            "--keys-to", help="Separate directory for the keys, which must be deleted sooner."
+        ),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Back up the books database and the database of its encryption keys. The services may keep
+    running."""
+    from tallystick.services.books.backup.creation import create_backup
+    from tallystick.services.books.backup.stores import open_backup_store
+    from tallystick.services.books.config import database_url, load_config
+    from tallystick.services.personal_data.vault import open_vault
+
+    with reporting_errors(as_json):
+        settings = load_config(config)
+        store = open_backup_store(database_url(settings, config.parent.resolve()))
+        with closing(open_vault(settings, config)) as vault:
+            result = create_backup(store, vault.keys, to, keys_to)
+    lines = [f"Backup: {result.folder}"]
+    if result.keys_file is not None:
+        lines += [
+            f"Keys: {result.keys_file}",
+            (
+                "Delete the key file within 30 days: it can decrypt the data of people who are "
+                "erased after today."
+            ),
+        ]
+    keys = None if result.keys_file is None else str(result.keys_file)
+    print_result(as_json, {"backup": str(result.folder), "keys": keys}, *lines)
+
+
+@books_app.command("restore")
+def restore(
+    folder: Annotated[
+        Path, typer.Argument(metavar="BACKUP", help="A directory created by `backup`.")
+    ],
+    config: Config,
+    keys: Annotated[
+        Path | None,
+        typer.Option(
+            "--keys",
+            help="Path to the backup's key file if it has moved, or to any later key file.",
+        ),
+    ] = None,
+    certificates: Annotated[
+        list[Path] | None,
+        typer.Option("--certificate", help="Also repeat the erasure recorded in this certificate."),
+    ] = None,
+    keys_only: Annotated[
+        bool, typer.Option("--keys-only", help="Restore lost keys and keep the current store.")
+    ] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    as_json: Json = False,
+) -> None:
+    """Restore the books database and its keys from a backup, and repeat the erasures of personal
+    data that were made after the backup.
+
+    Before you restore, stop every service that uses the books database. If the command is
+    interrupted, run it again.
+    """
+    import asyncio
+
+    from tallystick.cli.operator_support.record_kinds import KINDS
+    from tallystick.services.books.backup import restoration
+    from tallystick.services.books.backup.manifest import read_manifest
+    from tallystick.services.books.config import database_url, load_config
+    from tallystick.services.personal_data.vault import open_vault
+    from tallystick.wallet.transport.network_file import NetworkFile
+
+    with reporting_errors(as_json):
+        settings, created_at = load_config(config), read_manifest(folder).created_at
+        source = restoration.RestoreSource(
+            folder, keys, read_erased_key_ids(certificates or ()), keys_only
+        )
+        if not yes and not keys_only:
+            question = f"Discard everything that was added to the store after {created_at}?"
+            typer.confirm(question, abort=True, err=True)
+        url = database_url(settings, config.parent.resolve())
+        genesis = NetworkFile.load(settings.network).genesis
+        with closing(open_vault(settings, config)) as vault:
+            result = asyncio.run(restoration.restore(url, vault, genesis, KINDS, source))
+        warnings = [] if result.had_erasure_log else [_ERASURE_LOGS_LOST]
+        if result.screening.is_screening:
+            warnings.append(_SCREENING_RESTORED)
+        if result.repaired.remaining:
+            raise CommandError(
+                "REPAIR_INCOMPLETE",
+                "the backup was restored, but some problems in the restored data could not be "
+                "repaired",
+                *result.repaired.remaining,
+                *warnings,
+            )
+    lines = [
+        f"Restored the backup of {created_at}.",
+        f"Records deleted again because of later erasures: {result.repaired.records:,}.",
+    ]
+    if result.screening.lists or result.screening.hits or result.screening.reopened:
+        lines.append(
+            f"Kept from the replaced store: newer sanctions lists ({result.screening.lists:,}), "
+            f"later hits, which are open again ({result.screening.reopened:,}), and "
+            f"later confirmations of cleared hits ({result.screening.hits:,})."
+        )
+    if result.previous_store is not None:
+        lines.append(
+            f"The previous store was moved to {result.previous_store}. Delete it after checking the "
+            "restore."
+        )
+    lines += warnings
+    document: dict[str, object] = {
+        "created_at": created_at,
+        "records_erased": result.repaired.records,
+        "previous_store": None if result.previous_store is None else str(result.previous_store),
+        "erasure_log_found": result.had_erasure_log,
+        "sanctions_lists_kept": result.screening.lists,
+        "confirmed_hits_kept": result.screening.hits,
+        "hits_reopened": result.screening.reopened,
+        "warnings": warnings,
+    }
+    print_result(as_json, document, *lines)
+
+
+@books_app.command("prove")
+def prove(
+    config: Config,
+    account: Annotated[
+        str,
+        typer.Argument(
+            help="Account id, as 40 hex digits. If omitted, generate all requested proofs that are "
+            "pending."
+        ),
+    ] = "",
+    period: Annotated[
+        str, typer.Option("--period", help="A completed year, month or day, such as 2026-11.")
+    ] = "",
+    as_json: Json = False,
+) -> None:
+    """Generate proofs of past account balances for verifiable statements, by re-executing the
+    stored blocks.
+
+    `tallystick books run` also generates these proofs when a user requests a verifiable statement.
+    """
+    from tallystick.network.proofs.payment_details import parse_account
+    from tallystick.services.books.app.processes import run_proof_generation
+    from tallystick.services.books.config import load_config
+
+    def show_progress(height: int, last: int) -> None:
+        if sys.stderr.isatty():
+            typer.echo(f"\rblock {height:,} of {last:,}", nl=False, err=True)
+
+    if bool(account) != bool(period):
+        raise typer.BadParameter("specify both an account and --period, or neither")
+    try:
+        account_id = parse_account(account) if account else b""
+        proof_count = run_proof_generation(
+            load_config(config), config, account_id, period, show_progress
+        )
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    except Refused as refusal:
+        fail(as_json, refusal.detail)
+    message = f"generated {proof_count:,} proofs"
+    print_result(as_json, {"proofs": proof_count}, message)
+
+
+@books_app.command("init")
+def init(
+    folder: Annotated[
+        Path, typer.Argument(metavar="DIR", help="New directory for the books service.")
+    ],
+    network: Annotated[
+        Path, typer.Option("--network", help="Path to network.json, or its directory.")
+    ],
+    token: Annotated[
+        Path,
+        typer.Option(
+            "--token-file",
+            help="File with a token that has the read:all scope, used to fetch blocks.",
+        ),
+    ],
+    jwks: Annotated[
+        Path,
+        typer.Option(
+            "--jwks",
+            help="JWKS file with the identity provider's public keys, as configured on the nodes.",
+        ),
+    ],
+    port: Annotated[int, typer.Option(min=1, max=65_535, help="Port to listen on.")] = 7690,
+    host: Annotated[str, typer.Option(help="Address to listen on.")] = "127.0.0.1",
+    as_json: Json = False,
+    banks: Annotated[
+        list[str] | None,
+        typer.Option("--bank", help="Store only this bank's data (name or number). Repeatable."),
+    ] = None,
+) -> None:
+    """Set up a books service for an existing network. Creates a TLS key and books.toml, and prints
+    the entry to add to network.json.
+    """
+    from tallystick.services.books.app.bootstrap import NAME, BooksPlan, create_books_folder
+    from tallystick.services.books.database.shard import resolve_configured_shard
+    from tallystick.wallet.transport.network_file import NetworkFile
+
+    if network.is_dir():
+        network = network / "network.json"
+    if missing := [str(path) for path in (network, token, jwks) if not path.is_file()]:
+        fail(as_json, f"{missing[0]}: no such file")
+    if not is_folder_unused(folder):
+        fail(as_json, f"{folder} is not empty")
+    _check_input_files(network, token, jwks, as_json)
+    try:
+        shard = sorted(
+            resolve_configured_shard(banks or (), NetworkFile.load(network).genesis) or ()
+        )
+        name = "-".join([NAME, *map(str, shard[:4])])
+        plan = BooksPlan(folder, network, token, jwks, port, host, name, tuple(shard))
+        entry = create_books_folder(plan)
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    network_entry = {"book_shards" if shard else "books": [entry]}
+    entry_json = json.dumps(network_entry, indent=2)
+    print_result(
+        as_json,
+        {"folder": str(folder), **network_entry},
+        f"{folder} is ready: tallystick books run --config {folder}/books.toml",
+        f"Add this to {network} so that wallets can find the books service:",
+        entry_json,
+    )
+
+
+def _check_input_files(network: Path, token: Path, jwks: Path, as_json: bool) -> None:
+    """Exit with an error if an input file is invalid. The books service would otherwise report it
+    only at startup.
+    """
+    from joserfc.errors import JoseError
+
+    from tallystick.server.auth.jwks import load_jwks
+    from tallystick.server.auth.tokens import verify_jws
+    from tallystick.wallet.errors import BadFile
+    from tallystick.wallet.transport.network_file import NetworkFile
+
+    try:
+        NetworkFile.load(network)
+    except BadFile as error:
+        fail(as_json, str(error))
+    try:
+        keys = load_jwks(jwks.read_bytes())
+    except (ValueError, JoseError) as error:
+        fail(as_json, f"{jwks} is not a valid set of identity provider public keys: {error}")
+    try:
+        verify_jws(token.read_text("utf-8").strip(), keys)
+    except (Refused, UnicodeDecodeError) as error:
+        reason = error.detail if isinstance(error, Refused) else "not a text file"
+        fail(as_json, f"the token in {token} cannot be verified with the keys in {jwks}: {reason}")

@@ -1,0 +1,300 @@
+"""The `tallystick calendar` commands, which show, set and extend an asset's business days."""
+
+from collections.abc import Callable, Sequence
+from datetime import date
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final, Literal, NamedTuple
+
+import typer
+
+from tallystick.cli.change.commands import confirm_signing
+from tallystick.cli.wallet_support.option_groups import Group, expand_option_groups
+from tallystick.cli.wallet_support.options import Json, Reader
+from tallystick.cli.wallet_support.output import report_errors, show_json
+from tallystick.cli.wallet_support.queue_output import build_day_document, format_day_table
+from tallystick.cli.wallet_support.submission import Sender, Sending
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.queues import BusinessDay, date_from_number
+from tallystick.wallet.core.calendar_plan import OpeningHours, resolve_time_zone
+from tallystick.wallet.core.calendar_renewal import Renewal, plan_renewal
+from tallystick.wallet.core.holiday_file import HolidayFile, parse_holidays, read_holiday_file
+from tallystick.wallet.errors import BadFile
+from tallystick.wallet.tabular.typed_times import DateOrder, parse_date, parse_duration
+
+if TYPE_CHECKING:
+    from zoneinfo import ZoneInfo
+
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.outcomes import Outcome
+
+app = typer.Typer(no_args_is_help=True, help="Show, set and extend an asset's business days.")
+
+HOLIDAYS_BYTES_MAX: Final = 1024 * 1024
+"""Maximum size of a holiday file. Decades of holidays take a few kilobytes."""
+_DATES_SHOWN_MAX: Final = 8
+_REPLACE_HINT: Final = "pass --replace to remove the days outside the new period"
+
+Asset = Annotated[str, typer.Argument(help="Asset code, such as USD.")]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Show the result, and sign nothing.")]
+Yes = Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")]
+
+
+def _build_opening_hours(
+    zone: Annotated[str, typer.Option(help="Time zone of the hours, such as Europe/Berlin.")],
+    opens: Annotated[str, typer.Option(metavar="TIME", help="Opening, such as 07:00.")],
+    closes: Annotated[str, typer.Option(metavar="TIME", help="Close, such as 18:00 or 6pm.")],
+    customer_cutoff: Annotated[
+        str, typer.Option(metavar="TIME", help="Defaults to the interbank cut-off.")
+    ] = "",
+    interbank_cutoff: Annotated[
+        str, typer.Option(metavar="TIME", help="Defaults to the close.")
+    ] = "",
+    opens_day_before: Annotated[
+        bool, typer.Option("--opens-day-before", help="Open on the previous calendar day.")
+    ] = False,
+    weekend: Annotated[str, typer.Option(help="Closed weekdays, or `none`.")] = "Sat,Sun",
+) -> OpeningHours:
+    closed_days = [
+        weekday for weekday in weekend.replace(",", " ").split() if weekday.casefold() != "none"
+    ]
+    return OpeningHours(
+        zone, opens, closes, customer_cutoff, interbank_cutoff, opens_day_before, closed_days
+    )
+
+
+def _build_holiday_reader(
+    holiday: Annotated[
+        list[str] | None,
+        typer.Option(metavar="DATE", help="A holiday, or a range of them. Can be repeated."),
+    ] = None,
+    holidays: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE", help="Text, CSV or spreadsheet file with one holiday per row."
+        ),
+    ] = None,
+    date_order: Annotated[
+        Literal["dmy", "mdy"] | None,
+        typer.Option(help="How to read a holiday such as 03/04/2027."),
+    ] = None,
+) -> Callable[[], HolidayFile]:
+    """Return a function that reads the holidays later, when the command reports errors."""
+    return partial(_read_holidays, holiday or (), holidays, date_order or "")
+
+
+Hours = Annotated[OpeningHours, Group(_build_opening_hours)]
+Holidays = Annotated[Callable[[], HolidayFile], Group(_build_holiday_reader)]
+
+
+class _Preview(NamedTuple):
+    """What a change does to a calendar: as text, and as further fields of a dry run's JSON."""
+
+    lines: Sequence[str]
+    fields: dict[str, object]
+
+
+@app.command()
+@expand_option_groups
+def show(
+    asset: Asset,
+    zone: Annotated[str, typer.Option(help="Time zone to show. Defaults to this machine's.")] = "",
+    *,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """Show the current phase and the coming business days, verified by a proof."""
+    with report_errors(json):
+        time_zone = resolve_time_zone(zone) if zone else None
+        calendar = reader.run(lambda wallet: wallet.calendar(asset), key=False)
+        today = (
+            None if calendar.today is None else date_from_number(calendar.today.date).isoformat()
+        )
+        if json:
+            position = {"asset": asset, "height": calendar.height, "time_ms": calendar.time_ms}
+            state = {"phase": calendar.phase.value, "business_date": today}
+            show_json(position | state | {"days": list(map(build_day_document, calendar.days))})
+            return
+        phase = calendar.phase.value.replace("_", " ").replace("cutoff", "cut-off")
+        state_text = f"{phase}, business date {today}" if today else "settles around the clock"
+        typer.secho(f"{asset}: {state_text}, as of block {calendar.height}", bold=True)
+        if calendar.days:
+            typer.echo("\n".join(format_day_table(calendar.days, time_zone)))
+
+
+@app.command("set")
+@expand_option_groups
+def set_(
+    asset: Asset,
+    hours: Hours,
+    first: Annotated[
+        str,
+        typer.Option("--from", metavar="DATE", help="Default: the first date that has not opened."),
+    ] = "",
+    last: Annotated[
+        str, typer.Option("--until", metavar="DATE", help="Default: after 128 business days.")
+    ] = "",
+    replace: Annotated[
+        bool, typer.Option("--replace", help="Remove the days before --from and after --until.")
+    ] = False,
+    dry_run: DryRun = False,
+    yes: Yes = False,
+    *,
+    holidays: Holidays,
+    sender: Sending,
+) -> None:
+    """Generate business days from local opening hours, show them, and sign them.
+
+    They replace the days from --from to --until, and all other days stay. The asset's issuer or the
+    governor must sign.
+    """
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        holiday_file, current_calendar = holidays(), await wallet.calendar(asset)
+        period = parse_date(first) if first else None, parse_date(last) if last else None
+        renewal = plan_renewal(current_calendar, hours, period, holiday_file.dates, replace)
+        preview = _describe_renewal(asset, renewal, holiday_file, resolve_time_zone(hours.zone))
+        if renewal.refusal and not dry_run:
+            raise Refused(RejectReason.BAD_FIELD, f"{renewal.refusal}, or {_REPLACE_HINT}")
+        return await _show_and_sign(wallet, sender, asset, renewal.days, preview, dry_run, yes)
+
+    sender.send(call)
+
+
+@app.command()
+@expand_option_groups
+def clear(asset: Asset, dry_run: DryRun = False, yes: Yes = False, *, sender: Sending) -> None:
+    """Remove the business days that have not opened, so that the asset settles around the clock."""
+    lines = [f"{asset} will settle around the clock after the current business day."]
+    preview = _Preview(lines, {"days": []})
+    sender.send(lambda wallet: _show_and_sign(wallet, sender, asset, (), preview, dry_run, yes))
+
+
+@app.command()
+@expand_option_groups
+def extend(
+    asset: Asset,
+    by: Annotated[str, typer.Option(metavar="DURATION", help="Time to add, such as 90m or 2h.")],
+    day: Annotated[
+        str, typer.Option("--date", metavar="DATE", help="Default: the current business date.")
+    ] = "",
+    interbank_only: Annotated[
+        bool, typer.Option("--interbank-only", help="Leave the customer cut-off as it is.")
+    ] = False,
+    cosigner: Annotated[
+        str | None,
+        typer.Option(metavar="ACCOUNT", help="The operator who runs `approval endorse`."),
+    ] = None,
+    *,
+    sender: Sending,
+) -> None:
+    """Prepare an extension of a business day, for two operators to sign.
+
+    Requires --approvals FILE. Either two keys of the sending account sign the file, or one key
+    signs it and the cosigner endorses it.
+    """
+    if sender.who.approvals is None:
+        raise typer.BadParameter("an extension needs two operators: pass --approvals FILE")
+    if (duration := parse_duration(by)) is None:
+        raise typer.BadParameter(f"--by must be a duration such as 90m or 2h, not {by!r}")
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        planned = await wallet.plan_extension(
+            asset,
+            duration,
+            day=parse_date(day) if day else None,
+            customers=not interbank_only,
+            cosigner=cosigner,
+            id=sender.id,
+        )
+        if cosigner is None and await wallet.needs_cosigner(planned):
+            raise BadFile(
+                "an extension needs two operators, but the sending account counts as one",
+                hint="Name a second operator with --cosigner ACCOUNT.",
+            )
+        return await wallet.send(wallet.sign(planned))
+
+    sender.send(call)
+
+
+async def _show_and_sign(
+    wallet: "Wallet",
+    sender: Sender,
+    asset: str,
+    days: Sequence[BusinessDay],
+    preview: _Preview,
+    dry_run: bool,
+    yes: bool,
+) -> "Outcome":
+    planned = await wallet.plan_calendar(asset, days, id=sender.id)
+    if dry_run and sender.json:
+        show_json({"dry_run": True, "asset": asset} | preview.fields)
+        raise typer.Exit
+    typer.echo("\n".join(preview.lines), err=sender.json)
+    if dry_run:
+        typer.echo("This was a dry run: nothing was signed or sent.")
+        raise typer.Exit
+    if not yes and sender.who.approvals is None:
+        confirm_signing()
+    return await wallet.set_calendar(planned, timeout_s=sender.timeout_s)
+
+
+def _describe_renewal(
+    asset: str, renewal: Renewal, holidays: HolidayFile, zone: "ZoneInfo"
+) -> _Preview:
+    first_day, last_day = renewal.period
+    closed_days = [day for day in sorted(holidays.dates) if first_day <= day <= last_day]
+    changes = (
+        ("kept", "Other business days that stay", renewal.kept),
+        ("removed", "Business days that are removed", renewal.removed),
+        ("reopened", "Closed days that become business days", renewal.reopened),
+        ("gap", "Days before --from on which the asset will be closed", renewal.gap),
+    )
+    lines = [
+        f"{len(renewal.new)} business days for {asset}, in {zone.key} time:",
+        *format_day_table(renewal.new, zone),
+        f"Holidays: {', '.join(map(str, closed_days)) or 'none'}.",
+        *(f"Skipped in the holiday file as a title: {title}." for title in holidays.titles),
+        *(f"{label}: {_format_dates(dates)}." for _, label, dates in changes if dates),
+    ]
+    if renewal.refusal:
+        lines.append(f"This cannot be signed: {renewal.refusal}, or {_REPLACE_HINT}.")
+    else:
+        end = date_from_number(renewal.days[-1].date)
+        lines.append(
+            f"Unless you renew the calendar, {asset} settles around the clock after {end}."
+        )
+    fields: dict[str, object] = {"days": list(map(build_day_document, renewal.new))}
+    fields |= {key: list(map(str, dates)) for key, _, dates in changes}
+    return _Preview(lines, fields | {"skipped_rows": holidays.titles, "refusal": renewal.refusal})
+
+
+def _format_dates(dates: Sequence[date]) -> str:
+    if len(dates) > _DATES_SHOWN_MAX:
+        return f"{len(dates)} days between {dates[0]} and {dates[-1]}"
+    return ", ".join(map(str, dates))
+
+
+def _read_holidays(texts: Sequence[str], file: Path | None, order: DateOrder) -> HolidayFile:
+    from tallystick.wallet.core.payment_table import read_tables
+    from tallystick.wallet.transport.network_file import read_bounded
+
+    holidays = HolidayFile()
+    if file is not None:
+        content = read_bounded(file, HOLIDAYS_BYTES_MAX + 1)
+        if len(content) > HOLIDAYS_BYTES_MAX:
+            hint = "Pass a file with one holiday per row."
+            raise BadFile(f"{file} is larger than 1 MB", hint=hint)
+        try:
+            holidays = read_holiday_file(read_tables(content), order)
+        except Refused as error:
+            hint = "Correct the file. A row that starts with # is a comment."
+            if error.facts.get("ambiguous"):
+                hint = "Or pass --date-order dmy or mdy."
+            raise BadFile(f"{file}, {error.detail}", hint=hint) from None
+        if not holidays.dates:
+            hint = "Write one per row, such as 2027-12-24."
+            raise BadFile(f"{file} contains no dates", hint=hint)
+    holidays.dates.update(day for text in texts for day in parse_holidays(text, order))
+    return holidays

@@ -1,0 +1,175 @@
+"""The `tallystick cases` commands: verify an exported case, and read the access log.
+
+Officers work on cases in the web pages, the API and `tallystick hits`, where the access log records
+who they are.
+"""
+
+from dataclasses import asdict
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tallystick.cli.books.commands import Config, Json, require_books
+from tallystick.cli.operator_support.books_session import (
+    CommandError,
+    reporting_errors,
+    run_with_books,
+)
+from tallystick.cli.operator_support.output import print_result
+
+if TYPE_CHECKING:
+    from tallystick.services.books.config import BooksConfig
+    from tallystick.services.books.database.read_snapshot import Books
+
+cases_app = typer.Typer(
+    no_args_is_help=True, help="Verify exported compliance cases, and read the access log."
+)
+
+Institution = Annotated[
+    str, typer.Argument(help="Whose log: a bank's number or name, supervisor, or operator.")
+]
+
+
+@cases_app.command("verify")
+def verify(
+    export: Annotated[Path, typer.Argument(help="The exported folder, or its ZIP archive.")],
+    genesis: Annotated[
+        Path,
+        typer.Option(
+            "--genesis", "-g", envvar="TALLYSTICK_GENESIS", help="The network's genesis file."
+        ),
+    ] = Path("genesis.json"),
+    digest: Annotated[
+        str, typer.Option(help="The digest that the bank's access log recorded for the export.")
+    ] = "",
+    as_json: Json = False,
+) -> None:
+    """Verify an exported case offline, using only the genesis file.
+
+    Checks every file against the manifest, and every payment against its receipt. Alerts, notes
+    and decisions are the bank's own statements: pass --digest to check that they are unchanged.
+
+    Exit codes: 0 if verified, 1 if not.
+    """
+    from tallystick.services.books.compliance.cases.export_verification import (
+        read_export,
+        verify_export,
+    )
+    from tallystick.wallet.transport.network_file import load_genesis
+
+    with reporting_errors(as_json):
+        result = verify_export(read_export(export), load_genesis(genesis), digest)
+    if not result.ok:
+        verdict = "NOT VERIFIED"
+    elif digest:
+        verdict = "VERIFIED: the payments are on the ledger, and the export is unchanged"
+    else:
+        verdict = (
+            "VERIFIED: the payments are on the ledger. To check the alerts, notes and decisions, "
+            f"compare this digest with the bank's access log:\n{result.digest}"
+        )
+    lines = (
+        _escape_control_chars(f"{'ok  ' if check.ok else 'FAIL'} {check.name:<9} {check.sentence}")
+        for check in result.checks
+    )
+    print_result(as_json, {"verified": result.ok, **asdict(result)}, *lines, verdict)
+    raise typer.Exit(0 if result.ok else 1)
+
+
+@cases_app.command("access-log")
+def access_log(
+    institution: Institution,
+    config: Config,
+    user: Annotated[str, typer.Option(help="Show only this user's entries.")] = "",
+    before: Annotated[
+        int | None, typer.Option(min=1, max=2**62, help="Show the entries before this number.")
+    ] = None,
+    limit: Annotated[int, typer.Option(min=1, max=200, help="Number of entries.")] = 50,
+    as_json: Json = False,
+) -> None:
+    """Show the newest entries of an access log. Requires access to the books database."""
+    require_books()
+    from tallystick.common.clock import unix_ms
+    from tallystick.services.books.compliance.cases.access_log_queries import (
+        AccessQuery,
+        list_access_entries,
+    )
+    from tallystick.services.books.database.store.access_log import (
+        OPERATOR_AUTHOR,
+        Access,
+        append_access,
+    )
+
+    async def show_entries(books: "Books", _: "BooksConfig") -> None:
+        institution_id, query = (
+            _resolve_institution(books, institution),
+            AccessQuery(user, before=before, limit=limit),
+        )
+        page = await books.database.read(list_access_entries, books.keys, institution_id, query)
+        view_record = Access(institution_id, unix_ms(), OPERATOR_AUTHOR, "view", "access log")
+        await books.database.write_durably(append_access, view_record)
+        lines = [
+            _escape_control_chars(
+                f"{entry.number:>6}  {_format_timestamp(entry.time_ms)}  {entry.user}  {entry.action}  "
+                f"{entry.subject}  {entry.digest if entry.action == 'export' else ''}".rstrip()
+            )
+            for entry in page.entries
+        ]
+        paging_hint = [] if page.next is None else [f"older entries: --before {page.next}"]
+        print_result(as_json, asdict(page), *lines, *paging_hint, f"head: {page.head}")
+
+    run_with_books(config, as_json, show_entries)
+
+
+@cases_app.command("verify-log")
+def verify_access_log(
+    institution: Institution,
+    config: Config,
+    head: Annotated[
+        str, typer.Option(help="An earlier head (NUMBER:HASH), which the log must still contain.")
+    ] = "",
+    as_json: Json = False,
+) -> None:
+    """Verify an access log and the history of the bank's cases, and print the log's head.
+
+    Only --head detects that the whole log was rewritten or restored from an older backup.
+    """
+    require_books()
+    from tallystick.services.books.compliance.cases.access_log_queries import verify_log
+
+    async def check_log(books: "Books", _: "BooksConfig") -> None:
+        institution_id = _resolve_institution(books, institution)
+        result = await books.database.read(verify_log, books.keys, institution_id, head)
+        if result.error is not None:
+            raise CommandError("NOT_VERIFIED", f"the access log is not intact: {result.error}")
+        lines = f"{result.entries:,} entries verified", f"head: {result.head}"
+        print_result(as_json, asdict(result), *lines)
+
+    run_with_books(config, as_json, check_log)
+
+
+def _resolve_institution(books: "Books", text: str) -> int:
+    from tallystick.services.books.database.store.case_tables import OPERATOR
+    from tallystick.services.books.database.store.fraud_tables import SUPERVISOR
+
+    banks = books.genesis.participants
+    ids_by_name: dict[str, int] = {bank.name.casefold(): bank.id for bank in banks}
+    ids_by_name |= {str(bank.id): bank.id for bank in banks}
+    ids_by_name |= {"supervisor": SUPERVISOR, "operator": OPERATOR}
+    if (institution_id := ids_by_name.get(text.strip().casefold())) is None:
+        choices = ", ".join(f"{bank.id} ({bank.name})" for bank in banks)
+        raise CommandError(
+            "BAD_FIELD", f"unknown log {text!r}; use supervisor, operator, {choices}"
+        )
+    return institution_id
+
+
+def _escape_control_chars(line: str) -> str:
+    """Escape control characters, which a file name or user name could use to forge output."""
+    return "".join(char if char.isprintable() else repr(char)[1:-1] for char in line)
+
+
+def _format_timestamp(time_ms: int) -> str:
+    return datetime.fromtimestamp(time_ms // 1000, UTC).isoformat()

@@ -1,0 +1,1 @@
+"""The `tallystick change` command, which submits governance changes."""

@@ -1,0 +1,360 @@
+"""The `tallystick controls` commands that restrict accounts, link customers and seize money.
+
+A bank's reviewers act on its own accounts. With `--order`, the freeze authority acts on any
+account. The read-only commands of this group are in `reports`.
+"""
+
+import hashlib
+import secrets
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tallystick.cli.controls import reports as control_reports
+from tallystick.cli.wallet_support.option_groups import Group, expand_option_groups
+from tallystick.cli.wallet_support.options import Amount, Json
+from tallystick.cli.wallet_support.output import report_errors, show_json
+from tallystick.cli.wallet_support.submission import Sender, Sending
+from tallystick.cli.wallet_support.wallet_factory import read_secret
+from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.wallet.argument_checks import convert_refusals
+from tallystick.wallet.errors import BadFile, NotFound
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.outcomes import Outcome
+
+app = typer.Typer(
+    no_args_is_help=True, help="Restrict accounts, link customers and seize money (level 4)."
+)
+
+Target = Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account id (40 hex digits).")]
+Asset = Annotated[str, typer.Argument(help="Asset code, such as USD.")]
+WholeCustomer = Annotated[
+    bool, typer.Option("--customer", help="Act on the account's customer, with all its accounts.")
+]
+
+FLAGS_BY_COMMAND = {
+    "review": RestrictionFlag.REVIEW,
+    "stop-debits": RestrictionFlag.NO_DEBITS,
+    "stop-credits": RestrictionFlag.NO_CREDITS,
+    "close": RestrictionFlag.CLOSED,
+    "block": RestrictionFlag.BLOCK_AMOUNT,
+}
+"""The flag that each command adds, by command name."""
+
+
+@dataclass(frozen=True, slots=True)
+class Grounds:
+    """The options that identify a restriction."""
+
+    reference: str | None
+    order_file: Path | None
+    order_hash: str | None
+
+    def read_order_hash(self) -> bytes | str | None:
+        """Return the hash of the legal order, or None if the bank acts on its own."""
+        if self.order_file is None:
+            return self.order_hash
+        with self.order_file.open("rb") as file:
+            digest = hashlib.file_digest(file, "sha256").digest()
+        if digest == hashlib.sha256().digest():
+            raise BadFile(f"{self.order_file} is empty", hint="Pass the file with the legal order.")
+        return digest
+
+
+def _parse_grounds(
+    reference: Annotated[
+        str | None,
+        typer.Option(
+            metavar="HEX",
+            help="The bank's reference for the restriction (64 hex digits). For a screening hit, "
+            "the digest of the declined payment.",
+        ),
+    ] = None,
+    order_file: Annotated[
+        Path | None,
+        typer.Option(
+            "--order",
+            metavar="FILE",
+            help="Act as the freeze authority under the legal order in this file. Only the "
+            "file's SHA-256 hash is sent.",
+        ),
+    ] = None,
+    order_hash: Annotated[
+        str | None, typer.Option(metavar="HEX", help="The order's hash, instead of --order.")
+    ] = None,
+) -> Grounds:
+    if sum(option is not None for option in (reference, order_file, order_hash)) > 1:
+        raise typer.BadParameter("pass only one of --reference, --order and --order-hash")
+    return Grounds(reference, order_file, order_hash)
+
+
+GroundsOptions = Annotated[Grounds, Group(_parse_grounds)]
+
+
+def _send_restriction(
+    sender: Sender,
+    holder: str,
+    flag: RestrictionFlag,
+    grounds: Grounds,
+    customer: bool = False,
+    blocked: tuple[str | None, str] = (None, ""),
+) -> None:
+    async def restrict_account(wallet: "Wallet") -> "Outcome":
+        return await wallet.restrict(
+            holder,
+            flag,
+            amount=blocked[0],
+            asset=blocked[1],
+            customer=customer,
+            reference=grounds.reference,
+            order=grounds.read_order_hash(),
+            id=sender.id,
+            timeout_s=sender.timeout_s,
+        )
+
+    sender.send(restrict_account)
+
+
+def _add_restriction_command(name: str, summary: str) -> None:
+    @app.command(name, help=summary)
+    @expand_option_groups
+    def command(
+        holder: Target, customer: WholeCustomer = False, *, grounds: GroundsOptions, sender: Sending
+    ) -> None:
+        _send_restriction(sender, holder, FLAGS_BY_COMMAND[name], grounds, customer)
+
+
+app.command()(control_reports.show)
+_add_restriction_command("review", "Require manual review of every outgoing payment.")
+_add_restriction_command(
+    "stop-debits", "Stop all outgoing payments, including those that are pending."
+)
+_add_restriction_command("stop-credits", "Stop all incoming payments.")
+_add_restriction_command(
+    "close", "Stop all outgoing and incoming payments. The balance stays in the account."
+)
+
+
+@app.command()
+@expand_option_groups
+def block(
+    holder: Target, amount: Amount, asset: Asset, *, grounds: GroundsOptions, sender: Sending
+) -> None:
+    """Block an amount, which the account then cannot spend.
+
+    The amount replaces the one that the same reference or order blocks in this asset. Before
+    protocol level 7, it replaces the amount in any asset.
+    """
+    _send_restriction(
+        sender, holder, RestrictionFlag.BLOCK_AMOUNT, grounds, blocked=(amount, asset)
+    )
+
+
+@app.command()
+@expand_option_groups
+def lift(
+    holder: Target,
+    only: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME", help=f"Lift only this part: {', '.join(FLAGS_BY_COMMAND)}."),
+    ] = None,
+    customer: WholeCustomer = False,
+    *,
+    grounds: GroundsOptions,
+    sender: Sending,
+) -> None:
+    """Lift a restriction. Restrictions under other references or orders stay in force.
+
+    Lifting `block` frees the amounts in all assets. To keep one asset blocked, lower the other's
+    amount with `controls block` instead.
+    """
+    if unknown := set(only or ()) - FLAGS_BY_COMMAND.keys():
+        raise typer.BadParameter(
+            f"--only must be one of {', '.join(FLAGS_BY_COMMAND)}, not {min(unknown)!r}"
+        )
+    flags = RestrictionFlag(sum(FLAGS_BY_COMMAND[name] for name in set(only or FLAGS_BY_COMMAND)))
+
+    async def lift_restriction(wallet: "Wallet") -> "Outcome":
+        return await wallet.lift(
+            holder,
+            flags,
+            customer=customer,
+            reference=grounds.reference,
+            order=grounds.read_order_hash(),
+            id=sender.id,
+            timeout_s=sender.timeout_s,
+        )
+
+    sender.send(lift_restriction)
+
+
+@app.command()
+@expand_option_groups
+def seize(
+    holder: Target,
+    amount: Amount,
+    asset: Asset,
+    to: Annotated[
+        str,
+        typer.Option(
+            metavar="ACCOUNT",
+            help="Account to credit. A bank must use one of its own accounts whose debits are "
+            "stopped.",
+        ),
+    ],
+    cosigner: Annotated[
+        str | None,
+        typer.Option(metavar="ACCOUNT", help="The reviewer who runs `approval endorse`."),
+    ] = None,
+    *,
+    grounds: GroundsOptions,
+    sender: Sending,
+) -> None:
+    """Prepare a seizure of restricted money, for two people to sign.
+
+    Requires --approvals FILE. The sender signs the file, and the cosigner endorses it. A root
+    account or the freeze authority can instead sign with two keys.
+    """
+    if sender.who.approvals is None:
+        raise typer.BadParameter("a seizure needs two signatures: pass --approvals FILE")
+
+    async def prepare_seizure(wallet: "Wallet") -> "Outcome":
+        planned = await wallet.plan_seizure(
+            holder,
+            to,
+            amount,
+            asset,
+            reference=grounds.reference,
+            order=grounds.read_order_hash(),
+            cosigner=cosigner,
+            id=sender.id,
+        )
+        if cosigner is None and await wallet.needs_cosigner(planned):
+            raise BadFile(
+                "a seizure needs two signatures, but the sending account counts as one",
+                hint="Name a second reviewer with --cosigner ACCOUNT. The freeze authority can "
+                "also name the governor, or have the governor confirm its keys by assigning the "
+                "role again.",
+            )
+        return await wallet.send(wallet.sign(planned))
+
+    sender.send(prepare_seizure)
+
+
+app.command()(control_reports.reserved)
+
+
+@app.command()
+@expand_option_groups
+def recall(
+    holder: Target,
+    digest: Annotated[
+        str, typer.Argument(help="Digest of the payment, as shown by `controls reserved`.")
+    ],
+    *,
+    sender: Sending,
+) -> None:
+    """Deny a pending payment as the freeze authority, so that its funds can be seized (level 7).
+
+    An order must stop the account's debits, or block more than the account has available.
+    """
+    from tallystick.wallet.core.control_builder import parse_hash
+
+    async def recall_payment(wallet: "Wallet") -> "Outcome":
+        with convert_refusals():
+            payment_digest = parse_hash(digest, "the digest")
+        for payment in await wallet.reserved_payments(holder):
+            if payment.reference.digest == payment_digest:
+                return await wallet.recall(payment, id=sender.id, timeout_s=sender.timeout_s)
+        raise NotFound(
+            f"no payment with this digest reserves funds of account {holder}; nothing was sent",
+            hint="`tallystick controls reserved ACCOUNT` lists the payments that are pending.",
+        )
+
+    sender.send(recall_payment)
+
+
+@app.command()
+@expand_option_groups
+def link(
+    accounts: Annotated[list[str], typer.Argument(help="Accounts to link (40 hex digits each).")],
+    number: Annotated[
+        str | None,
+        typer.Option(help="The bank's customer number. Only a pseudonym reaches the ledger."),
+    ] = None,
+    customer_key: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE", help="The bank's key for pseudonyms, from `controls new-key`."
+        ),
+    ] = None,
+    same_as: Annotated[
+        str | None,
+        typer.Option(metavar="ACCOUNT", help="Use the customer of this linked account instead."),
+    ] = None,
+    *,
+    sender: Sending,
+) -> None:
+    """Link accounts to a customer, so that limits and restrictions cover them together.
+
+    A link is permanent: an account can never move to another customer.
+    """
+    from tallystick.wallet.core import control_builder
+
+    if (number is None, customer_key is None) != (same_as is not None,) * 2:
+        raise typer.BadParameter("pass either --number with --customer-key, or --same-as")
+
+    async def link_accounts(wallet: "Wallet") -> "Outcome":
+        if customer_key is not None:
+            customer = control_builder.customer_pseudonym(
+                _read_customer_key(customer_key), number or ""
+            )
+        elif not (customer := (await wallet.controls(same_as or "")).own.customer):
+            raise NotFound(f"account {same_as} is not linked to a customer; nothing was sent")
+        return await wallet.link_customer(
+            customer, accounts, id=sender.id, timeout_s=sender.timeout_s
+        )
+
+    sender.send(link_accounts)
+
+
+@app.command("new-key")
+def new_key(
+    file: Annotated[Path, typer.Argument(help="File to create. It must not exist.")],
+    json: Json = False,
+) -> None:
+    """Create the bank's secret key for customer pseudonyms. Do this once, and back the key up."""
+    from tallystick.wallet.core import control_builder
+
+    with report_errors(json):
+        key = secrets.token_hex(control_builder.CUSTOMER_KEY_BYTES)
+        write_output(file, f"{key}\n".encode(), private=True, replace=False)
+        if json:
+            show_json({"file": str(file)})
+        else:
+            typer.echo(f"{file}: created. Keep it at the bank, and back it up now.")
+            typer.echo("With another key, the same customer number gives a different customer.")
+
+
+def _read_customer_key(file: Path) -> bytes:
+    from tallystick.wallet.core import control_builder
+
+    try:
+        key = bytes.fromhex(read_secret(file))
+    except ValueError:
+        key = b""
+    if len(key) != control_builder.CUSTOMER_KEY_BYTES:
+        hint = "Restore the file that `tallystick controls new-key` wrote from your backup."
+        raise BadFile(f"{file} is not a customer key (64 hex digits)", hint=hint)
+    return key
+
+
+app.command()(control_reports.history)
+app.command()(control_reports.rules)
+app.command()(control_reports.starter)
+app.command()(control_reports.gaps)

@@ -1,0 +1,315 @@
+"""The `tallystick controls` commands that send nothing, such as `show`, `rules` and `starter`."""
+
+from collections import Counter
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from tallystick.cli.wallet_support.control_output import format_grounds
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.options import Force, Json, Reader
+from tallystick.cli.wallet_support.output import (
+    format_timestamp,
+    report_errors,
+    show_json,
+    show_table,
+)
+from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.text_checks import is_valid_code
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.wallet.core.change_description import format_grouped_amount, format_limit_row
+from tallystick.wallet.errors import Denied
+
+if TYPE_CHECKING:
+    from tallystick.network.proofs.control_records import Restriction
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.outcomes import Interim
+    from tallystick.wallet.core.tx_builder import Terms
+    from tallystick.wallet.history.control_history import RestrictionChange
+    from tallystick.wallet.reads.controls import AccountControls
+
+STARTER_TEMPLATE = Path(__file__).with_name("templates") / "limits.toml"
+
+
+@expand_option_groups
+def show(
+    holder: Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account id (40 hex digits).")],
+    *,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """Show an account's restrictions, customer, own rules and findings on incoming payments.
+
+    The data is verified against the genesis file. It is confidential: do not show it to the
+    customer.
+    """
+
+    async def fetch_controls(wallet: "Wallet") -> dict[str, Any]:
+        return _build_controls_document(await wallet.controls(holder), wallet.terms)
+
+    with report_errors(json):
+        document = reader.run(fetch_controls, key=False)
+        if json:
+            show_json(document)
+            return
+        typer.echo(f"customer: {document['customer'] or 'not linked'}")
+        for title, lines in (
+            ("accounts of the customer", document["customer_accounts"]),
+            (
+                "restrictions",
+                [restriction["description"] for restriction in document["restrictions"]],
+            ),
+            ("rules for this account alone", document["rules"]),
+            (
+                "latest findings on incoming payments (the books service lists all)",
+                document["incoming"],
+            ),
+        ):
+            typer.echo("\n  ".join([f"{title}:{'' if lines else ' none'}", *lines]))
+        typer.echo(f"as of block {document['height']}")
+
+
+def _build_controls_document(controls: "AccountControls", terms: "Terms") -> dict[str, Any]:
+    from tallystick.contracts.aml.explanations import explain_control
+
+    own, customer = controls.own, controls.customer
+    return {
+        "account": controls.account.hex(),
+        "height": controls.height,
+        "customer": own.customer.hex() or None,
+        "customer_accounts": [member.hex() for member in (customer.members if customer else ())],
+        "restrictions": [
+            _build_restriction_document(restriction, index >= len(own.restrictions), terms)
+            for index, restriction in enumerate(controls.restrictions)
+        ],
+        "rules": [
+            f"{asset}: {format_limit_row(row, asset, terms)}"
+            for asset, stored in own.limits
+            for row in stored.rows
+        ],
+        "incoming": [
+            f"block {finding.height}, payment {finding.payment.hex()}: "
+            f"{explain_control(finding, partial(format_grouped_amount, asset=finding.asset, terms=terms))}"
+            for finding in own.incoming
+        ],
+    }
+
+
+def _build_restriction_document(
+    restriction: "Restriction", on_customer: bool, terms: "Terms"
+) -> dict[str, Any]:
+    from tallystick.contracts.aml.explanations import format_restrictions
+
+    description = format_restrictions(restriction.flags)
+    if restriction.asset:
+        description += (
+            f" ({format_grouped_amount(restriction.amount_minor, restriction.asset, terms)})"
+        )
+    if restriction.creditor:
+        description += f" after a screening hit on a payment to {restriction.creditor.hex()}"
+    description += (
+        f", on the {'customer' if on_customer else 'account'}, as of block {restriction.height}"
+    )
+    flags = RestrictionFlag.__members__.items()
+    return {
+        "flags": [name.lower() for name, flag in flags if restriction.flags & flag],
+        "whole_customer": on_customer,
+        "by_authority": restriction.by_authority,
+        "reference": restriction.reference.hex(),
+        "amount": terms.text(restriction.amount_minor, restriction.asset)
+        if restriction.asset
+        else None,
+        "asset": restriction.asset or None,
+        "description": f"{description} ({format_grounds(restriction.by_authority, restriction.reference)})",
+    }
+
+
+@expand_option_groups
+def reserved(
+    holder: Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account id (40 hex digits).")],
+    *,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """List the holds, authorizations and deals that reserve an account's funds, oldest first.
+
+    The books service lists them, and each is verified against its receipt.
+    """
+
+    async def fetch_reservations(wallet: "Wallet") -> list[dict[str, Any]]:
+        return [
+            _build_reservation_document(payment, wallet.terms)
+            for payment in await wallet.reserved_payments(holder)
+        ]
+
+    with report_errors(json):
+        payments = reader.run(fetch_reservations, key=False)
+        if json:
+            show_json({"reserved": payments})
+        elif payments:
+            rows = [
+                (payment["digest"], payment["reason"], _format_amounts(payment["amounts"]))
+                for payment in payments
+            ]
+            show_table(("digest", "reason", "reserved"), rows)
+        else:
+            typer.echo("no reserved funds")
+
+
+def _build_reservation_document(payment: "Interim", terms: "Terms") -> dict[str, Any]:
+    totals: Counter[str] = Counter()
+    for leg in payment.legs:
+        if leg.payer == payment.reference.account:
+            totals[leg.asset] += leg.amount_minor
+    return {
+        "id": payment.reference.id.hex(),
+        "digest": payment.reference.digest.hex(),
+        "reason": payment.reason.code,
+        "amounts": {asset: terms.text(minor, asset) for asset, minor in totals.items()},
+    }
+
+
+def _format_amounts(amounts: dict[str, str]) -> str:
+    return ", ".join(f"{amount} {asset}" for asset, amount in amounts.items())
+
+
+@expand_option_groups
+def history(
+    holder: Annotated[
+        str, typer.Argument(metavar="[ACCOUNT]", help="Show only changes for this account.")
+    ] = "",
+    limit: Annotated[int, typer.Option(min=1, max=100_000, help="Maximum number of changes.")] = 50,
+    *,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """List changes to restrictions, newest first. The data comes from the books service."""
+    import msgspec
+
+    async def fetch_changes(wallet: "Wallet") -> "tuple[list[RestrictionChange], Terms]":
+        filters = {"account": holder} if holder else {}
+        return await wallet.books.control_history.fetch_restriction_changes(
+            filters, limit
+        ), wallet.terms
+
+    with report_errors(json):
+        changes, terms = reader.run(fetch_changes, key=False)
+        if json:
+            show_json({"changes": msgspec.to_builtins(changes)})
+        elif changes:
+            columns = "time (UTC)", "on", "cause", "before", "after", "grounds", "signed by"
+            show_table(columns, [_format_history_row(change, terms) for change in changes])
+        else:
+            typer.echo("no restrictions have been set", err=True)
+
+
+def _format_history_row(change: "RestrictionChange", terms: "Terms") -> tuple[str, ...]:
+    before, after = (", ".join(flags) or "none" for flags in (change.flags_before, change.flags))
+    if change.asset:
+        after += f" ({format_grouped_amount(int(change.amount_minor), change.asset, terms)})"
+    target = f"customer {change.customer[:12]}…" if change.customer else ", ".join(change.accounts)
+    grounds = "order" if change.by_authority else "bank"
+    grounds += f" {change.reference[:12]}…" if change.reference.strip("0") else ""
+    signer = "" if change.signed_by is None else f"{change.signed_by.account[:12]}…"
+    return (
+        format_timestamp(change.time_ms)[:16],
+        target,
+        change.cause,
+        before,
+        after,
+        grounds,
+        signer,
+    )
+
+
+@expand_option_groups
+def rules(*, reader: Reader, json: Json = False) -> None:
+    """List the rules of each tier: the network's, and those of the banks that you may read.
+
+    The data is verified against the genesis file. `record show rules` lists the per-payment and
+    24-hour limits, which also apply.
+    """
+
+    async def fetch_rules(wallet: "Wallet") -> list[dict[str, Any]]:
+        await wallet.learn_assets()
+        rows = await _fetch_policy_rules(wallet, "network", "limits")
+        for bank in wallet.network.genesis.participants:
+            try:
+                rows += await _fetch_policy_rules(wallet, bank.name, f"bank-limits/{bank.id}")
+            except Denied:
+                continue  # A bank's rules are confidential to it and to supervisors.
+        return rows
+
+    with report_errors(json):
+        rule_rows = reader.run(fetch_rules, key=False)
+        if json:
+            show_json({"rules": rule_rows})
+        elif rule_rows:
+            show_table(
+                ("set by", "asset", "tier", "rule"), [list(row.values()) for row in rule_rows]
+            )
+        else:
+            typer.echo("no rules are set")
+
+
+async def _fetch_policy_rules(wallet: "Wallet", owner: str, prefix: str) -> list[dict[str, Any]]:
+    from tallystick.network.proofs.control_records import NO_POLICY, POLICY_RECORD
+
+    rows: list[dict[str, Any]] = []
+    for asset in sorted(wallet.terms.exponents):
+        value = (await wallet.record(f"{prefix}/{asset}")).value
+        policy = NO_POLICY if value is None else POLICY_RECORD.decode(value)
+        rows += (
+            {
+                "set_by": owner,
+                "asset": asset,
+                "tier": tier,
+                "rule": format_limit_row(row, asset, wallet.terms),
+            }
+            for tier, stored in enumerate(policy.tiers)
+            for row in (stored.rows if stored else ())
+        )
+    return rows
+
+
+def starter(
+    file: Annotated[Path, typer.Argument(help="File to create.")] = Path("limits.toml"),
+    asset: Annotated[str, typer.Option(help="Asset code to write the policy for.")] = "EUR",
+    force: Force = False,
+    json: Json = False,
+) -> None:
+    """Write a commented starter policy: e-money tiers with caps, and a threshold report."""
+    if not is_valid_code(asset.upper()):
+        raise typer.BadParameter(f"{asset!r} is not an asset code, such as EUR")
+    with report_errors(json):
+        text = STARTER_TEMPLATE.read_text("utf-8").replace('"EUR"', f'"{asset.upper()}"')
+        write_output(file, text.encode(), replace=force)
+        if json:
+            show_json({"file": str(file)})
+        else:
+            typer.echo(f"{file}: created. Edit it, then run: tallystick change {file} --dry-run")
+
+
+@expand_option_groups
+def gaps(*, reader: Reader, json: Json = False) -> None:
+    """List the older rules that a plain transfer avoids, as a change file that closes the gaps."""
+    with report_errors(json):
+        text = reader.run(build_gap_closing_file, key=False)
+        if json:
+            show_json({"change_file": text or None})
+        elif text:
+            typer.echo(text, nl=False)
+        else:
+            typer.echo("every rule applies to every kind of payment", err=True)
+
+
+async def build_gap_closing_file(wallet: "Wallet") -> str:
+    """Return the change file that replaces all avoidable rules, or "" if there are none."""
+    from tallystick.network.proofs.governance_records import decode_limits
+    from tallystick.wallet.core.avoidable_rules import build_replacement_file, find_avoidable_rules
+
+    record = await wallet.record("rules")
+    avoidable = find_avoidable_rules(decode_limits(record.value), record.block.header.height)
+    return build_replacement_file(avoidable) if avoidable else ""

@@ -1,0 +1,539 @@
+"""The `tallystick fraud` commands, which train, evaluate, approve and run fraud models."""
+
+import json
+import time
+from collections.abc import Awaitable, Callable
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, TypeVar
+
+import typer
+
+from tallystick.cli.fraud import history_options as files
+from tallystick.cli.operator_support.output import fail, format_error, print_result, print_text
+from tallystick.common.install_hint import pip_install_command
+from tallystick.network.wire.errors import OperationalError, Refused
+
+if TYPE_CHECKING:
+    from tallystick.services.books.database.read_snapshot import Books
+    from tallystick.services.books.database.store.fraud_tables import Health
+    from tallystick.services.fraud.config import FraudConfig
+    from tallystick.services.fraud.history.reader import HistoryOptions
+    from tallystick.services.fraud.model_approval import ApprovalState, DecisionKind
+    from tallystick.services.fraud.training_examples import Example
+    from tallystick.wallet.keys.signers import LocalSigner
+
+T = TypeVar("T")
+
+fraud_app = typer.Typer(
+    no_args_is_help=True,
+    help="Score payments for fraud, and train, evaluate and approve the models.",
+)
+
+
+def fraud_install_hint() -> str:
+    """Return installation instructions for the fraud service's optional dependencies."""
+    return f"""\
+This command requires the fraud model libraries. Install them with:
+    {pip_install_command("books", "fraud")}\
+"""
+
+
+Config = Annotated[Path, typer.Option("--config", help="Path to fraud.toml.")]
+As = Annotated[str, typer.Option("--as", help="Your name, as listed under `people` in fraud.toml.")]
+Keystore = Annotated[Path, typer.Option("--keystore", "-k", help="Path to your keystore file.")]
+PasswordFile = Annotated[
+    Path | None,
+    typer.Option(
+        "--password-file", help="File with the keystore password. If omitted, you are prompted."
+    ),
+]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+Model = Annotated[str, typer.Argument(help="The model's name, or a unique prefix of it.")]
+Days = Annotated[int, typer.Option(min=8, max=365, help="Days of synthetic payments per town.")]
+People = Annotated[
+    int, typer.Option(min=100, max=20_000, help="Number of customers per synthetic town.")
+]
+Ledger = Annotated[
+    bool,
+    typer.Option(
+        "--ledger",
+        help="Also train on real payments from the books database, labelled with officers' "
+        "dispositions.",
+    ),
+]
+Features = Annotated[
+    int | None,
+    typer.Option(
+        min=1,
+        max=2,
+        help="Version of the features; 2 is recommended. The default is 2 with --history, or if "
+        "fraud.toml sets `thresholds` or `customers`, and otherwise 1.",
+    ),
+]
+
+DEFAULT_CONFIG = Path("fraud.toml")
+
+
+@fraud_app.callback()
+def _installed(context: typer.Context) -> None:
+    if any(
+        find_spec(module) is None for module in ("sqlalchemy", "lightgbm", "river", "rapidfuzz")
+    ):
+        typer.echo(fraud_install_hint(), err=True)
+        raise typer.Exit(1)
+    if context.invoked_subcommand not in ("install", "models", "rules", "screening", "status"):
+        _load_lightgbm()
+
+
+def _load_lightgbm() -> None:
+    """Exit with a message if LightGBM's native library does not load."""
+    try:
+        import_module("lightgbm")
+    except OSError as error:
+        typer.echo(f"error: LightGBM cannot be loaded: {error}", err=True)
+        if "libgomp" in str(error):
+            typer.echo(
+                "Install the OpenMP runtime: sudo apt-get install libgomp1 (Debian, Ubuntu),"
+                " or sudo dnf install libgomp (RHEL, Fedora)",
+                err=True,
+            )
+        raise typer.Exit(1) from None
+
+
+@fraud_app.command("run")
+def run(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
+    """Score payments and serve score requests from nodes until SIGTERM. Logs JSON lines to standard
+    error.
+    """
+    from tallystick.services.fraud.service import run_fraud
+
+    def on_ready(address: str) -> None:
+        print_result(
+            as_json,
+            {"name": "fraud", "address": address},
+            f"fraud runs; status at {address}/readyz",
+        )
+
+    try:
+        settings = _load_settings(config)
+        signer = None
+        if settings.keystore is not None:
+            signer = _load_signer(settings.keystore, settings.password_file)
+        code = run_fraud(settings, signer, on_ready)
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    raise typer.Exit(code)
+
+
+@fraud_app.command("train")
+def train(
+    name: As,
+    keystore: Keystore,
+    config: Config = DEFAULT_CONFIG,
+    password_file: PasswordFile = None,
+    ledger: Ledger = False,
+    days: Days = 30,
+    people: People = 600,
+    towns: Annotated[int, typer.Option(min=1, max=100, help="Number of synthetic towns.")] = 3,
+    seed: Annotated[
+        int, typer.Option(min=0, max=900_000, help="Random seed for the synthetic towns.")
+    ] = 0,
+    as_json: Json = False,
+    features: Features = None,
+    history: files.History = None,
+    columns: files.Columns = None,
+    asset: files.Asset = "",
+    time_zone: files.TimeZone = "",
+    date_order: files.DateOrder = None,
+    encoding: files.Encoding = "",
+    skip_bad_rows: files.SkipBadRows = False,
+    before: files.Before = "",
+    no_synthetic: files.NoSynthetic = False,
+) -> None:
+    """Train and evaluate a model, and sign it as its author. The same data always produces the same
+    model.
+    """
+    from tallystick.services.fraud.model_approval import (
+        check_signer,
+        read_approval_state,
+        record_decision,
+    )
+    from tallystick.services.fraud.model_builder import (
+        DatasetSize,
+        build_model,
+        combine_training_data,
+    )
+
+    try:
+        files.require_history(history, before=before, no_synthetic=no_synthetic)
+        options = files.build_history_options(
+            columns, asset, time_zone, date_order, encoding, skip_bad_rows
+        )
+        settings, signer = _load_settings(config), _load_signer(keystore, password_file)
+        # Training is slow, so check first that its result can be signed and recorded.
+        check_signer(settings.keys, name, signer)
+        read_approval_state(settings.models, settings.keys, settings.trusted_until)
+        size = DatasetSize(days, people, towns)
+        # An earlier release had only version 1, and its commands must give the same scores.
+        version = features or (2 if history or settings.thresholds or settings.customers else 1)
+        real_examples = _load_real_examples(settings, ledger, history, options, before)
+        examples, source = combine_training_data(
+            None if no_synthetic else size, seed, version, *real_examples
+        )
+        model = build_model(settings.models, examples, source, size, version)
+        state = record_decision(
+            settings.models, settings.keys, "made", model, name, signer, settings.trusted_until
+        )
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    print_result(
+        as_json,
+        _approval_state_to_json(state) | {"model": model, "features": version},
+        f"{model}: trained by {name}",
+        f"Training data: {source}.",
+        f"Model card: {settings.models / model / 'card.md'}",
+        f"A second person must approve it: tallystick fraud approve {model[:12]} --as NAME "
+        "--keystore FILE",
+    )
+    if features is None and version == 1 and not as_json:
+        typer.echo("note: this is a version 1 model; --features 2 detects more fraud", err=True)
+
+
+def _load_real_examples(
+    settings: "FraudConfig",
+    ledger: bool,
+    history: Path | None,
+    options: "HistoryOptions",
+    before: str,
+) -> "tuple[list[Example] | None, list[Example] | None]":
+    """Return the examples from the ledger and from the history file, or None if not requested."""
+    from tallystick.services.fraud.config import load_feature_settings
+    from tallystick.services.fraud.history.examples import build_history_examples
+    from tallystick.services.fraud.history.reader import parse_start_time, read_history
+    from tallystick.services.fraud.ledger_examples import load_ledger_examples
+
+    ledger_examples = file_examples = None
+    if history is not None:
+        payments = read_history(history, options, load_feature_settings(settings))
+        file_examples = build_history_examples(
+            payments, parse_start_time(before, options) if before else None
+        )
+    if ledger:
+        ledger_examples = _query_books(
+            settings,
+            lambda books: load_ledger_examples(books, load_feature_settings(settings, books)),
+        )
+    return ledger_examples, file_examples
+
+
+@fraud_app.command("judge", hidden=True)
+@fraud_app.command("evaluate")
+def evaluate(
+    model: Model,
+    config: Config = DEFAULT_CONFIG,
+    days: Days = 30,
+    people: People = 600,
+    seed: Annotated[int, typer.Option(min=1, help="Random seed for the evaluation towns.")] = 1,
+    as_json: Json = False,
+    history: files.History = None,
+    columns: files.Columns = None,
+    asset: files.Asset = "",
+    time_zone: files.TimeZone = "",
+    date_order: files.DateOrder = None,
+    encoding: files.Encoding = "",
+    skip_bad_rows: files.SkipBadRows = False,
+    since: files.Since = "",
+    alerts: files.Alerts = 0.5,
+) -> None:
+    """Evaluate a model on a history file or, by default, on simulated payments that were used
+    neither for training nor for the model card."""
+    import msgspec
+
+    from tallystick.services.fraud.config import load_feature_settings
+    from tallystick.services.fraud.history.reader import parse_start_time, read_history
+    from tallystick.services.fraud.history_evaluation import (
+        evaluate_history,
+        format_history_evaluation,
+    )
+    from tallystick.services.fraud.model_builder import (
+        EVALUATION_SEED,
+        DatasetSize,
+        evaluate_model,
+        format_results,
+    )
+    from tallystick.services.fraud.models.model_store import load_model
+
+    try:
+        files.require_history(history, since=since, alerts=alerts != 0.5)
+        options = files.build_history_options(
+            columns, asset, time_zone, date_order, encoding, skip_bad_rows
+        )
+        settings = _load_settings(config)
+        loaded_model = load_model(settings.models, _resolve_model_name(settings, model))
+        if history is not None:
+            payments = read_history(history, options, load_feature_settings(settings))
+            since_ms = parse_start_time(since, options) if since else 0
+            result = evaluate_history(loaded_model, payments, since_ms, alerts / 100)
+            text = format_history_evaluation(result)
+            print_text(json.dumps(msgspec.to_builtins(result), indent=2) if as_json else text)
+            return
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    results = evaluate_model(loaded_model, DatasetSize(days, people), EVALUATION_SEED + seed)
+    print_text(
+        json.dumps(msgspec.to_builtins(results), indent=2) if as_json else format_results(results)
+    )
+
+
+@fraud_app.command("approve")
+def approve(
+    model: Model,
+    name: As,
+    keystore: Keystore,
+    config: Config = DEFAULT_CONFIG,
+    password_file: PasswordFile = None,
+    as_json: Json = False,
+) -> None:
+    """Approve and activate a model that another person trained."""
+    _record_decision("approved", model, name, keystore, config, password_file, as_json)
+
+
+@fraud_app.command("back", hidden=True)
+@fraud_app.command("rollback")
+def rollback(
+    name: As,
+    keystore: Keystore,
+    config: Config = DEFAULT_CONFIG,
+    password_file: PasswordFile = None,
+    as_json: Json = False,
+) -> None:
+    """Roll back to the previously active model."""
+    _record_decision("back", "", name, keystore, config, password_file, as_json)
+
+
+@fraud_app.command("models")
+def models(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
+    """Show the active model and any model that is awaiting approval."""
+    from tallystick.services.fraud.model_approval import read_approval_state
+
+    try:
+        settings = _load_settings(config)
+        state = read_approval_state(settings.models, settings.keys, settings.trusted_until)
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    last_decision = (
+        f"last decision: {state.last}"
+        if state.last
+        else f"{settings.models} contains no decisions."
+    )
+    print_result(
+        as_json, _approval_state_to_json(state), *_format_approval_state(state), last_decision
+    )
+
+
+@fraud_app.command("status")
+def status(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
+    """Show the fraud service's status and any model drift. Exits with 1 if there is drift or the
+    service has stopped reporting.
+    """
+    import msgspec
+
+    from tallystick.services.books.compliance.fraud_alerts.queries import (
+        UNRESPONSIVE_AFTER_MS,
+        read_last_health_report,
+    )
+
+    try:
+        report = _query_books(
+            _load_settings(config), lambda books: books.database.read(read_last_health_report)
+        )
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    if report is None:
+        fail(
+            as_json,
+            "no fraud service has run on this books database; start one with `tallystick fraud "
+            "run`",
+        )
+    health, reported_ms = report
+    silent_s = time.time_ns() // 1_000_000_000 - reported_ms // 1_000
+    is_silent = silent_s * 1_000 > UNRESPONSIVE_AFTER_MS
+    silence_warning = [
+        f"The service has not reported for {silent_s} s. Last known status:"
+    ] * is_silent
+    print_result(
+        as_json,
+        msgspec.to_builtins(health) | {"silent": is_silent},
+        *silence_warning,
+        *_format_health(health),
+    )
+    raise typer.Exit(int(is_silent or health.is_score_drift or bool(health.drifted)))
+
+
+@fraud_app.command("replay")
+def replay(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
+    """Rescore the whole ledger, using the model that was active for each payment. Exits with 1 if
+    any feature or score differs.
+    """
+    from tallystick.services.books.database.cursor import decode_position
+    from tallystick.services.fraud import replay as replaying
+    from tallystick.services.fraud.settings_log import SettingsLog
+
+    try:
+        settings = _load_settings(config)
+        model_loader, log = (
+            replaying.make_model_loader(settings.models),
+            SettingsLog(settings.settings_log),
+        )
+        result = _query_books(
+            settings, lambda books: replaying.replay_scores(books, model_loader, log)
+        )
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    if not result.payments and not result.differ:
+        fail(as_json, "the service has not scored any payments yet, so there is nothing to compare")
+    mismatches = [
+        (str(decode_position(mismatch.after + 1)), str(decode_position(mismatch.until)))
+        for mismatch in result.differ
+    ]
+    lines = [f"The features or scores of payments {first} to {last} differ from the recorded ones." for first, last in mismatches]  # fmt: skip
+    success_message = (
+        f"{result.payments:,} payments have the same features and scores as recorded, bit for bit."
+    )
+    document = {"payments": result.payments, "models": result.models, "differ": mismatches}
+    print_result(as_json, document, *(lines or [success_message]))
+    raise typer.Exit(int(bool(mismatches)))
+
+
+def _query_books(settings: "FraudConfig", query: "Callable[[Books], Awaitable[T]]") -> T:
+    """Run `query` on the books database and return its result. Raise `OperationalError` if the
+    database is unavailable.
+    """
+    import asyncio
+
+    from tallystick.services.fraud.config import open_books_database
+
+    async def run_query() -> T:
+        books = open_books_database(settings)
+        try:
+            return await query(books)
+        except Refused as error:
+            raise OperationalError(error.detail) from None
+        finally:
+            await books.database.close()
+
+    return asyncio.run(run_query())
+
+
+def _format_health(health: "Health") -> list[str]:
+    active_model = (
+        f"Model {health.model[:12]} is active"
+        if health.is_approved
+        else "The online model is active"
+    )
+    lines = [f"{active_model}; payments are scored up to block {health.height:,}."]
+    if not health.judged:
+        return [*lines, "Too few payments have been scored to measure drift."]
+    lines.append(
+        f"Of the last {health.judged:,} payments, {health.odd_per_mille / 10} % are anomalous; 1 % "
+        "is normal."
+    )
+    if health.shadow:
+        lines.append(
+            f"Shadow model {health.shadow[:12]} rates {health.shadow_odd_per_mille / 10} % as anomalous."
+        )
+    lines += ["Drift: far more payments are anomalous than expected."] * health.is_score_drift
+    lines += [
+        f"Drift: {feature.words} (stability index {feature.index / 100})."
+        for feature in health.drifted
+    ]
+    if health.is_score_drift or health.drifted:
+        lines.append(
+            "Retrain on recent payments (fraud train --ledger), or roll back this model "
+            "(fraud rollback)."
+        )
+    return lines
+
+
+def _record_decision(
+    kind: "DecisionKind", model: str, name: str, keystore: Path, config: Path, password_file: Path | None, as_json: bool
+) -> None:  # fmt: skip
+    from tallystick.services.fraud.model_approval import record_decision
+    from tallystick.services.fraud.models.model_store import load_model
+
+    try:
+        settings = _load_settings(config)
+        if kind == "approved":
+            model = _resolve_model_name(settings, model)
+            load_model(settings.models, model)  # never approve a model that cannot be loaded
+        signer = _load_signer(keystore, password_file)
+        state = record_decision(
+            settings.models, settings.keys, kind, model, name, signer, settings.trusted_until
+        )
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    if kind == "back" and state.active is not None:
+        try:
+            load_model(settings.models, state.active)
+        except OperationalError as error:
+            fail(as_json, f"the model was rolled back, but the previous one cannot be loaded: {error}. " "Restore its directory, or roll back again")  # fmt: skip
+    print_result(as_json, _approval_state_to_json(state), *_format_approval_state(state))
+
+
+def _approval_state_to_json(state: "ApprovalState") -> dict[str, object]:
+    return {
+        "counts": state.active,
+        "shadow": state.shadow,
+        "authors": dict(state.authors),
+        "last": state.last,
+    }
+
+
+def _format_approval_state(state: "ApprovalState") -> list[str]:
+    if state.active is None:
+        lines = [
+            "No model is approved: the online model, which learns from live payments, is active."
+        ]
+    else:
+        lines = [f"{state.active}: active; trained by {state.authors[state.active]}"]
+    if state.shadow is not None:
+        lines.append(f"{state.shadow}: awaiting approval; trained by {state.authors[state.shadow]}")
+    return lines
+
+
+def _load_settings(path: Path) -> "FraudConfig":
+    from tallystick.services.fraud.config import load_config
+
+    return load_config(path)
+
+
+def _load_signer(keystore: Path, password_file: Path | None) -> "LocalSigner":
+    from tallystick.wallet.errors import BadFile, BadKeystore
+    from tallystick.wallet.keys.signers import LocalSigner
+    from tallystick.wallet.transport.secret_file import read_secret_text
+
+    try:
+        if password_file is None:
+            password: str = typer.prompt("Password", hide_input=True, err=True)
+        else:
+            password = read_secret_text(password_file)
+        return LocalSigner.from_keystore(keystore, password)
+    except (BadFile, BadKeystore) as error:
+        raise OperationalError(str(error)) from None
+
+
+def _resolve_model_name(settings: "FraudConfig", prefix: str) -> str:
+    """Return the full name of the only model that starts with `prefix`. Otherwise raise
+    `OperationalError`, listing the available models.
+    """
+    folders = settings.models.iterdir() if settings.models.is_dir() else ()
+    names = sorted(folder.name for folder in folders if folder.is_dir())
+    matches = [name for name in names if prefix and name.startswith(prefix)]
+    if len(matches) == 1:
+        return matches[0]
+    available = ", ".join(name[:12] for name in names) or "none"
+    raise OperationalError(
+        f"{prefix!r} matches {len(matches)} models in {settings.models}; available models: {available}"
+    )

@@ -1,0 +1,261 @@
+"""The `tallystick fraud rules` commands, which write, test and activate monitoring rules."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tallystick.cli.fraud import history_options as fraud_history
+from tallystick.cli.fraud.commands import (
+    DEFAULT_CONFIG,
+    Config,
+    Json,
+    Keystore,
+    PasswordFile,
+    _load_signer,
+)
+from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.network.wire.errors import OperationalError
+
+if TYPE_CHECKING:
+    from tallystick.services.fraud.monitoring.rule_store import RuleStore
+    from tallystick.services.fraud.monitoring.workspace import Workspace
+
+monitoring_app = typer.Typer(
+    no_args_is_help=True, help="Write, backtest and activate a bank's own monitoring rules."
+)
+
+RuleFile = Annotated[Path, typer.Argument(help="The rule file.")]
+Officer = Annotated[
+    str, typer.Option("--as", help="Your name, as listed under `officers` in fraud.toml.")
+]
+Bank = Annotated[
+    int | None, typer.Option(help="The bank's number, if fraud.toml lists several banks.")
+]
+
+
+@monitoring_app.command("init")
+def init(
+    file: RuleFile,
+    bank: Annotated[int, typer.Option(min=0, help="Your bank's number on the network.")],
+    asset: Annotated[str, typer.Option(help="The asset that the rules apply to.")] = "USD",
+    legal_threshold: Annotated[
+        str, typer.Option(help="The legal reporting threshold. All amounts are scaled to it.")
+    ] = "10000",
+    config: Config = DEFAULT_CONFIG,
+    as_json: Json = False,
+) -> None:
+    """Write a commented file with five starter rules. An existing file is never replaced."""
+    with _report_errors(as_json):
+        content = _load_workspace(config).build_starter_file(bank, asset, legal_threshold)
+        write_output(file, content, private=True, replace=False)
+    print_result(
+        as_json,
+        {"file": str(file)},
+        f"Wrote five starter rules to {file}.",
+        f"Test them with: tallystick fraud rules backtest {file}",
+    )
+
+
+@monitoring_app.command("variables")
+def variables(as_json: Json = False) -> None:
+    """List the variables that a rule's conditions can test."""
+    from tallystick.services.fraud.monitoring.variables import VARIABLES
+
+    document = {
+        name: {
+            "meaning": variable.label,
+            "unit": variable.unit.name.lower(),
+            "outgoing_only": variable.is_outgoing_only,
+        }
+        for name, variable in VARIABLES.items()
+    }
+    lines = (
+        f"{name:<21}{variable.unit.name.lower():<10}{variable.label}{' (outgoing only)' * variable.is_outgoing_only}"
+        for name, variable in sorted(VARIABLES.items())
+    )
+    print_result(as_json, document, *lines)
+
+
+@monitoring_app.command("check")
+def check(file: RuleFile, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
+    """Validate a rule file. Exits with 1 and lists every error if it is invalid."""
+    with _report_errors(as_json):
+        _, draft = _load_workspace(config).read_draft(file)
+    names = [rule.name for rule in draft.rules]
+    print_result(
+        as_json,
+        {"bank": draft.bank, "rules": names},
+        f"{file} is valid. Enabled rules for bank {draft.bank}: {', '.join(names) or 'none'}.",
+    )
+
+
+@monitoring_app.command("backtest")
+def backtest(
+    draft: Annotated[str, typer.Argument(help="A rule file, or the start of a proposed version.")],
+    config: Config = DEFAULT_CONFIG,
+    bank: Bank = None,
+    since: Annotated[
+        datetime | None,
+        typer.Option(
+            formats=["%Y-%m-%d"],
+            help="First day to count, in UTC. Earlier payments only build up account history.",
+        ),
+    ] = None,
+    output: Annotated[
+        Path | None, typer.Option(help="Write every flagged payment to this CSV file.")
+    ] = None,
+    history: fraud_history.History = None,
+    own_bank: Annotated[
+        str,
+        typer.Option(help="Your bank's name or BIC in the file.", rich_help_panel="History file"),
+    ] = "",
+    column: fraud_history.Columns = None,
+    asset: fraud_history.Asset = "",
+    time_zone: fraud_history.TimeZone = "",
+    date_order: fraud_history.DateOrder = None,
+    encoding: fraud_history.Encoding = "",
+    skip_bad_rows: fraud_history.SkipBadRows = False,
+    as_json: Json = False,
+) -> None:
+    """Show what a draft would have flagged, on the ledger or in a history file, and how that
+    differs from the active rules.
+    """
+    from tallystick.services.fraud.monitoring import backtest_report as report
+    from tallystick.services.fraud.monitoring.backtest import Backtest
+
+    with _report_errors(as_json):
+        workspace = _load_workspace(config)
+        rules = workspace.find_draft(draft, bank)
+        findings_csv = report.FindingsCsv(workspace.settings, workspace.account_names)
+        if output is not None:
+            check_writable(output, private=True)
+        since_ms = int(since.replace(tzinfo=UTC).timestamp()) * 1_000 if since else 0
+        rule_backtest = Backtest(
+            rules,
+            workspace.load_active_rules(rules.bank),
+            since_ms,
+            findings_csv.add if output else None,
+        )
+        if history is None:
+            workspace.replay_ledger(rule_backtest)
+        else:
+            options = fraud_history.build_history_options(
+                column, asset, time_zone, date_order, encoding, skip_bad_rows
+            )
+            workspace.replay_file(rule_backtest, history, options, own_bank)
+        if not rule_backtest.total.payments:
+            period = f" since {since:%Y-%m-%d}" if since else ""
+            raise OperationalError(
+                f"bank {rules.bank} has no payments{period} to test the rules on"
+            )
+        if output is not None:
+            write_output(output, findings_csv.to_bytes(), private=True)
+    print_result(
+        as_json, report.build_json_report(rule_backtest), *report.format_text_report(rule_backtest)
+    )
+
+
+@monitoring_app.command("propose")
+def propose(
+    file: RuleFile,
+    name: Officer,
+    keystore: Keystore,
+    config: Config = DEFAULT_CONFIG,
+    password_file: PasswordFile = None,
+    as_json: Json = False,
+) -> None:
+    """Sign a rule file as its author. It has no effect until a second officer activates it."""
+    with _report_errors(as_json):
+        workspace = _load_workspace(config)
+        content, draft = workspace.read_draft(file)
+        store = workspace.open_store(draft.bank)
+        version = store.propose(content, str(file), name, _load_signer(keystore, password_file))
+        _print_status(
+            as_json,
+            store,
+            "A second officer must test and activate it:",
+            f"  tallystick fraud rules backtest {version[:12]} --bank {store.bank}",
+            f"  tallystick fraud rules activate {version[:12]} --as NAME --keystore FILE",
+        )
+
+
+@monitoring_app.command("activate")
+def activate(
+    version: Annotated[str, typer.Argument(help="The proposed version, or the start of it.")],
+    name: Officer,
+    keystore: Keystore,
+    config: Config = DEFAULT_CONFIG,
+    bank: Bank = None,
+    password_file: PasswordFile = None,
+    as_json: Json = False,
+) -> None:
+    """Activate rules that another officer proposed."""
+    with _report_errors(as_json):
+        store = _load_workspace(config).open_store(bank, name)
+        store.activate(store.resolve_version(version), name, _load_signer(keystore, password_file))
+        _print_status(as_json, store)
+
+
+@monitoring_app.command("rollback")
+def rollback(
+    name: Officer,
+    keystore: Keystore,
+    config: Config = DEFAULT_CONFIG,
+    bank: Bank = None,
+    password_file: PasswordFile = None,
+    as_json: Json = False,
+) -> None:
+    """Reactivate the previously active rules."""
+    with _report_errors(as_json):
+        store = _load_workspace(config).open_store(bank, name)
+        store.roll_back(name, _load_signer(keystore, password_file))
+        _print_status(as_json, store)
+
+
+@monitoring_app.command("status")
+def status(config: Config = DEFAULT_CONFIG, bank: Bank = None, as_json: Json = False) -> None:
+    """Verify and show one bank's active and proposed rules."""
+    with _report_errors(as_json):
+        _print_status(as_json, _load_workspace(config).open_store(bank))
+
+
+def _print_status(as_json: bool, store: "RuleStore", *advice: str) -> None:
+    approval = store.state()
+    document: dict[str, object] = {"bank": store.bank, "last": approval.last}
+    lines = [] if approval.active else [f"Bank {store.bank} has no active monitoring rules."]
+    for state, version in (("active", approval.active), ("proposed", approval.shadow)):
+        document[state] = None
+        if version is not None:
+            actions = {entry.name: entry.action for entry in store.load(version).rules}
+            author, path = approval.authors[version], str(store.path(version))
+            document[state] = {"version": version, "author": author, "file": path, "rules": actions}
+            lines += [f"{version[:12]}: {state}; written by {author}", f"  file: {path}"]
+            lines += [f"  {rule}: {action}" for rule, action in actions.items()]
+    lines += [f"last decision: {approval.last}"] if approval.last else []
+    print_result(as_json, document, *lines, *advice)
+
+
+def _load_workspace(config: Path) -> "Workspace":
+    """Load fraud.toml. Without one, drafts can still be checked and tested on a history file."""
+    from tallystick.services.fraud.config import FraudConfig, load_config
+    from tallystick.services.fraud.monitoring.workspace import Workspace
+
+    is_absent = config == DEFAULT_CONFIG and not config.exists()
+    return Workspace(FraudConfig() if is_absent else load_config(config))
+
+
+@contextmanager
+def _report_errors(as_json: bool) -> Iterator[None]:
+    from tallystick.services.fraud.monitoring.rule_file import RuleFileError
+
+    try:
+        yield
+    except RuleFileError as error:
+        fail(as_json, *error.errors)
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))

@@ -1,0 +1,342 @@
+"""The `tallystick fraud screening` commands, which manage sanctions lists and test names."""
+
+from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime
+from enum import StrEnum
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, TypeVar
+
+import typer
+
+from tallystick.cli.fraud.commands import DEFAULT_CONFIG, Config, Json, _load_settings, _query_books
+from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.common.clock import unix_ms
+from tallystick.network.wire.errors import OperationalError
+
+if TYPE_CHECKING:
+    from tallystick.services.books.compliance.cases.blocked_amount_queries import BlockedAmount
+    from tallystick.services.books.compliance.screening.lists import ListVersion
+    from tallystick.services.books.database.read_snapshot import Books
+    from tallystick.services.fraud.config import FraudConfig
+
+T = TypeVar("T")
+
+EXIT_HIT = 3
+"""Exit code of `check` for a name that matches. Errors exit with 1, and usage errors with 2."""
+
+screening_app = typer.Typer(
+    no_args_is_help=True, help="Import sanctions lists, and check names against them."
+)
+
+Bank = Annotated[str, typer.Option(help="Your bank's name or number on the network.")]
+Threshold = Annotated[
+    int | None,
+    typer.Option(min=50, max=100, help="Lowest score of a hit. The default is the configured one."),
+]
+
+
+class ListFormat(StrEnum):
+    """The formats in which lists are published."""
+
+    OFAC_SDN = "ofac-sdn"
+    OFAC_CONSOLIDATED = "ofac-consolidated"
+    UN = "un"
+    OPENSANCTIONS = "opensanctions"
+
+
+@screening_app.command("import")
+def import_(
+    list_format: Annotated[
+        ListFormat,
+        typer.Argument(
+            metavar="FORMAT", help="One of ofac-sdn, ofac-consolidated, un and opensanctions."
+        ),
+    ],
+    path: Annotated[Path, typer.Argument(help="The list's file, or the folder of OFAC's files.")],
+    bank: Bank,
+    name: Annotated[
+        str, typer.Option(help="The list to create or replace. Required for opensanctions.")
+    ] = "",
+    force: Annotated[
+        bool, typer.Option("--force", help="Accept a list that is older or much shorter.")
+    ] = False,
+    config: Config = DEFAULT_CONFIG,
+    as_json: Json = False,
+) -> None:
+    """Put a sanctions list in force. The fraud service then screens the whole directory again."""
+    from tallystick.services.fraud.screening.list_import import READERS, import_list
+
+    if list_format is ListFormat.OPENSANCTIONS and not name:
+        fail(as_json, "OpenSanctions publishes many lists; name this one, for example --name eu")
+
+    async def store_list(
+        books: "Books", number: int, _: "FraudConfig"
+    ) -> "tuple[ListVersion, bool, tuple[str, ...]]":
+        parsed_list, list_name = (
+            READERS[list_format](path),
+            name.strip().lower() or list_format.value,
+        )
+        stored = await books.database.write_durably(
+            import_list, number, list_name, parsed_list, unix_ms(), force=force
+        )
+        return *stored, parsed_list.warnings
+
+    version, is_new, warnings = _run_for_bank(
+        config, bank, as_json, store_list, "Nothing was imported."
+    )
+    print_result(
+        as_json,
+        _list_version_to_json(version) | {"changed": is_new, "warnings": warnings},
+        *(f"warning: {warning}" for warning in warnings),
+        _format_list_version(version),
+        "The list is now in force." if is_new else "The list has not changed.",
+    )
+
+
+@screening_app.command("remove")
+def remove(
+    name: Annotated[str, typer.Argument(help="The list's name, as shown by `status`.")],
+    bank: Bank,
+    config: Config = DEFAULT_CONFIG,
+    as_json: Json = False,
+) -> None:
+    """Take a list out of force. Its hits and their alerts are kept."""
+    from tallystick.services.fraud.screening.list_import import remove_list
+
+    async def deactivate_list(books: "Books", number: int, _: "FraudConfig") -> None:
+        await books.database.write_durably(remove_list, number, name.strip().lower(), unix_ms())
+
+    _run_for_bank(config, bank, as_json, deactivate_list)
+    print_result(as_json, {"removed": name}, f"{name} is no longer in force.")
+
+
+@screening_app.command("status")
+def status(
+    bank: Bank,
+    history: Annotated[bool, typer.Option("--history", help="Show earlier versions too.")] = False,
+    config: Config = DEFAULT_CONFIG,
+    as_json: Json = False,
+) -> None:
+    """Show the lists in force and the hits. Exits with 1 unless the whole directory has been
+    screened against these lists.
+    """
+    from tallystick.services.books.compliance.screening.lists import list_versions
+    from tallystick.services.fraud.screening.administration import BankStatus, read_bank_status
+    from tallystick.services.fraud.screening.bank_parties import count_unnamed_accounts
+    from tallystick.services.fraud.screening.composition import open_screener
+
+    async def read_status(
+        books: "Books", bank_id: int, settings: "FraudConfig"
+    ) -> "tuple[BankStatus, list[ListVersion], int]":
+        async with open_screener(settings, books) as screener:
+            unnamed_count = await books.ask(count_unnamed_accounts, screener.vault, bank_id)
+        versions = await books.database.read(list_versions, bank_id, ended=history)
+        return await books.database.read(read_bank_status, bank_id), versions, unnamed_count
+
+    screening_status, versions, unnamed_count = _run_for_bank(config, bank, as_json, read_status)
+    problem, lists = (
+        screening_status.describe_problem(unix_ms()),
+        list(map(_list_version_to_json, versions)),
+    )
+    print_result(
+        as_json,
+        {
+            "lists": lists,
+            "hits": screening_status.hits,
+            "unnamed_accounts": unnamed_count,
+            "problem": problem or None,
+        },
+        *map(_format_list_version, versions),
+        problem or "The whole directory has been screened against the lists in force.",
+        f"Hits: {', '.join(f'{count:,} {state}' for state, count in screening_status.hits.items())}.",
+        f"Accounts that cannot be screened because the directory has no name: {unnamed_count:,}.",
+    )
+    raise typer.Exit(int(bool(problem)))
+
+
+@screening_app.command("check")
+def check(
+    name: Annotated[list[str], typer.Argument(help="A name, BIC, LEI or IBAN.")],
+    bank: Bank,
+    threshold: Threshold = None,
+    config: Config = DEFAULT_CONFIG,
+    as_json: Json = False,
+) -> None:
+    """Show the list entries that match a name, and why. Stores nothing. Exits with 3 on a hit."""
+    import msgspec
+
+    from tallystick.services.fraud.screening.administration import search_lists
+
+    matches = _run_for_bank(
+        config,
+        bank,
+        as_json,
+        lambda books, bank_id, settings: search_lists(
+            books, bank_id, " ".join(name), threshold or settings.screening_threshold
+        ),
+    )
+    lines = []
+    for match in matches:
+        lines.append(
+            f"{match.score:3}  {match.listed_name} ({match.list_name}, entry {match.entry_id})"
+        )
+        lines += [f"     {reason}" for reason in match.reasons]
+        lines += [f"     {label}: {text}" for label, text in match.details]
+    documents = [
+        msgspec.structs.asdict(match)
+        | {"fingerprint": match.fingerprint.hex(), "details": dict(match.details)}
+        for match in matches
+    ]
+    print_result(
+        as_json,
+        {"matches": documents},
+        *(map(_strip_control_chars, lines) if lines else ["No match."]),
+    )
+    raise typer.Exit(EXIT_HIT if matches else 0)
+
+
+@screening_app.command("payments")
+def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
+    """List the amounts that hits have blocked, with the command that releases or seizes each."""
+    from tallystick.services.books.compliance.cases.blocked_amount_queries import (
+        list_blocked_amounts,
+    )
+    from tallystick.services.books.database.visibility import Viewer
+
+    async def read_blocked_amounts(
+        books: "Books", bank_id: int, _: "FraudConfig"
+    ) -> "list[BlockedAmount]":
+        return await books.ask(list_blocked_amounts, Viewer("screening", participant=bank_id))
+
+    amounts = _run_for_bank(config, bank, as_json, read_blocked_amounts)
+    documents, lines = list(map(_blocked_amount_to_json, amounts)), []
+    for blocked, document in zip(amounts, documents, strict=True):
+        lines.append("{step:8}{amount} {asset} on account {account}".format_map(document))
+        lines += [f"        {line}" for line in _format_next_steps(blocked)]
+    print_result(as_json, {"payments": documents}, *(lines or ["No amount is blocked by a hit."]))
+
+
+def _format_next_steps(blocked: "BlockedAmount") -> list[str]:
+    commands = _build_next_step_commands(blocked)
+    if blocked.hits:
+        return [
+            commands.get(
+                blocked.step, "Clear or confirm the hit in its case, or with `tallystick hits`."
+            )
+        ]
+    return [
+        "No case has this hit, for example after a restore. Review the payee, then run one of:",
+        *commands.values(),
+    ]
+
+
+def _build_next_step_commands(blocked: "BlockedAmount") -> dict[str, str]:
+    """Return the commands that release and seize a blocked amount."""
+    from tallystick.network.wire.money import format_amount
+
+    restriction, account, asset = blocked.restriction, blocked.account.hex(), blocked.asset
+    amount = format_amount(restriction.amount_minor, asset.exponent)
+    reference_option = f"--reference {restriction.reference.hex()}"
+    return {
+        "release": f"tallystick controls lift {account} --only block {reference_option}",
+        "seize": f"tallystick controls seize {account} {amount} {asset.code} {reference_option} "
+        "--to BLOCKED_ACCOUNT --cosigner REVIEWER --approvals seizure.json",
+    }
+
+
+def _blocked_amount_to_json(blocked: "BlockedAmount") -> dict[str, str]:
+    from tallystick.network.wire.money import format_amount
+
+    restriction, asset = blocked.restriction, blocked.asset
+    return {
+        "step": blocked.step,
+        "amount": format_amount(restriction.amount_minor, asset.exponent),
+        "asset": asset.code,
+        "account": blocked.account.hex(),
+        "reference": restriction.reference.hex(),
+        "command": _build_next_step_commands(blocked).get(blocked.step, ""),
+    }
+
+
+@screening_app.command("evaluate")
+def evaluate(
+    pairs: Annotated[
+        Path, typer.Argument(help="CSV file with the columns name1, name2, is_match.")
+    ],
+    threshold: Annotated[int, typer.Option(min=1, max=100, help="Lowest score of a hit.")] = 80,
+    as_json: Json = False,
+) -> None:
+    """Measure precision and recall on labelled pairs of names, and list the missed matches."""
+    from tallystick.services.fraud.screening import evaluation
+
+    try:
+        report = evaluation.evaluate_matcher(evaluation.read_pairs(pairs), threshold)
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    results = (
+        ("at_threshold", f"At threshold {threshold}", report.at_threshold),
+        ("cross_validated", "Cross-validated, tuned for F1", report.cross_validated),
+        ("high_recall", "Cross-validated, tuned for recall 0.95", report.high_recall),
+    )
+    missed = [pair._asdict() | {"score": score} for pair, score in report.missed]
+    print_result(
+        as_json,
+        {key: metrics._asdict() | {"f1": metrics.f1} for key, _, metrics in results}
+        | {"missed": missed},
+        *(
+            f"{label}: precision {metrics.precision:.3f}, recall {metrics.recall:.3f}, F1 {metrics.f1:.3f}"
+            for _, label, metrics in results
+        ),
+        f"Missed at threshold {threshold}: {len(missed)}",
+        *(
+            _strip_control_chars(
+                f"  line {missed_pair.line}, score {score}: {missed_pair.screened} / {missed_pair.listed}"
+            )
+            for missed_pair, score in report.missed
+        ),
+    )
+
+
+def _run_for_bank(
+    config: Path,
+    bank: str,
+    as_json: bool,
+    work: "Callable[[Books, int, FraudConfig], Awaitable[T]]",
+    consequence: str = "",
+) -> T:
+    """Run `work` with the books database and the bank's number, or exit with its error."""
+    from tallystick.services.fraud.screening.administration import check_tables, resolve_bank
+
+    async def run_checked(books: "Books") -> T:
+        bank_id = resolve_bank(books.genesis, bank)
+        await books.database.read(check_tables)
+        return await work(books, bank_id, settings)
+
+    try:
+        settings = _load_settings(config)
+        return _query_books(settings, run_checked)
+    except (OSError, OperationalError) as error:
+        fail(as_json, ". ".join(filter(None, (format_error(error), consequence))))
+
+
+def _list_version_to_json(version: "ListVersion") -> dict[str, object]:
+    return version._asdict() | {"digest": version.digest.hex()}
+
+
+def _format_list_version(version: "ListVersion") -> str:
+    dates = [f"published {version.published}"] if version.published else []
+    dates += ["restored from a backup"] * (version.checked_ms == 0)
+    for label, time_ms in (("last imported", version.checked_ms), ("ended", version.ended_ms)):
+        if time_ms:
+            dates.append(
+                f"{label} {datetime.fromtimestamp(time_ms / 1_000, UTC):%Y-%m-%d %H:%M} UTC"
+            )
+    return (
+        f"{version.name}, version {version.version}: {version.entries:,} entries, "
+        f"{version.names:,} names; {', '.join(dates)}"
+    )
+
+
+def _strip_control_chars(text: str) -> str:
+    """Remove control characters, which a terminal would interpret, from the text of a list."""
+    return "".join(char if char.isprintable() else " " for char in text)

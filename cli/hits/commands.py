@@ -1,0 +1,204 @@
+"""The `tallystick hits` commands, with which a compliance officer reviews sanctions screening hits.
+
+They use the books service's API with the officer's own token, so the permissions and the access log
+are those of the case pages.
+"""
+
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.options import Json, Reader
+from tallystick.cli.wallet_support.output import (
+    EXIT_NOT_FINAL,
+    escape_controls,
+    exit_with_error,
+    format_timestamp,
+    report_errors,
+    show_json,
+    show_pairs,
+    show_table,
+)
+from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.network.wire.text_checks import plain
+from tallystick.wallet.errors import BadFile, DecisionUnknown, NotFound
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.history.screening_hits import HitState, ScreeningHit
+
+ID_DISPLAY_DIGITS: Final = 12
+"""Number of hex digits of a hit's id that tables show."""
+ID_PREFIX_MIN: Final = 6
+"""Shortest accepted prefix of an id, so that a typing error does not select another hit."""
+_CONSEQUENCES: Final = {
+    "cleared": "New payments of this party proceed. An amount that is already blocked must still "
+    "be released",
+    "confirmed": "Payments of this party continue to be stopped. An amount that is already blocked "
+    "can now be seized",
+}
+
+app = typer.Typer(no_args_is_help=True, help="Review, clear and confirm sanctions screening hits.")
+
+Case = Annotated[int, typer.Argument(min=1, max=999_999_999, help="The case's number.")]
+Hit = Annotated[str, typer.Argument(help="The hit's id, as shown by `tallystick hits list`.")]
+Reason = Annotated[
+    str, typer.Option("--reason", help="Your reason, which is kept in the case's history.")
+]
+Reverse = Annotated[
+    bool, typer.Option("--reverse", help="Reverse an earlier decision on this hit.")
+]
+
+
+@app.command("list")
+@expand_option_groups
+def list_(
+    *,
+    decided: Annotated[
+        bool, typer.Option("--all", help="Include decided hits and closed cases.")
+    ] = False,
+    limit: Annotated[int, typer.Option(min=1, max=10_000, help="Maximum number of hits.")] = 100,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """List your bank's open hits, earliest deadline first.
+
+    Your token needs the scopes compliance and read:own.
+    """
+    with report_errors(json):
+        fetched = reader.run(
+            lambda wallet: wallet.books.hits.listed(decided=decided, limit=limit + 1), key=False
+        )
+        hits, has_more = fetched[:limit], len(fetched) > limit
+        if json:
+            show_json({"hits": hits, "more": has_more})
+        elif not hits:
+            typer.echo("no hits" if decided else "no open hits")
+        else:
+            show_table(
+                ("case", "hit", "state", "deadline", "lists", "name"), [*map(_format_hit_row, hits)]
+            )
+            if has_more:
+                typer.echo(f"There are more than {limit:,} hits. Raise --limit to see them.")
+
+
+@app.command()
+@expand_option_groups
+def show(case: Case, hit: Hit, *, reader: Reader, json: Json = False) -> None:
+    """Show a hit with the list entries that it matches, the reasons and earlier decisions."""
+    with report_errors(json):
+        screening_hit = reader.run(lambda wallet: _find_hit(wallet, case, hit), key=False)
+        if json:
+            show_json(screening_hit)
+            return
+        show_pairs(
+            {
+                "hit": screening_hit.id,
+                "case": screening_hit.case,
+                "state": screening_hit.state,
+                "name": screening_hit.screened_name,
+                "account": screening_hit.account,
+                "raised": format_timestamp(screening_hit.raised_ms),
+                "deadline": format_timestamp(screening_hit.deadline_ms),
+                "alerts": len(screening_hit.alerts),
+            }
+        )
+        decisions = (
+            f"{format_timestamp(decision.time_ms)}  {decision.state} by {decision.officer}: {decision.reason}"
+            for decision in screening_hit.decisions
+        )
+        facts = (f"{fact.label}: {fact.value}" for fact in screening_hit.facts)
+        for line in ("", *screening_hit.reasons, *facts, *decisions):
+            typer.echo(escape_controls(line))
+
+
+@app.command()
+@expand_option_groups
+def clear(
+    case: Case,
+    hit: Hit,
+    *,
+    reason: Reason,
+    reverse: Reverse = False,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """Clear a hit as a false positive. The party's new payments then proceed."""
+    _decide_hit(reader, (case, hit), "cleared", reason, reverse, json)
+
+
+@app.command()
+@expand_option_groups
+def confirm(
+    case: Case,
+    hit: Hit,
+    *,
+    reason: Reason,
+    reverse: Reverse = False,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """Confirm a hit as a true match. The party's payments continue to be stopped."""
+    _decide_hit(reader, (case, hit), "confirmed", reason, reverse, json)
+
+
+def _decide_hit(
+    reader: WalletOptions,
+    case_and_hit: tuple[int, str],
+    state: "HitState",
+    reason: str,
+    reverse: bool,
+    json: bool,
+) -> None:
+    async def submit_decision(wallet: "Wallet") -> "ScreeningHit":
+        target, hits = await _find_hit(wallet, *case_and_hit), wallet.books.hits
+        if target.state not in ("open", state) and not reverse:
+            raise BadFile(
+                f"the hit is already {target.state}",
+                hint="Nothing was changed. Pass --reverse to reverse that decision.",
+            )
+        await (hits.clear if state == "cleared" else hits.confirm)(target, reason)
+        return target
+
+    with report_errors(json):
+        if not plain(reason).strip():
+            raise BadFile("--reason is empty", hint="State the reason for your decision.")
+        try:
+            hit = reader.run(submit_decision, key=False)
+        except DecisionUnknown as error:
+            exit_with_error(error, json, EXIT_NOT_FINAL)
+        if json:
+            show_json({"case": hit.case, "hit": hit.id, "state": state})
+            return
+        typer.echo(escape_controls(f"{state}: {hit.screened_name} ({hit.lists}), case {hit.case}"))
+        typer.echo(
+            f"{_CONSEQUENCES[state]}, in the case or as `tallystick fraud screening payments` shows."
+        )
+
+
+async def _find_hit(wallet: "Wallet", case: int, text: str) -> "ScreeningHit":
+    """Return the case's only hit whose id starts with `text`."""
+    prefix = text.strip().lower().removeprefix("0x")
+    hint = "Copy the case's number and the hit's id from `tallystick hits list --all`."
+    if len(prefix) < ID_PREFIX_MIN:
+        raise BadFile(f"a hit's id must have at least {ID_PREFIX_MIN} hex digits", hint=hint)
+    matches = [hit for hit in await wallet.books.hits.in_case(case) if hit.id.startswith(prefix)]
+    if not matches:
+        raise NotFound(f"case {case} has no hit {text!r}", hint=hint)
+    if len(matches) > 1:
+        ids = ", ".join(hit.id for hit in matches)
+        raise BadFile(f"{text!r} matches several hits: {ids}", hint="Give the whole id.")
+    return matches[0]
+
+
+def _format_hit_row(hit: "ScreeningHit") -> list[object]:
+    deadline = format_timestamp(hit.deadline_ms)[:16]
+    return [
+        hit.case,
+        hit.id[:ID_DISPLAY_DIGITS],
+        hit.state,
+        deadline,
+        hit.lists,
+        hit.screened_name or "",
+    ]

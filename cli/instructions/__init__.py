@@ -1,0 +1,1 @@
+"""The commands for split payments, authorizations and redemptions."""

@@ -1,0 +1,204 @@
+"""The `split`, `authorize`, `capture`, `void`, `authorizations` and `redeem` commands."""
+
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from tallystick.cli.request.commands import ReviewDays, parse_split, read_text_or_file
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.options import TIMEOUT_S, Amount, Holder, Json, Payer, Timeout
+from tallystick.cli.wallet_support.output import (
+    format_timestamp,
+    report_errors,
+    show_json,
+    show_pairs,
+)
+from tallystick.cli.wallet_support.submission import Sending, send_and_report
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.authorization import Authorization
+    from tallystick.wallet.core.outcomes import Outcome
+
+Asset = Annotated[str, typer.Argument(help="Asset code, such as USD.")]
+Which = Annotated[
+    str,
+    typer.Argument(
+        metavar="AUTHORIZATION",
+        help="Your payment request, or an authorization from `authorizations`, as text or a file.",
+    ),
+]
+DerivedId = Annotated[
+    str,
+    typer.Option("--id", help="Idempotency key. By default it is derived from the arguments."),
+]
+
+
+@expand_option_groups
+def split(
+    asset: Asset,
+    shares: Annotated[
+        list[str],
+        typer.Argument(metavar="ACCOUNT=AMOUNT...", help="Up to 16 payees and their amounts."),
+    ],
+    review_days: ReviewDays = None,
+    *,
+    sender: Sending,
+) -> None:
+    """Pay several accounts in one transaction. All of them are paid, or none.
+
+    The exit codes are the same as for `pay`.
+
+    \b
+      tallystick split USD SELLER=90.00 PLATFORM=10.00 --id order-7 --as bank-a
+    """
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        return await wallet.pay_split(
+            parse_split(shares),
+            asset,
+            id=sender.id,
+            review_until=None if review_days is None else timedelta(days=review_days),
+            timeout_s=sender.timeout_s,
+        )
+
+    sender.send(call)
+
+
+@expand_option_groups
+def authorize(
+    creditor: Annotated[str, typer.Argument(help="Payee's account (40 hex digits).")],
+    amount: Amount,
+    asset: Asset,
+    days: Annotated[
+        int, typer.Option(min=1, max=30, help="Days until the authorization expires.")
+    ] = 7,
+    capturer: Annotated[
+        str,
+        typer.Option(metavar="ACCOUNT", help="Account that may capture. Defaults to the payee."),
+    ] = "",
+    *,
+    sender: Sending,
+) -> None:
+    """Reserve funds that the payee can capture later.
+
+    You cannot take an authorization back. The exit codes are the same as for `pay`, so a successful
+    authorization exits with 3: it is not final, and nothing has been paid yet.
+    """
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        return await wallet.authorize(
+            creditor,
+            amount,
+            asset,
+            until=timedelta(days=days),
+            capturer=capturer or None,
+            id=sender.id,
+            timeout_s=sender.timeout_s,
+        )
+
+    sender.send(call)
+
+
+@expand_option_groups
+def capture(
+    authorization: Which,
+    amount: Amount = "",
+    *,
+    id_: DerivedId = "",
+    who: Payer,
+    timeout: Timeout = TIMEOUT_S,
+    json: Json = False,
+) -> None:
+    """Take all or part of an authorized amount.
+
+    Without AMOUNT, the whole authorization is captured. The rest returns to the payer. Rerunning
+    the command does not capture twice. The exit codes are the same as for `pay`.
+
+    \b
+      tallystick capture order-1001.txt 95.00 --as bank-b
+    """
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        text = read_text_or_file(authorization)
+        return await wallet.capture(text, amount or None, id=id_ or None, timeout_s=timeout)
+
+    send_and_report(who, call, json, id_)
+
+
+@expand_option_groups
+def void(
+    authorization: Which,
+    *,
+    id_: DerivedId = "",
+    who: Payer,
+    timeout: Timeout = TIMEOUT_S,
+    json: Json = False,
+) -> None:
+    """End an authorization and return its funds to the payer.
+
+    Rerunning the command shows the first result. If a request was authorized again since, pass the
+    new authorization from `authorizations`.
+    """
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        return await wallet.void(
+            read_text_or_file(authorization), id=id_ or None, timeout_s=timeout
+        )
+
+    send_and_report(who, call, json, id_)
+
+
+@expand_option_groups
+def authorizations(*, holder: Holder, json: Json = False) -> None:
+    """List the open authorizations of your account, oldest first.
+
+    Each is verified against its receipt.
+    """
+
+    async def call(wallet: "Wallet") -> "Sequence[Authorization]":
+        return await wallet.authorizations()
+
+    with report_errors(json):
+        documents = [
+            build_authorization_document(authorization)
+            for authorization in holder.run(call, key=not holder.account)
+        ]
+        if json:
+            show_json({"authorizations": documents})
+            return
+        if not documents:
+            typer.echo("no open authorizations")
+        for document in documents:
+            typer.secho(f"{document['amount']} {document['asset']}", bold=True)
+            fields = {
+                name: document[name] for name in ("payer", "payee", "capturer", "authorization")
+            }
+            show_pairs({"expires": format_timestamp(document["expires_ms"])} | fields)
+
+
+@expand_option_groups
+def redeem(amount: Amount, asset: Asset, *, sender: Sending) -> None:
+    """Destroy units of your own asset that you hold. Only the asset's issuer can redeem."""
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        return await wallet.redeem(amount, asset, id=sender.id, timeout_s=sender.timeout_s)
+
+    sender.send(call)
+
+
+def build_authorization_document(authorization: "Authorization") -> dict[str, Any]:
+    """Convert an open authorization to a JSON object."""
+    return {
+        "authorization": str(authorization),
+        "payer": authorization.payer.hex(),
+        "payee": authorization.payee.hex(),
+        "capturer": authorization.capturer.hex(),
+        "amount": str(authorization.amount),
+        "asset": authorization.asset,
+        "expires_ms": authorization.expires_ms,
+        "request": authorization.request.hex() or None,
+        "id": authorization.outcome.reference.id.hex(),
+    }

@@ -1,0 +1,76 @@
+"""The `tallystick iso run` and `tallystick iso send` commands, which run the ISO 20022 gateway and
+submit messages to it.
+"""
+
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from tallystick.cli.books.commands import books_install_hint
+from tallystick.cli.operator_support.output import fail, format_error, print_result, print_text
+from tallystick.network.wire.errors import OperationalError
+
+EXIT_REJECTED: Final = 1
+EXIT_PENDING: Final = 3
+"""Exit codes of `send`, matching those of `tallystick pay`."""
+
+Config = Annotated[Path, typer.Option("--config", help="Path to the gateway's iso.toml.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+
+
+def run_iso(config: Config, as_json: Json = False) -> None:
+    """Run the ISO 20022 gateway until SIGTERM: accept messages, make the payments and send
+    responses. Logs JSON lines to standard error.
+    """
+    _require_books_extra()
+    from tallystick.services.iso.config import load_config
+    from tallystick.services.iso.service import run_gateway
+
+    def on_ready(address: str) -> None:
+        document = {"name": "iso", "folder": str(settings.folder), "address": address}
+        http_suffix = f", and at https://{address}/v1/iso20022" if address else ""
+        print_result(
+            as_json,
+            document,
+            f"iso runs: accepting messages in {settings.folder / 'in'}{http_suffix}",
+        )
+
+    try:
+        settings = load_config(config)
+        code = run_gateway(settings, config, on_ready)
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    raise typer.Exit(code)
+
+
+def send_messages(
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="A file of ISO 20022 messages.")],
+    config: Config,
+) -> None:
+    """Submit a file to the running gateway and print the response. Resubmitting the same file never
+    pays twice.
+
+    Exit codes: 0 if the payment settled or the query was answered, 1 if the message was rejected or
+    not accepted, 3 if it is still pending. To check a pending message, submit the file again.
+    """
+    _require_books_extra()
+    from tallystick.services.iso.config import load_config
+    from tallystick.services.iso.http_client import submit_file
+
+    try:
+        response = submit_file(load_config(config), file)
+    except (OSError, OperationalError) as error:
+        fail(False, format_error(error))
+    print_text(response.text)
+    if not response.taken or "RJCT" in response.statuses:
+        raise typer.Exit(EXIT_REJECTED)
+    if "PDNG" in response.statuses:
+        raise typer.Exit(EXIT_PENDING)
+
+
+def _require_books_extra() -> None:
+    if find_spec("sqlalchemy") is None:
+        typer.echo(books_install_hint(), err=True)
+        raise typer.Exit(1)

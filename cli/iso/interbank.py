@@ -1,0 +1,160 @@
+"""The `tallystick iso card`, `trust` and `prove` commands, which exchange gateway descriptors and
+prove which message a payment was for.
+"""
+
+from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, TypeVar
+
+import typer
+
+from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.network.wire.errors import OperationalError, Refused
+
+if TYPE_CHECKING:
+    from tallystick.services.iso.interbank.commands import GatewayAdmin
+    from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
+
+T = TypeVar("T")
+
+Config = Annotated[Path, typer.Option("--config", help="Path to the gateway's iso.toml.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+
+
+def make_card(
+    config: Config,
+    address: Annotated[
+        str,
+        typer.Option(
+            metavar="URL",
+            help="URL at which other banks' gateways reach this one: https://HOST:PORT (default: "
+            "the URL in the current descriptor).",
+        ),
+    ] = "",
+    new_keys: Annotated[
+        bool,
+        typer.Option(
+            "--new-keys",
+            help="Generate new keys. The old ones are kept to decrypt incoming messages.",
+        ),
+    ] = False,
+    add_to: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE",
+            help="Add your signature to a descriptor that a colleague created, if the bank "
+            "requires several signatures.",
+        ),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Create the descriptor file (card) that introduces this gateway to other banks, signed with
+    the bank's root key. The gateway descriptor contains no secrets. Send it to the other banks.
+    """
+
+    async def create_descriptor(admin: "GatewayAdmin") -> "tuple[GatewayDescriptor, Path, int]":
+        return await admin.create_descriptor(address, new_keys=new_keys, add_to=add_to)
+
+    card, file, missing_signatures = _run_with_gateway(config, create_descriptor, as_json)
+    lines = [
+        f"{file} is the descriptor of bank {card.bank}'s gateway at {card.url}.",
+        "Send it to the other banks. Each of them runs: tallystick iso trust FILE",
+    ]
+    if missing_signatures:
+        lines = [
+            f"{file} needs {missing_signatures} more signatures from the bank's root account.",
+            f"Ask another key holder to run: tallystick iso card --add-to {file}",
+        ]
+    print_result(
+        as_json,
+        _descriptor_to_json(card) | {"file": str(file), "missing": missing_signatures},
+        *lines,
+    )
+
+
+def trust_card(
+    config: Config,
+    file: Annotated[
+        Path | None,
+        typer.Argument(
+            metavar="[FILE]",
+            help="Another bank's gateway descriptor. If omitted, list the trusted gateways.",
+        ),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Trust another bank's gateway, so that this gateway can send messages to it. The descriptor
+    must be signed by that bank's root account.
+    """
+
+    async def trust_or_list(admin: "GatewayAdmin") -> "list[tuple[GatewayDescriptor, str]]":
+        return await admin.known() if file is None else [await admin.trust_descriptor(file)]
+
+    trusted = _run_with_gateway(config, trust_or_list, as_json)
+    lines = [
+        f"bank {card.bank}, {name}: {card.url}, descriptor dated {_format_descriptor_date(card)}"
+        for card, name in trusted
+    ]
+    if file is not None:
+        lines = [f"Now trusting {lines[0]}."]
+    documents = [_descriptor_to_json(card) | {"name": name} for card, name in trusted]
+    print_result(
+        as_json, {"cards": documents}, *(lines or ["No other bank's gateway is trusted yet."])
+    )
+
+
+def prove_message(
+    config: Config,
+    payment: Annotated[str, typer.Argument(help="The payment's id: 64 hex digits or a UETR.")],
+    out: Annotated[Path, typer.Option("--out", "-o", help="Output file.")],
+    as_json: Json = False,
+) -> None:
+    """Write a proof that links a settled payment to its ISO 20022 message. The payer's bank or the
+    payee's bank can create the proof, and a third party can check it offline with `tallystick
+    receipt verify`.
+
+    The file contains the whole message, including names and accounts.
+    """
+
+    async def write_proof(admin: "GatewayAdmin") -> None:
+        await admin.write_message_proof(payment, out)
+
+    _run_with_gateway(config, write_proof, as_json)
+    print_result(
+        as_json,
+        {"file": str(out)},
+        f"Wrote the proof of this payment's message to {out}. Verify it with: tallystick "
+        f"receipt verify {out}",
+    )
+
+
+def _run_with_gateway(
+    config: Path, work: "Callable[[GatewayAdmin], Awaitable[T]]", as_json: bool
+) -> T:
+    """Open the gateway's files and database and run `work` on them, exiting with a message on
+    error.
+    """
+    import asyncio
+
+    from tallystick.services.iso.config import load_config
+    from tallystick.services.iso.interbank.commands import open_gateway_admin
+
+    async def run() -> T:
+        async with open_gateway_admin(load_config(config)) as admin:
+            return await work(admin)
+
+    try:
+        return asyncio.run(run())
+    except Refused as refusal:
+        fail(as_json, refusal.detail)
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+
+
+def _descriptor_to_json(card: "GatewayDescriptor") -> dict[str, object]:
+    return {"bank": card.bank, "address": card.url, "made_ms": card.made_ms}
+
+
+def _format_descriptor_date(card: "GatewayDescriptor") -> str:
+    return datetime.fromtimestamp(card.made_ms / 1000, UTC).strftime("%Y-%m-%d %H:%MZ")

@@ -1,0 +1,86 @@
+"""The `tallystick iso report` command, which writes an account's daily statement or report as ISO
+20022 messages.
+"""
+
+from datetime import UTC, date, datetime
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tallystick.cli.books.commands import books_install_hint
+from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.network.wire.errors import OperationalError, Refused
+
+KINDS = ("camt.052", "camt.053", "camt.054")
+
+
+def report(
+    config: Annotated[Path, typer.Option("--config", help="Path to books.toml.")],
+    account: Annotated[
+        str,
+        typer.Option(help="Account id as 40 hex digits, or bank and account number such as 2-17."),
+    ],
+    day: Annotated[
+        str, typer.Option(help="Date in the books service's time zone, such as 2026-12-23.")
+    ],
+    kind: Annotated[
+        str,
+        typer.Option(
+            help="camt.053 for a completed day, camt.052 for any day including today, or camt.054 "
+            "for entries only."
+        ),
+    ] = KINDS[1],
+    folder: Annotated[
+        Path,
+        typer.Option(
+            metavar="DIR", help="Output directory. One file is written per currency and page."
+        ),
+    ] = Path(),
+    bic: Annotated[
+        str, typer.Option(help="Your bank's BIC. If omitted, messages use the bank's name.")
+    ] = "",
+    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
+) -> None:
+    """Write an account's report for one day, with the opening balance, entries and closing balance
+    in each currency.
+
+    Running the command again overwrites the report files. The books service can keep running during
+    this command.
+    """
+    import asyncio
+
+    try:
+        import sqlalchemy  # noqa: F401
+    except ModuleNotFoundError:
+        fail(as_json, books_install_hint())
+    from tallystick.network.iso20022.field_formats import FORMATS
+    from tallystick.network.iso20022.identifier_codes import find_bic_error, parse_typed_bic
+    from tallystick.services.iso.report_files import write_reports
+
+    if kind[:8] not in KINDS:
+        raise typer.BadParameter(f"{kind} is not one of {', '.join(KINDS)}", param_hint="--kind")
+    try:
+        report_date = date.fromisoformat(day)
+    except ValueError:
+        raise typer.BadParameter(
+            f"{day} is not a date such as 2026-12-23", param_hint="--day"
+        ) from None
+    bic = parse_typed_bic(bic) or bic
+    bic_error = (FORMATS["bic"].misfit(bic) or find_bic_error(bic)) if bic else None
+    if bic_error is not None:
+        raise typer.BadParameter(f"{bic} {bic_error}", param_hint="--bic")
+    try:
+        files = asyncio.run(
+            write_reports(config, account, report_date, kind[:8], folder, bic, datetime.now(UTC))
+        )
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    except Refused as refusal:
+        fail(as_json, refusal.detail)
+    names = [str(file) for file in files]
+    empty_message = (
+        "no file written: the account has never held a currency that ISO 20022 messages can "
+        "represent"
+    )
+    print_result(as_json, {"files": names}, *(names or [empty_message]))

@@ -1,0 +1,1 @@
+"""The `tallystick network level` commands, which show and upgrade the protocol level."""

@@ -1,0 +1,186 @@
+"""The `tallystick members` commands, which change the validator set.
+
+A bank can replace its own validator by activating a spare id that the genesis document reserves for
+it. The governor (the participant that administers the network) can add or remove validators.
+"""
+
+import json
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.submission import Sending
+
+if TYPE_CHECKING:
+    from tallystick.network.wire.membership import CheckpointKey
+    from tallystick.network.wire.transactions import Transaction
+    from tallystick.wallet.client import Wallet
+
+DESCRIPTOR_BYTES_MAX = 64 * 1024
+"""Maximum size of a node descriptor file. A typical one is about 2,000 bytes."""
+
+app = typer.Typer(no_args_is_help=True, help="Add, remove or replace validators.")
+
+
+@app.command("activate-spare")
+@expand_option_groups
+def activate_spare(
+    member: Annotated[int, typer.Option(help="Validator id to retire from the next epoch.")],
+    spare: Annotated[int, typer.Option(help="Pre-approved spare id that replaces it.")],
+    vote_key: Annotated[
+        str, typer.Option(help="Vote key (64 hex digits) from `node prepare-spare`.")
+    ],
+    tls_key_hash: Annotated[
+        str, typer.Option(help="TLS key hash (64 hex digits) from `node prepare-spare`.")
+    ],
+    checkpoint_key: Annotated[
+        str,
+        typer.Option(
+            help="KEY:POSSESSION from `node prepare-spare`. Not needed if the network has no "
+            "checkpoints."
+        ),
+    ] = "",
+    *,
+    sender: Sending,
+) -> None:
+    """Replace your bank's validator with a new node that uses the spare validator id reserved for
+    your bank.
+
+    Your bank's root account signs. No approval from other banks is needed.
+    """
+    from tallystick.wallet.core import tx_builder
+    from tallystick.wallet.core.tx_builder import parse_id
+
+    vote_key_bytes, tls_hash_bytes = _parse_hex(vote_key), _parse_hex(tls_key_hash)
+    checkpoint_keys = (
+        [_parse_checkpoint_key(spare, *_split_fields(checkpoint_key, 2))] if checkpoint_key else []
+    )
+
+    def build_transaction(wallet: "Wallet") -> "Transaction":
+        return tx_builder.build_activate_spare(
+            wallet.terms,
+            account=wallet.account,
+            member=member,
+            spare=spare,
+            vote_key=vote_key_bytes,
+            tls_key_hash=tls_hash_bytes,
+            checkpoint_keys=checkpoint_keys,
+            id=parse_id(sender.id),
+            now_ms=wallet.now_ms(),
+        )
+
+    sender.sign_and_send(build_transaction)
+
+
+@app.command("change")
+@expand_option_groups
+def change(
+    leaving: Annotated[
+        list[int] | None, typer.Option(help="Id of a validator to remove. May be repeated.")
+    ] = None,
+    joining: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="Validator to add: the node descriptor written by `tallystick node prepare`, or "
+            "ID:NAME:PARTICIPANT:VOTE_KEY:TLS_KEY_HASH:CHECKPOINT_KEY:POSSESSION. May be "
+            "repeated."
+        ),
+    ] = None,
+    approve: Annotated[
+        list[str] | None,
+        typer.Option(help="New spare id to approve, as ID:PARTICIPANT. May be repeated."),
+    ] = None,
+    *,
+    sender: Sending,
+) -> None:
+    """Change the validator set. The change starts a new epoch (a period with a fixed validator
+    set).
+
+    The governor's root account must sign.
+    """
+    from tallystick.network.wire.ids import NodeId, ParticipantId
+    from tallystick.network.wire.membership import MemberEntry, SpareEntry
+    from tallystick.wallet.core import tx_builder
+    from tallystick.wallet.core.tx_builder import parse_id
+
+    entries, checkpoint_keys = [], []
+    for text in joining or []:
+        id_, name, bank, vote_key, tls_key_hash, *checkpoint_parts = _split_fields(
+            _resolve_joining_argument(text), 7
+        )
+        identity = NodeId(_parse_number(id_)), name, ParticipantId(_parse_number(bank))
+        entries.append(MemberEntry(*identity, _parse_hex(vote_key), _parse_hex(tls_key_hash)))
+        checkpoint_keys.append(_parse_checkpoint_key(identity[0], *checkpoint_parts))
+    pairs = [_split_fields(text, 2) for text in approve or []]
+    spares = [
+        SpareEntry(NodeId(_parse_number(spare_id)), ParticipantId(_parse_number(participant_id)))
+        for spare_id, participant_id in pairs
+    ]
+
+    def build_transaction(wallet: "Wallet") -> "Transaction":
+        return tx_builder.build_change_members(
+            wallet.terms,
+            account=wallet.account,
+            leaving=leaving or [],
+            joining=entries,
+            spares=spares,
+            checkpoint_keys=checkpoint_keys,
+            id=parse_id(sender.id),
+            now_ms=wallet.now_ms(),
+        )
+
+    sender.sign_and_send(build_transaction)
+
+
+def _resolve_joining_argument(text: str) -> str:
+    """Resolve a command-line argument that describes a new validator, either directly or as the
+    path of its node descriptor (a JSON file).
+
+    For a path, return the descriptor's `joining` field. Otherwise return the argument unchanged.
+    """
+    path = Path(text)
+    if not text.endswith(".json") or not path.is_file():
+        return text
+    try:
+        with path.open("rb") as file:
+            joining = json.loads(file.read(DESCRIPTOR_BYTES_MAX))["joining"]
+    except (OSError, ValueError, KeyError, TypeError):
+        joining = None
+    if not isinstance(joining, str):
+        raise typer.BadParameter(f"{text} is not the node descriptor of a joining validator")
+    return joining
+
+
+def _parse_number(text: str) -> int:
+    if not text.isascii() or not text.isdecimal():
+        raise typer.BadParameter(f"{text!r} is not a number")
+    return int(text)
+
+
+def _parse_hex(text: str, size: int = 32) -> bytes:
+    try:
+        value = bytes.fromhex(text.removeprefix("0x"))
+    except ValueError:
+        value = b""
+    if len(value) != size:
+        raise typer.BadParameter(f"{text!r} is not {2 * size} hex digits")
+    return value
+
+
+def _parse_checkpoint_key(member: int, key: str, possession: str) -> "CheckpointKey":
+    from tallystick.network.wire.bls import KEY_BYTES, SIGNATURE_BYTES
+    from tallystick.network.wire.ids import NodeId
+    from tallystick.network.wire.membership import CheckpointKey
+
+    return CheckpointKey(
+        NodeId(member), _parse_hex(key, KEY_BYTES), _parse_hex(possession, SIGNATURE_BYTES)
+    )
+
+
+def _split_fields(text: str, count: int) -> list[str]:
+    parts = text.split(":")
+    if len(parts) != count or not all(parts):
+        raise typer.BadParameter(f"{text!r} must have {count} colon-separated parts")
+    return parts

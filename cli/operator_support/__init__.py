@@ -1,0 +1,1 @@
+"""What the operator commands share: options, output, and access to nodes and the books database."""

@@ -1,0 +1,70 @@
+"""Helpers for commands that send a request to the running node described by a node.toml."""
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import NoReturn
+
+from tallystick.cli.operator_support.output import fail
+from tallystick.network.wire.errors import OperationalError
+from tallystick.node.config import NodeConfig
+
+STATUS_SECONDS_MAX = 5.0
+
+
+def read_bearer_token(path: Path, as_json: bool) -> str:
+    """Read a token from a file. If the file is TOML, use its client credentials to obtain a token
+    from the identity provider. Exit with an error on failure.
+    """
+    if path.suffix == ".toml":
+        return _fetch_app_token(path, as_json)
+    try:
+        return path.read_text("utf-8").strip()
+    except (OSError, UnicodeDecodeError) as error:
+        reason = getattr(error, "strerror", None) or "not a text file"
+        fail(as_json, f"cannot read token file {path}: {reason}")
+
+
+def _fetch_app_token(path: Path, as_json: bool) -> str:
+    import asyncio
+
+    from tallystick.wallet.errors import BadFile
+    from tallystick.wallet.transport.app_token import AppToken
+
+    try:
+        return asyncio.run(AppToken.load(path).current())
+    except (BadFile, OperationalError) as error:
+        fail(as_json, str(error))
+
+
+def exit_with_node_error(
+    settings: NodeConfig, response: Mapping[str, object], as_json: bool
+) -> NoReturn:
+    """Exit with the node's error, adding a hint on how to get a token if authorization failed."""
+    messages = [f"{settings.name} refused: {response.get('code')}: {response.get('detail')}"]
+    if response.get("code") in ("FORBIDDEN", "UNAUTHENTICATED"):
+        messages.append(
+            "pass a token with the required scope to --token. Your bank's identity provider "
+            "issues tokens; in a network created by `tallystick network init`, see tokens/ or "
+            "run `tallystick network token`"
+        )
+    fail(as_json, *messages)
+
+
+def query_node(
+    settings: NodeConfig, path: str, token: str | None, method: str = "GET"
+) -> dict[str, object]:
+    """Send a request to the configured node, trusting only its own certificate, and return the JSON
+    response. Raise `OSError` if there is no HTTP response, or `ValueError` if it is not a JSON
+    object.
+    """
+    # Imported here because it loads many modules that `--help` does not need.
+    from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
+
+    context = pinned_tls_context(settings.tls_certificate, check_dates=False)
+    client = HttpsClient(settings.api_host, settings.api_port, context, STATUS_SECONDS_MAX, token)
+    _, body = client.request(method, path)
+    document = json.loads(body)
+    if not isinstance(document, dict):
+        raise ValueError("the response is not a JSON object")
+    return document

@@ -1,0 +1,25 @@
+"""The `--config` and `--json` options shared by the operator commands."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tallystick.cli.operator_support.output import fail
+from tallystick.node.config import NodeConfig, load_config
+from tallystick.server.config import ConfigError
+
+Config = Annotated[Path, typer.Option("--config", help="Path to node.toml.")]
+
+
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+
+
+def load_node_settings(path: Path, as_json: bool, *, files: bool = True) -> NodeConfig:
+    """Load a node's configuration, or exit listing all its errors. If `files` is False, the files
+    that it refers to need not exist.
+    """
+    try:
+        return load_config(path, files=files)
+    except ConfigError as error:
+        fail(as_json, *(f"{path}: {message}" for message in error.errors))

@@ -1,0 +1,24 @@
+"""The list of all kinds of personal data records in the store. A kind missing from this list would
+be neither shown nor erased.
+"""
+
+from typing import Final
+
+from tallystick.services.books.compliance.cases.retention import CASE_RECORDS
+from tallystick.services.books.compliance.screening.records import SCREENING_RECORDS
+from tallystick.services.books.people.authorship import AUTHORSHIP
+from tallystick.services.books.people.personal_records import KINDS as OF_THE_BOOKS
+from tallystick.services.iso.interbank.personal_records import PASSED_RECORDS
+from tallystick.services.iso.personal_records import GATEWAY_RECORDS
+from tallystick.services.personal_data.payee_records import PAYEE_RECORDS
+from tallystick.services.personal_data.record_kinds import RecordKind
+
+KINDS: Final[tuple[RecordKind, ...]] = (
+    *OF_THE_BOOKS,
+    PAYEE_RECORDS,
+    AUTHORSHIP,
+    CASE_RECORDS,
+    SCREENING_RECORDS,
+    PASSED_RECORDS,
+    GATEWAY_RECORDS,
+)

@@ -1,0 +1,1 @@
+"""The `tallystick pay` command, for one payment or a payment file."""

@@ -1,0 +1,264 @@
+"""The `tallystick pay` command, which sends a single payment, pays a payment request, or pays a
+payment file.
+"""
+
+import os
+from dataclasses import replace
+from datetime import timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Literal
+
+import typer
+
+from tallystick.cli.pay.payment_file.options import FileJob, FileOptions
+from tallystick.cli.request.commands import ReviewDays, read_text_or_file
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.options import TIMEOUT_S, Amount, Json, Payer, Timeout
+from tallystick.cli.wallet_support.output import EXIT_USAGE, is_interactive
+from tallystick.cli.wallet_support.sent_record import SENT_RECORD
+from tallystick.cli.wallet_support.submission import (
+    Sender,
+    id_or_random,
+    rerun_hint,
+    send_and_report,
+)
+from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.network.card_numbers import refuse_card_numbers
+from tallystick.wallet.argument_checks import convert_refusals
+from tallystick.wallet.errors import WalletError
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.outcomes import Outcome
+    from tallystick.wallet.core.payment_request import PaymentRequest
+
+
+@expand_option_groups
+def pay(
+    creditor: Annotated[
+        str,
+        typer.Argument(
+            help="Payee's account (40 hex digits), or a payment request as text, a link or a file."
+        ),
+    ] = "",
+    amount: Amount = "",
+    asset: Annotated[str, typer.Argument(help="Asset code, such as USD.")] = "",
+    *,
+    job: FileOptions,
+    id_: Annotated[
+        str,
+        typer.Option(
+            "--id", help="Idempotency key: hex, UETR or reference. The same id is never paid twice."
+        ),
+    ] = "",
+    valid_for: Annotated[
+        int | None,
+        typer.Option(
+            min=1,
+            help="Seconds within which the payment must be ordered. Defaults to 600, or the "
+            "network's maximum if that is lower.",
+        ),
+    ] = None,
+    keep: Annotated[
+        Path | None,
+        typer.Option(
+            help="Append the signed transaction to this file before sending it. `receipt absent` "
+            "needs it if the payment is lost."
+        ),
+    ] = None,
+    may_wait: Annotated[
+        bool,
+        typer.Option(
+            "--may-wait",
+            help="If an AML rule objects, hold the payment for manual review by the payer's bank, "
+            "with its funds reserved.",
+        ),
+    ] = False,
+    review_days: ReviewDays = None,
+    wait: Annotated[
+        Literal["received", "accepted", "final"], typer.Option(help="Stage to wait for.")
+    ] = "final",
+    yes: Annotated[
+        bool, typer.Option("--yes", help="Pay a payment request without confirming the payee.")
+    ] = False,
+    again: Annotated[
+        bool,
+        typer.Option(
+            "--again", help="Pay a request although its last payment was voided or cancelled."
+        ),
+    ] = False,
+    who: Payer,
+    timeout: Timeout = None,
+    json: Json = False,
+) -> None:
+    """Send a payment and verify its receipt.
+
+    \b
+      tallystick pay CREDITOR AMOUNT ASSET --as bank-a
+      tallystick pay TALLYSTICK:… --as bank-a
+      tallystick pay --file payments.csv --as bank-a
+
+    \b
+    Exit codes:
+      0 settled
+      1 rejected or expired, with a receipt
+      2 invalid command line or file; nothing was sent
+      3 not final yet: retry with the same id, never with a new one
+      4 refused before ordering: there is no receipt
+      5 no node could be reached
+      6 a node returned an invalid proof
+      130 interrupted before anything was sent
+    """
+    review_period = None if review_days is None else timedelta(days=review_days)
+    if again and (job is not None or not _is_request(creditor, asset)):
+        raise typer.BadParameter("--again applies only to a payment request; use a new --id")
+    if job is not None:
+        if creditor or amount or asset or id_ or who.approvals or review_period:
+            raise typer.BadParameter(
+                "--file cannot be combined with CREDITOR, AMOUNT, ASSET, --id, --approvals or "
+                "--review-days"
+            )
+        if keep or wait != "final":
+            raise typer.BadParameter(
+                "--keep and --wait do not apply to --file, which has its own journal; remove them"
+            )
+        _pay_file(
+            who, replace(job, valid_for_s=valid_for, timeout_s=timeout, may_wait=may_wait), json
+        )
+        return
+    if _is_request(creditor, asset):
+        if asset or keep or valid_for or wait != "final" or who.approvals:
+            raise typer.BadParameter(
+                "a payment request cannot be combined with ASSET, --keep, --valid-for, --wait or "
+                "--approvals"
+            )
+        _pay_request(
+            who, creditor, amount, id_, timeout, json, not yes, may_wait, review_period, again
+        )
+        return
+    if not (creditor and amount and asset):
+        raise typer.BadParameter("specify CREDITOR, AMOUNT and ASSET, or --file")
+    sender = Sender(who, id_or_random(id_), TIMEOUT_S if timeout is None else timeout, json)
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        from tallystick.cli.pay.payment_file.journal import Journal
+        from tallystick.cli.pay.reference_upload import upload_references
+
+        with convert_refusals():
+            refuse_card_numbers([id_], "a payment's id")
+        journal = None if keep is None else Journal.open(keep, wallet.digester)
+        outcome = await wallet.pay(
+            creditor,
+            amount,
+            asset,
+            id=sender.id,
+            valid_for_s=valid_for,
+            wait=wait,
+            timeout_s=sender.timeout_s,
+            keep=None if journal is None else lambda signed: journal.note([signed]),
+            may_wait=may_wait,
+            review_until=review_period,
+        )
+        reference = outcome.reference
+        await upload_references(wallet, [(reference.account, reference.id, id_)] if id_ else [])
+        return outcome
+
+    sender.send(call)
+
+
+def _is_request(creditor: str, asset: str) -> bool:
+    """Return whether the first argument is a payment request's text or link, or a file that may
+    contain one.
+    """
+    return ":" in creditor or "%3A" in creditor.upper() or (not asset and os.path.isfile(creditor))  # noqa: PTH113  # never raises
+
+
+def _pay_request(
+    options: WalletOptions,
+    text: str,
+    amount: str,
+    id_: str,
+    timeout: float | None,
+    json: bool,
+    should_confirm: bool,
+    may_wait: bool,
+    review_period: timedelta | None,
+    again: bool,
+) -> None:
+    """Pay a payment request.
+
+    Rerunning the command retries after a rejection, and pays nothing if the request is already
+    paid. For a reusable request, this holds only with the same `id_`.
+
+    With `should_confirm`, prompt the user to confirm the payee, because a fraudster can have a
+    valid payee credential in their own name.
+    """
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        from tallystick.wallet.core.payment_request import PaymentRequest, amount_to_pay
+        from tallystick.wallet.payment_requests.request_payer import verify_unless_paid
+
+        request = PaymentRequest.read(read_text_or_file(text))
+        timeout_s = TIMEOUT_S if timeout is None else timeout
+        if (
+            earlier_outcome := await verify_unless_paid(wallet, request, id_ or None, timeout_s)
+        ) is not None:
+            return earlier_outcome
+        payment_id = id_or_random(id_) if request.several else id_
+        SENT_RECORD.again = rerun_hint(payment_id if request.several else "")
+        if not json:
+            payee = f"to {request.name} ({_find_payee_bank_name(request, wallet)}), for {request.reference}"
+            for line in _describe_conditions(request, wallet):
+                typer.echo(line, err=True)
+            if should_confirm and is_interactive():
+                amount_minor = amount_to_pay(request, amount or None, wallet.terms.exponents)
+                _confirm_or_exit(
+                    f"Pay {wallet.terms.text(amount_minor, request.asset)} {request.asset} {payee}?"
+                )
+            else:
+                typer.echo(payee, err=True)
+        try:
+            return await wallet.pay_request(
+                request,
+                amount or None,
+                id=payment_id or None,
+                timeout_s=timeout_s,
+                may_wait=may_wait,
+                review_until=review_period,
+                again=again,
+            )
+        except WalletError as error:
+            if error.reference is not None:  # the attempt's id cannot be passed as --id
+                error.hint = f"{error.hint} {SENT_RECORD.again}".strip()
+            raise
+
+    send_and_report(options, call, json)
+
+
+def _describe_conditions(request: "PaymentRequest", wallet: "Wallet") -> list[str]:
+    """Describe what a request for an authorization or a split means for the payer."""
+    if request.capture == "manual":
+        days = f"{request.capture_within_s / 86_400:.3g}"
+        return [f"This reserves the amount for up to {days} days, and you cannot take it back."]
+    return [
+        f"share: {wallet.terms.text(share.amount_minor, request.asset)} {request.asset} to "
+        f"{request.name if share.account == request.payee else share.account.hex()}"
+        for share in request.split
+    ]
+
+
+def _find_payee_bank_name(request: "PaymentRequest", wallet: "Wallet") -> str:
+    participants = wallet.network.genesis.participants
+    return next(bank.name for bank in participants if bank.id == request.badge.bank)
+
+
+def _confirm_or_exit(question: str) -> None:
+    if not typer.confirm(question, err=True):
+        typer.echo("Nothing was signed or sent.", err=True)
+        raise typer.Exit(EXIT_USAGE)
+
+
+def _pay_file(options: WalletOptions, job: FileJob, json: bool) -> None:
+    from tallystick.cli.pay.payment_file.command import pay_file, preview_file
+
+    (preview_file if job.dry_run else pay_file)(options, job, json)

@@ -1,0 +1,207 @@
+"""`pay --file --dry-run`, which shows what would be paid without signing, sending or writing
+anything, or unlocking a key.
+"""
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+import typer
+
+from tallystick.cli.pay.payment_file.payee_lookup import Directory
+from tallystick.cli.pay.payment_file.results import SHOWN_MAX, PaymentResult, build_payment_row
+from tallystick.cli.wallet_support.output import escape_controls, show_json, show_table
+from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.wallet.core.outcomes import Settled
+from tallystick.wallet.core.payment_file import Line, PaymentFile
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.errors import WalletError
+
+if TYPE_CHECKING:
+    from tallystick.network.wire.ids import AccountId
+    from tallystick.wallet.client import Wallet
+
+NEW, PAID, SENT, REJECTED = "new", "already paid", "sent before", "rejected before"
+"""States of a line in a dry run. The next real run looks up lines that were sent but are not known
+to be paid, so they are never paid twice.
+"""
+
+
+def find_payer_without_key(options: WalletOptions, wallet: "Wallet") -> "AccountId | None":
+    """Determine the paying account without unlocking the keystore, from the keystore's address or
+    the --as name. Return None if that is not possible.
+    """
+    from tallystick.wallet.errors import BadKeystore
+    from tallystick.wallet.keys import keystore
+
+    if wallet.own_account is not None:
+        return wallet.own_account
+    path = options.keystore
+    if path is None and options.name:
+        path = options.folder / "wallets" / f"{options.name}.keystore.json"
+    try:
+        address = keystore.get_stored_address(keystore.load(path)) if path else ""
+    except BadKeystore:
+        address = ""
+    for participant in wallet.network.genesis.participants:
+        is_match = (
+            address in map(_ethereum_address, participant.keys)
+            if address
+            else participant.name == options.name
+        )
+        if is_match:
+            return wallet.terms.root_account(participant.id)
+    return None
+
+
+def _ethereum_address(key: bytes) -> str:
+    """Return the Ethereum address of a public key. A keystore reveals this address without a
+    password.
+    """
+    from coincurve import PublicKey
+    from sha3 import keccak_256
+
+    return keccak_256(PublicKey(key).format(compressed=False)[1:]).digest()[-20:].hex()
+
+
+def show_preview(
+    payments: PaymentFile,
+    signed: Sequence[Signed | None],
+    settled: Mapping[bytes, int],
+    results: Sequence[PaymentResult | None],
+    terms: Terms,
+    json: bool,
+    directory: Directory,
+) -> None:
+    """Print every payment with its state, and the totals that a real run would pay.
+
+    Args:
+        signed: For each line, the transaction signed by an earlier run, if any.
+        settled: Known settlement heights, by digest.
+        results: For each line, the outcome reported by the network, if any.
+        directory: The payees resolved through the bank's directory.
+    """
+    rows = [
+        build_payment_row(line, terms)
+        | _payee_name_field(line)
+        | (
+            _state_from_journal(earlier_signed, settled)
+            if result is None
+            else _state_from_result(result)
+        )
+        for line, earlier_signed, result in zip(payments.lines, signed, results, strict=True)
+    ]
+    new_lines = [
+        line for line, row in zip(payments.lines, rows, strict=True) if row["state"] == NEW
+    ]
+    totals = _compute_totals(new_lines, terms)
+    counts = {
+        state: sum(row["state"] == state for row in rows) for state in (NEW, PAID, SENT, REJECTED)
+    }
+    payee_count = len({line.creditor for line in new_lines})
+    if json:
+        skipped = [{"line": error.line, "sentence": str(error)} for error in payments.faults]
+        show_json(
+            {
+                "dry_run": True,
+                "payments": counts[NEW],
+                "payees": payee_count,
+                "totals": totals,
+                "already_paid": counts[PAID],
+                "sent_before": counts[SENT],
+                "rejected_before": counts[REJECTED],
+                "skipped": skipped,
+                "warnings": payments.remarks,
+                "lines": rows,
+                "named_payees": directory.rows,
+                "payees_code": directory.code,
+            }
+        )
+        return
+    _show_rows([row for row in rows if row["state"] == NEW], ("line", "id", "payee", "amount"))
+    typer.echo(
+        f"To pay: {_pluralize(counts[NEW], 'payment')} to {_pluralize(payee_count, 'payee')}"
+    )
+    for total in totals:
+        typer.echo(
+            f"  {total['amount']} {total['asset']} in {_pluralize(total['payments'], 'payment')}"
+        )
+    typer.echo()
+    if len(new_lines) < len(rows):
+        earlier_rows = [row for row in rows if row["state"] != NEW]
+        _show_rows(earlier_rows, ("line", "id", "amount", "state"))
+    if directory.rows:
+        typer.echo("Payees from your bank's directory:")
+        directory.show()
+        typer.echo(f"\nIf these payees are correct, pay with --payees {directory.code}")
+    if counts[SENT]:
+        typer.echo(
+            "The next run will look up the payments that were sent before. Nothing is paid twice."
+        )
+    if counts[REJECTED]:
+        typer.echo("Use --pay-rejected to retry the rejected payments under new ids.")
+    for error in payments.faults[:SHOWN_MAX]:
+        typer.secho(f"would be skipped: {escape_controls(error)}", fg="yellow", err=True)
+    typer.echo("This was a dry run: nothing was signed or sent.")
+
+
+def _show_rows(rows: Sequence[dict[str, Any]], columns: Sequence[str]) -> None:
+    if not rows:
+        return
+    display_rows = [
+        row
+        | {
+            "amount": f"{row['amount']} {row['asset']}",
+            "state": _format_state(row),
+            "payee": row.get("payee_name", row["payee"]),
+        }
+        for row in rows
+    ]
+    show_table(columns, [[row[name] for name in columns] for row in display_rows[:SHOWN_MAX]])
+    if len(rows) > SHOWN_MAX:
+        typer.echo(f"… and {len(rows) - SHOWN_MAX} more; --json lists all")
+    typer.echo()
+
+
+def _payee_name_field(line: Line) -> dict[str, str]:
+    """Return the `payee_name` JSON field for a payment whose payee was given by name or bank
+    details. Return an empty dict if the payee was given as an account id.
+    """
+    return {"payee_name": line.payee} if line.payee else {}
+
+
+def _state_from_journal(signed: Signed | None, settled: Mapping[bytes, int]) -> dict[str, Any]:
+    if signed is None:
+        return {"state": NEW}
+    height = settled.get(signed.reference.digest)
+    return {"state": SENT} if height is None else {"state": PAID, "height": height}
+
+
+def _state_from_result(result: PaymentResult) -> dict[str, Any]:
+    if isinstance(result, Settled):
+        return {"state": PAID, "height": result.height}
+    return {"state": SENT if isinstance(result, WalletError) else REJECTED}
+
+
+def _format_state(row: dict[str, Any]) -> str:
+    return f"{row['state']}, in block {row['height']}" if "height" in row else row["state"]
+
+
+def _compute_totals(lines: Sequence[Line], terms: Terms) -> list[dict[str, Any]]:
+    by_asset: dict[str, list[Line]] = defaultdict(list)
+    for line in lines:
+        by_asset[line.asset].append(line)
+    return [
+        {
+            "asset": asset,
+            "amount": terms.text(sum(asset_line.amount_minor for asset_line in asset_lines), asset),
+            "payments": len(asset_lines),
+            "payees": len({asset_line.creditor for asset_line in asset_lines}),
+        }
+        for asset, asset_lines in sorted(by_asset.items())
+    ]
+
+
+def _pluralize(count: int, noun: str) -> str:
+    return f"{count} {noun}{'s' * (count != 1)}"

@@ -1,0 +1,297 @@
+"""Loads a payment file for `pay --file` and checks its lines against the payments recorded in the
+journals.
+
+This module finds lines whose id is already used by a different payment. `duplicate_detection` finds
+duplicates under other ids, and `command` sends the payments.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING
+
+import typer
+
+from tallystick.cli.pay.payment_file.duplicate_detection import (
+    UsedIdPayment,
+    find_journal_matches,
+)
+from tallystick.cli.pay.payment_file.id_conflicts import id_conflict_message, rejected_id_message
+from tallystick.cli.pay.payment_file.journal import Journal, Key
+from tallystick.cli.pay.payment_file.lines import build_transfer, line_key, to_local_time
+from tallystick.cli.pay.payment_file.options import FileJob
+from tallystick.cli.pay.payment_file.payee_lookup import Directory
+from tallystick.cli.pay.payment_file.results import (
+    PaymentResult,
+    read_rejections,
+    warn_not_written,
+)
+from tallystick.cli.wallet_support.output import escape_controls
+from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.network.card_numbers import card_number_error_message, find_texts_with_card_numbers
+from tallystick.wallet.core.outcomes import Settled
+from tallystick.wallet.core.payment_file import Line, PayeeOf, PaymentFile, parse_payment_file
+from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_for_attempt
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.core.tx_builder import has_same_intent, parse_account
+from tallystick.wallet.errors import WalletError
+
+if TYPE_CHECKING:
+    from tallystick.cli.pay.payment_file.network_lookup import NetworkLookup
+    from tallystick.network.wire.ids import AccountId
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.tx_builder import Terms
+    from tallystick.wallet.history.payees import Meant
+
+
+@dataclass(slots=True)
+class PaymentFileLoader:
+    """State of one `pay --file` run: the payment file, its journal and the paying wallet."""
+
+    who: WalletOptions
+    job: FileJob
+    wallet: "Wallet"
+    journal: Journal
+    moved: dict[Key, Signed] = field(default_factory=dict)
+    """Original signed transactions for the lines found in another file's journal."""
+    settled: dict[bytes, int] = field(default_factory=dict)
+    """Settlement heights by digest, as recorded in the journals."""
+    repeats: frozenset[int] = frozenset()
+    """Numbers of the lines that another file sent long ago with the same id and details."""
+    ends: dict[Key, PaymentResult] = field(default_factory=dict)
+    """Outcomes reported by the network for lines that are in no local journal."""
+    others: dict[int, str] = field(default_factory=dict)
+    """Messages by line number, for lines that `--pay-rejected` skips because they were not
+    rejected.
+    """
+    queried_ms: int = 0
+    """Time at which the network was queried.
+
+    Deadlines are computed from this time, so the ledger rejects a duplicate of any payment that was
+    made under the same id since then.
+    """
+    rejected: dict[tuple[str, str], str] | None = None
+    """Rejection reasons from the last results file, or None if that file has not been read yet."""
+    directory: Directory = field(default_factory=Directory)
+    """Directory entries for the payees that the file does not identify by account id."""
+
+    def load(self, content: bytes, account: "AccountId | None") -> PaymentFile:
+        """Parse the payment file, and report as errors the lines that conflict with payments
+        recorded by earlier runs.
+        """
+        self.settled = dict(self.journal.settled)
+        payments = self._parse_file(content, account)
+        if not self.job.pay_rejected:
+            payments = replace(
+                payments, lines=tuple(map(self._apply_earlier_correction, payments.lines))
+            )
+        remarks = list(payments.remarks)
+        matches = find_journal_matches(
+            payments.lines,
+            self.journal,
+            self.who.folder,
+            self.wallet.digester,
+            self.wallet.terms.max_validity_ms,
+            self.wallet.now_ms(),
+        )
+        errors = {
+            line.number: message
+            for line in payments.lines
+            if (message := self._find_id_conflict(line, matches.taken))
+        }
+        if self.job.pay_rejected:
+            # corrected lines are paid under new ids, and every id is looked up on the ledger
+            errors = {}
+        elif not self.job.new_payments:
+            self.moved, self.repeats = matches.moved, frozenset(matches.repeated)
+            self.settled |= matches.settled
+            errors |= matches.suspected_duplicates
+            remarks += filter(None, [matches.warning])
+        for remark in remarks:
+            typer.secho(f"warning: {escape_controls(remark)}", fg="yellow", err=True)
+        return add_line_errors(replace(payments, remarks=tuple(remarks)), errors)
+
+    def _apply_earlier_correction(self, line: Line) -> Line:
+        """Switch a payment file line to the id under which it was last sent, if an earlier run
+        corrected it and resent it after a rejection. Return any other line unchanged.
+        """
+        if line_key(line) not in self.journal.signed or self._was_signed(line):
+            return line
+        retries = (line_for_attempt(line, attempt) for attempt in range(ATTEMPTS_MAX, 0, -1))
+        return next(filter(self._was_signed, retries), line)
+
+    def _was_signed(self, line: Line) -> bool:
+        """Return whether an earlier run signed a payment with the same id and details as this line,
+        according to the journal.
+        """
+        from tallystick.network.wire.transactions.codec import decode
+
+        earlier = self.journal.signed.get(line_key(line))
+        return earlier is not None and has_same_intent(
+            decode(earlier.raw), build_transfer(self.wallet, line)
+        )
+
+    def _parse_file(self, content: bytes, account: "AccountId | None") -> PaymentFile:
+        """Parse the payment file, querying the network where necessary.
+
+        Unknown assets are looked up among those added since genesis. Payees that are not given as
+        account ids are looked up in the bank's payee directory.
+        """
+        payee_names: set[str] = set()
+
+        def collect_payee_name(text: str) -> "AccountId":
+            payee_names.add(text)
+            return parse_account(text)  # raises an error that explains the problem
+
+        resolve_payee: PayeeOf = collect_payee_name
+        parse_args = account, self.job.ignored, self.job.sheet, to_local_time
+        payments = parse_payment_file(content, self.wallet.terms, *parse_args, resolve_payee)
+        if payee_names and self.wallet.books.known:
+            try:
+                self.directory = Directory(self._look_up_payees(sorted(payee_names)))
+            except WalletError as error:
+                warning = f"could not query your bank's payee directory: {error.sentence}"
+                return replace(payments, remarks=(*payments.remarks, warning))
+            resolve_payee = self.directory.resolve_account
+            payments = parse_payment_file(content, self.wallet.terms, *parse_args, resolve_payee)
+        if not any(line_error.column == "asset" for line_error in payments.faults):
+            return payments
+
+        async def fetch_terms(wallet: "Wallet") -> "Terms":
+            await wallet.learn_assets()
+            return wallet.terms
+
+        try:
+            self.wallet.terms = self.who.run(fetch_terms, key=False)
+        except WalletError as error:
+            warning = f"could not look up the assets added since genesis: {error.sentence}"
+            return replace(payments, remarks=(*payments.remarks, warning))
+        return parse_payment_file(content, self.wallet.terms, *parse_args, resolve_payee)
+
+    def _look_up_payees(self, payee_names: Sequence[str]) -> "Mapping[str, Meant]":
+        async def find(wallet: "Wallet") -> "Mapping[str, Meant]":
+            return await wallet.books.payees.find(payee_names)
+
+        return self.who.run(find, key=False)
+
+    def ask(self, payments: PaymentFile) -> PaymentFile:
+        """Ask the network whether payments that this computer has no record of were already sent
+        from elsewhere. Return the payment file with conflicting lines marked as errors.
+
+        Raises `Unreachable` if no node responds.
+        """
+        from tallystick.cli.pay.payment_file.network_lookup import look_up_lines
+
+        unsent_lines = [
+            line
+            for line in payments.lines
+            if self.earlier(line) is None and line.number not in self.repeats
+        ]
+        if self.job.new_payments or not unsent_lines:
+            return add_line_errors(payments, _find_card_number_errors(unsent_lines))
+
+        async def run_lookup(wallet: "Wallet") -> "NetworkLookup":
+            wallet.terms = self.wallet.terms
+            await wallet.reader.greet()
+            return await look_up_lines(
+                wallet, unsent_lines, {line_key(line) for line in payments.lines}
+            )
+
+        self.queried_ms = self.wallet.now_ms()
+        lookup = self.who.run(run_lookup, key=False)
+        self.ends |= lookup.ends
+        new_lines = [line for line in unsent_lines if line_key(line) not in lookup.ends]
+        return add_line_errors(payments, _find_card_number_errors(new_lines) | lookup.faults)
+
+    def prepare_retry(self, payments: PaymentFile) -> PaymentFile:
+        """Prepare a payment file for `--pay-rejected`: give each rejected line a new id, keep the
+        lines that are already paid, and skip the rest.
+
+        The skipped lines are recorded in `others`. Raises `Unreachable` if no node responds.
+        """
+        from tallystick.cli.pay.payment_file.retry_rejected import RetryPlan, plan_retries
+
+        async def build_plan(wallet: "Wallet") -> RetryPlan:
+            wallet.terms = self.wallet.terms
+            await wallet.reader.greet()
+            return await plan_retries(wallet, payments.lines)
+
+        self.queried_ms = self.wallet.now_ms()
+        plan = self.who.run(build_plan, key=False)
+        self.ends |= plan.ends
+        self.others = plan.others
+        return add_line_errors(replace(payments, lines=tuple(plan.lines)), plan.faults)
+
+    def _find_id_conflict(self, line: Line, conflicts: Mapping[Key, UsedIdPayment]) -> str:
+        """Return an error message if the line's id was already used for a different payment, or an
+        empty string otherwise.
+        """
+        from tallystick.network.wire.transactions.codec import decode
+
+        if (earlier := self.journal.signed.get(line_key(line))) is not None:
+            earlier_payment, height = (
+                decode(earlier.raw),
+                self.settled.get(earlier.reference.digest),
+            )
+            if has_same_intent(earlier_payment, build_transfer(self.wallet, line)):
+                return ""
+            if height is None and (reason := self._earlier_reject_reason(line)):
+                return rejected_id_message(line.id_text, reason)
+        elif (conflict := conflicts.get(line_key(line))) is not None:
+            earlier_payment, height = conflict.payment, conflict.height
+        else:
+            return ""
+        return id_conflict_message(
+            line, earlier_payment, height, self.wallet.terms, self.wallet.now_ms()
+        )
+
+    def _earlier_reject_reason(self, line: Line) -> str:
+        if self.rejected is None:
+            self.rejected = read_rejections(self.job.results_file)
+        return self.rejected.get((line.account.hex(), line.id_text), "")
+
+    def earlier(self, line: Line) -> Signed | None:
+        """Return the transaction that an earlier run signed for `line`, or None."""
+        return self.journal.signed.get(line_key(line)) or self.moved.get(line_key(line))
+
+    def record_settled(self, results: Sequence[PaymentResult]) -> None:
+        """Record in the journal which payments have settled, so that a later dry run can show them
+        as paid.
+
+        A write failure only causes a warning, because payments do not depend on these records.
+        """
+        heights: dict[bytes, int] = {
+            result.reference.digest: result.height or 0
+            for result in results
+            if isinstance(result, Settled)
+        }
+        try:
+            self.journal.record_settled(heights)
+        except OSError as error:
+            warn_not_written(error)
+
+
+def _find_card_number_errors(lines: Sequence[Line]) -> dict[int, str]:
+    """Return an error, keyed by line number, for each new payment whose id contains a payment card
+    number. Such payments are not sent, because banks would store the card number.
+    """
+    indexes = find_texts_with_card_numbers([line.id_text for line in lines])
+    return {
+        lines[index].number: card_number_error_message(lines[index].id_text, "an id")
+        for index in indexes
+    }
+
+
+def add_line_errors(payments: PaymentFile, errors: Mapping[int, str]) -> PaymentFile:
+    """Return a copy of the payment file in which the given lines are reported as errors instead of
+    being paid.
+
+    `errors` maps line numbers to error messages. Each error is attributed to the id column.
+    """
+    if not errors:
+        return payments
+    line_errors = [payments.fault(number, "id", message) for number, message in errors.items()]
+    return replace(
+        payments,
+        lines=tuple(line for line in payments.lines if line.number not in errors),
+        faults=tuple(sorted((*line_errors, *payments.faults), key=lambda error: error.line)),
+    )

@@ -1,0 +1,166 @@
+"""Options and output paths of `pay --file`. The paths are checked before anything is signed."""
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from tallystick.cli.wallet_support.option_groups import Group
+from tallystick.common.atomic_files import check_writable
+from tallystick.wallet.errors import BadFile
+
+JOURNAL: Final = ".journal"
+RESULTS: Final = ".results.csv"
+
+
+@dataclass(frozen=True, slots=True)
+class FileJob:
+    """Options of one `pay --file` run."""
+
+    file: Path
+    skip_bad: bool = False
+    results: Path | None = None
+    receipts: Path | None = None
+    valid_for_s: int | None = None
+    timeout_s: float | None = None
+    ignored: tuple[str, ...] = ()
+    """Names of the columns to ignore."""
+    new_payments: bool = False
+    """Whether suspected duplicates are treated as new payments."""
+    dry_run: bool = False
+    pay_rejected: bool = False
+    """Whether to pay only the rejected lines, under new ids."""
+    sheet: str = ""
+    """Name of the worksheet to pay. Empty if the workbook has only one."""
+    payees: str = ""
+    """Confirmation code that a dry run printed for the payees resolved through the bank's
+    directory.
+    """
+    may_wait: bool = False
+    """Whether a payment that breaches an AML rule is held for manual review instead of being
+    rejected.
+    """
+
+    @property
+    def journal(self) -> Path:
+        return self.file.with_name(self.file.name + JOURNAL)
+
+    @property
+    def results_file(self) -> Path:
+        return self.results or self.file.with_name(self.file.name + RESULTS)
+
+    def check_paths(self) -> None:
+        """Check that the output files are writable, and create the receipts directory.
+
+        Raises `OSError` if a file cannot be written, or `BadFile` if the results would overwrite
+        the payment file or its journal.
+        """
+        if self.results_file.resolve() in (self.file.resolve(), self.journal.resolve()):
+            raise BadFile(
+                f"{self.results_file}: the results would overwrite the payment file or its journal",
+                hint="Choose another file with --results.",
+            )
+        check_writable(self.journal)
+        check_writable(self.results_file, private=True)
+        if self.receipts is not None:
+            try:
+                self.receipts.mkdir(parents=True, exist_ok=True)
+            except FileExistsError:
+                message = f"{self.receipts} is a file, but receipts need a directory"
+                raise BadFile(message, hint="Pass a directory to --receipts.") from None
+            check_writable(self.receipts / "receipt.json")
+
+
+def _build_file_job(
+    file: Annotated[
+        Path | None,
+        typer.Option(
+            "--file",
+            "-f",
+            help="CSV, xlsx or ods file with the columns id, creditor, amount, asset[, account, "
+            "settle_by].",
+        ),
+    ] = None,
+    skip_bad: Annotated[
+        bool,
+        typer.Option("--skip-bad", help="With --file: skip invalid lines and pay the rest."),
+    ] = False,
+    ignore_column: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NAME",
+            help="With --file: column to ignore. May be repeated.",
+        ),
+    ] = None,
+    sheet: Annotated[
+        str,
+        typer.Option(
+            metavar="NAME",
+            help="With --file: worksheet to pay, if several contain payments.",
+        ),
+    ] = "",
+    dry_run: Annotated[
+        bool,
+        typer.Option(
+            "--dry-run",
+            help="With --file: show what would be paid, without signing or sending anything.",
+        ),
+    ] = False,
+    new_payments: Annotated[
+        bool,
+        typer.Option(
+            "--new-payments",
+            help="With --file: treat suspected duplicates of earlier payments as new payments.",
+        ),
+    ] = False,
+    pay_rejected: Annotated[
+        bool,
+        typer.Option(
+            "--pay-rejected",
+            help="With --file: retry only the rejected lines, under new ids. Each is paid at most "
+            "once.",
+        ),
+    ] = False,
+    payees: Annotated[
+        str,
+        typer.Option(
+            metavar="CODE",
+            help="With --file: confirm the payees resolved through your bank's directory, using "
+            "the code printed by --dry-run.",
+        ),
+    ] = "",
+    results: Annotated[
+        Path | None,
+        typer.Option(
+            help="With --file: path of the results file (CSV, or Excel if it ends in .xlsx). By "
+            "default it is written next to the payment file."
+        ),
+    ] = None,
+    receipts: Annotated[
+        Path | None, typer.Option(help="With --file: save every receipt in this directory.")
+    ] = None,
+) -> FileJob | None:
+    """Build a `FileJob` from the options, or return None if --file was not given."""
+    if file is None:
+        if dry_run:
+            raise typer.BadParameter("--dry-run requires --file")
+        return None
+    return FileJob(
+        file,
+        skip_bad,
+        results,
+        receipts,
+        ignored=tuple(ignore_column or ()),
+        new_payments=new_payments,
+        dry_run=dry_run,
+        sheet=sheet,
+        pay_rejected=pay_rejected,
+        payees=payees,
+    )
+
+
+FileOptions = Annotated[FileJob | None, Group(_build_file_job)]
+"""The options of `pay` that apply to payment files. The validity period and timeout are shared with
+single payments.
+"""

@@ -1,0 +1,118 @@
+"""Resolution and confirmation of payees that a payment file identifies by name, IBAN, or bank and
+account number.
+
+Directory entries can change or be wrong, so the user must confirm the resolved accounts before
+anything is paid. They confirm at the prompt, or by passing the code that a dry run printed. The
+code changes whenever any resolved account changes.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from hashlib import sha256
+from typing import TYPE_CHECKING, Any, Final
+
+import typer
+
+from tallystick.cli.wallet_support.output import (
+    EXIT_USAGE,
+    escape_controls,
+    format_timestamp,
+    is_interactive,
+    show_table,
+)
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.errors import BadFile
+
+if TYPE_CHECKING:
+    from tallystick.network.wire.ids import AccountId
+    from tallystick.wallet.history.payees import Meant
+
+CODE_DIGITS: Final = 10
+SHOWN_MAX: Final = 200
+"""Maximum number of payees printed to a terminal. --json lists all of them."""
+_NO_ACCOUNT: Final = (
+    "{!r} is neither an account id (40 hex digits) nor a payee in your bank's directory"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Directory:
+    """Results of looking up one payment file's payees in the bank's directory."""
+
+    meant: "Mapping[str, Meant]" = field(default_factory=dict)
+
+    def resolve_account(self, text: str) -> "AccountId":
+        """Return the account of the payee named `text`. Raises `Refused` if no payee or more than
+        one matches.
+        """
+        match = self.meant.get(text)
+        if match is None or not match.payees:
+            reason = (
+                f"{text!r} {match.fault}" if match and match.fault else _NO_ACCOUNT.format(text)
+            )
+            raise Refused(RejectReason.BAD_FIELD, reason)
+        if match.account is None:
+            candidates = " or ".join(payee.own or payee.party.account for payee in match.payees)
+            message = f"{text!r} is ambiguous; specify one of {candidates}"
+            raise Refused(RejectReason.BAD_FIELD, message)
+        return match.account
+
+    @property
+    def rows(self) -> list[dict[str, Any]]:
+        """One row of payee details for each name that resolves to exactly one payee."""
+        return [
+            {
+                "named": text,
+                "payee": match.payees[0].name,
+                "bank": match.payees[0].party.bank,
+                "account": match.account.hex(),
+                "since_ms": match.payees[0].added_ms,
+                "by": match.payees[0].author,
+            }
+            for text, match in sorted(self.meant.items())
+            if match.account is not None
+        ]
+
+    @property
+    def code(self) -> str:
+        """Confirmation code derived from the payee names and their resolved accounts. Empty if
+        there are none.
+        """
+        text = "\n".join(f"{row['account']} {row['named']}" for row in self.rows)
+        return sha256(text.encode()).hexdigest()[:CODE_DIGITS] if text else ""
+
+    def show(self) -> None:
+        """Print the resolved payees as a table."""
+        columns = ("named", "payee", "bank", "account", "since", "by")
+        rows = [row | {"since": format_timestamp(row["since_ms"])[:16]} for row in self.rows]
+        show_table(columns, [[row[name] for name in columns] for row in rows[:SHOWN_MAX]])
+        if len(rows) > SHOWN_MAX:
+            typer.echo(f"… and {len(rows) - SHOWN_MAX} more; --json lists all")
+
+    def require_confirmation(self, code: str, json: bool) -> None:
+        """Require the user to confirm the resolved payees, by confirmation code or at the prompt.
+        Otherwise exit without sending anything.
+        """
+        if not self.rows or code.strip().lower() == self.code:
+            return
+        mismatch_note = "The confirmation code does not match these payees. " if code else ""
+        if json or len(self.rows) > SHOWN_MAX or not is_interactive():
+            raise BadFile(
+                f"{mismatch_note}The file uses payees from your bank's directory, and they have not "
+                "been confirmed",
+                hint="Review them with --dry-run, then pass the code that it prints as --payees "
+                "CODE. Nothing was sent.",
+            )
+        for row in self.rows:
+            since = (
+                f"in the directory since {format_timestamp(row['since_ms'])[:16]}, by {row['by']}"
+            )
+            line = f"{row['named']}: {row['payee']}, {row['account']} at {row['bank']} ({since})"
+            typer.echo(escape_controls(line), err=True)
+        if not typer.confirm(f"{mismatch_note}Are these the correct payees?", err=True):
+            typer.echo(
+                "Nothing was sent. Correct the file or the payee directory (tallystick payees).",
+                err=True,
+            )
+            raise typer.Exit(EXIT_USAGE)

@@ -1,0 +1,319 @@
+"""Output of `pay --file`: the results file, the receipts and the terminal summary.
+
+Results files are opened in spreadsheets, so text is escaped to prevent formula injection. A write
+failure after sending is only a warning, because the exit code must reflect the payments' outcomes.
+"""
+
+import codecs
+import csv
+import io
+import re
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from decimal import Decimal
+from itertools import chain
+from operator import itemgetter
+from pathlib import Path
+from typing import Any, Final
+
+import typer
+
+from tallystick.cli.pay.payment_file.journal import FILE_BYTES_MAX
+from tallystick.cli.pay.payment_file.options import FileJob
+from tallystick.cli.wallet_support.outcome_output import build_outcome_document
+from tallystick.cli.wallet_support.output import (
+    convert_os_error,
+    escape_controls,
+    show_json,
+    show_table,
+)
+from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.core.account_limits import Bound
+from tallystick.wallet.core.held_error import Held
+from tallystick.wallet.core.outcomes import FinalOutcome, Rejected, RuleFinding, Settled
+from tallystick.wallet.core.payment_file import Line, PaymentFile
+from tallystick.wallet.core.payment_table import read_tables
+from tallystick.wallet.core.retry_ids import line_as_sent
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.errors import BadFile, NotAccepted, OutcomeUnknown, WalletError
+from tallystick.wallet.tabular.rows import strip_cell
+from tallystick.wallet.tabular.spreadsheet_writer import (
+    Cell,
+    build_workbook,
+    escape_formulas,
+    unescape_formulas,
+)
+from tallystick.wallet.tabular.xlsx_reader import ZIP_SIGNATURE
+from tallystick.wallet.transport.network_file import read_bounded
+
+PaymentResult = FinalOutcome | WalletError
+
+SHOWN_MAX: Final = 50
+"""Maximum number of lines printed to a terminal. --json lists all of them."""
+
+COLUMNS: Final = (
+    "line", "id", "account", "outcome", "reason", "height", "detail", "payer", "payee", "amount", "asset",
+)  # fmt: skip
+
+COLUMN_WIDTHS: Final = {
+    "line": 6, "id": 24, "amount": 16, "asset": 6, "outcome": 10, "reason": 22, "detail": 60, "height": 9, "payee": 42, "account": 42,
+}  # fmt: skip
+"""Columns of an .xlsx results file, with their widths in characters."""
+
+_SIGNED_NUMBER: Final = re.compile(r"[+-][0-9]+(\.[0-9]+)?")
+
+
+def build_payment_row(line: Line, terms: Terms) -> dict[str, Any]:
+    """Return the result columns that come from the payment file: line, id, payer, payee, amount and
+    asset.
+    """
+    return {
+        "line": line.number,
+        "id": line.id_text,
+        "account": line.account.hex(),
+        "payer": line.account.hex(),
+        "payee": line.creditor.hex(),
+        "amount": terms.text(line.amount_minor, line.asset),
+        "asset": line.asset,
+    }
+
+
+def build_result_row(line: Line, result: PaymentResult, terms: Terms) -> dict[str, Any]:
+    """Return the results row for one payment.
+
+    Its `outcome` is settled, rejected, expired, held, unknown, refused or error.
+    """
+    row = build_payment_row(line, terms)
+    if isinstance(result, Held):
+        held = result.outcome
+        return row | {
+            "outcome": held.state,
+            "reason": held.reason.code,
+            "detail": held.reason.sentence,
+            "height": held.height,
+            "digest": held.reference.digest.hex(),
+        }
+    if isinstance(result, WalletError):
+        outcome = (
+            "unknown"
+            if isinstance(result, OutcomeUnknown)
+            else "refused"
+            if isinstance(result, NotAccepted)
+            else "error"
+        )
+        return row | {"outcome": outcome, "reason": result.code, "detail": result.sentence}
+    document = build_outcome_document(result, terms)
+    copied_fields = (
+        "outcome",
+        "reason",
+        "detail",
+        "height",
+        "time_ms",
+        "digest",
+        "findings",
+        "settled_before",
+    )
+    row |= {name: document[name] for name in copied_fields if name in document}
+    if isinstance(result, Settled) and result.settled_before:
+        paid_line = line_as_sent(line, result.reference.id)
+        id_note = "" if paid_line is line else f" as {paid_line.id_text}"
+        row["detail"] = f"already paid{id_note}, in block {result.height}"
+    elif isinstance(result, Rejected):
+        exceeded = [
+            finding
+            for finding in result.findings
+            if finding.observed_minor > finding.threshold_minor
+        ]
+        parts = [
+            row.get("detail", ""),
+            *(describe_limit(finding, terms, line.asset) for finding in exceeded[:1]),
+        ]
+        row["detail"] = " ".join(parts)
+    return row
+
+
+def describe_limit(finding: RuleFinding, terms: Terms, asset: str) -> str:
+    """Describe the limit that rejected a payment. For a rolling limit, include the remaining
+    headroom.
+    """
+    limit = f"The limit is {terms.text(finding.threshold_minor, asset)} {asset}"
+    if finding.rule != Bound.ROLLING.value:
+        return f"{limit}."
+    headroom = terms.text(max(0, finding.headroom_minor), asset)
+    return f"{limit}, and the account can still send {headroom}."
+
+
+def write_results(job: FileJob, payments: PaymentFile, rows: Sequence[dict[str, Any]]) -> bool:
+    """Write the results file, or print a warning and return False if that fails.
+
+    Every run rewrites the file in full, so it always covers every line.
+    """
+    skipped = [
+        {"line": line_error.line, "outcome": "skipped", "detail": line_error.sentence}
+        for line_error in payments.faults
+    ]
+    ordered = sorted((*rows, *skipped), key=itemgetter("line"))
+    content = (
+        _encode_workbook(ordered)
+        if job.results_file.suffix.lower() == ".xlsx"
+        else _encode_csv(ordered)
+    )
+    try:
+        write_output(job.results_file, content, private=True)
+    except OSError as error:
+        warn_not_written(error)
+        return False
+    return True
+
+
+def read_rejections(results_file: Path) -> dict[tuple[str, str], str]:
+    """Return the rejection reasons in a results file, by (account, id).
+
+    Nothing was or will be paid under these ids. ID_TAKEN rejections are omitted, because another
+    payment has used that id.
+    """
+    return {
+        (row.get("account") or "", row["id"]): row.get("reason") or ""
+        for row in read_result_rows(results_file)
+        if row.get("outcome") == "rejected" and row.get("reason") != RejectReason.ID_TAKEN.code
+    }
+
+
+def read_result_rows(results_file: Path) -> list[dict[str, str]]:
+    """Read the results file of an earlier `pay --file` run, and remove the spreadsheet escaping
+    from its payment ids. Return an empty list if the file is unreadable.
+    """
+    try:
+        content = read_bounded(results_file, FILE_BYTES_MAX)
+        if content.startswith(ZIP_SIGNATURE):
+            names, *cells = (row.cells for table in read_tables(content) for row in table.rows())
+            rows = [dict(zip(names, values, strict=False)) for values in cells]
+        else:
+            rows = list(csv.DictReader(io.StringIO(content.decode("utf-8-sig"))))
+    except (BadFile, Refused, ValueError, csv.Error):
+        return []
+    return [row | {"id": strip_cell(unescape_formulas(row.get("id") or ""))} for row in rows]
+
+
+def write_receipts(folder: Path, results: Sequence[PaymentResult]) -> None:
+    """Write each receipt to `folder`, in a file named after the payment id."""
+    from tallystick.network.proofs.json_format import receipt_to_bytes
+
+    path = folder
+    try:
+        for result in results:
+            if not isinstance(result, WalletError) and result.receipt is not None:
+                # No fsync per file, because there can be many. Rerunning the command restores lost
+                # receipts.
+                path = folder / f"{result.reference.id.hex()}.json"
+                path.write_bytes(receipt_to_bytes(result.receipt))
+    except OSError as error:
+        warn_not_written(error)
+        with suppress(OSError):
+            path.unlink()  # a truncated receipt would look forged
+
+
+def show_summary(
+    job: FileJob,
+    payments: PaymentFile,
+    rows: Sequence[dict[str, Any]],
+    json: bool,
+    was_written: bool,
+) -> None:
+    """Print the number of payments with each outcome, and the next steps."""
+    if json:
+        skipped = [{"line": error.line, "sentence": str(error)} for error in payments.faults]
+        show_json(
+            {
+                "payments": len(rows),
+                "summary": [
+                    {"outcome": outcome, "reason": reason or None, "payments": count}
+                    for outcome, reason, count in _count_outcomes(rows)
+                ],
+                "settled_before": sum(bool(row.get("settled_before")) for row in rows),
+                "results_file": str(job.results_file) if was_written else None,
+                "skipped": skipped,
+                "warnings": payments.remarks,
+                "results": rows,
+            }
+        )
+        return
+    show_table(("outcome", "reason", "payments"), _build_summary_rows(rows))
+    for error in payments.faults[:SHOWN_MAX]:
+        typer.secho(f"skipped: {escape_controls(error)}", fg="yellow", err=True)
+    results_note = f"Results for each line: {job.results_file}. " if was_written else ""
+    typer.echo(f"{results_note}Run the same command again to resume or refresh the results.")
+    if any(row["outcome"] == "held" for row in rows):
+        typer.echo(
+            "Held payments await manual review, with their funds reserved. Do not pay them again."
+        )
+    if any(row["outcome"] in ("rejected", "expired") and row.get("height") for row in rows):
+        typer.echo(
+            "Rejected payments were not paid. Fix the cause, then use --pay-rejected to retry "
+            "them under new ids."
+        )
+
+
+def _count_outcomes(rows: Sequence[dict[str, Any]]) -> list[tuple[str, str, int]]:
+    counts = Counter((row["outcome"], row.get("reason") or "") for row in rows)
+    return [(outcome, reason, count) for (outcome, reason), count in sorted(counts.items())]
+
+
+def _build_summary_rows(rows: Sequence[dict[str, Any]]) -> list[tuple[str, str, int]]:
+    """Count the outcomes for the summary table, listing previously paid lines separately from those
+    paid in this run.
+    """
+    heights = [row["height"] for row in rows if row.get("settled_before")]
+    counts = _count_outcomes([row for row in rows if not row.get("settled_before")])
+    if not heights:
+        return counts
+    first, last = min(heights), max(heights)
+    block_range = f"in block {first}" if first == last else f"in blocks {first} to {last}"
+    return [("already paid", block_range, len(heights)), *counts]
+
+
+def warn_not_written(error: OSError) -> None:
+    """Warn that an output file could not be written. The exit code still reflects the payments'
+    outcomes.
+    """
+    message = escape_controls(convert_os_error(error).sentence)
+    typer.secho(f"warning: not written: {message}", fg="yellow", err=True)
+    typer.echo("         The outcomes of the payments are not affected.", err=True)
+
+
+def _encode_csv(rows: Sequence[dict[str, Any]]) -> bytes:
+    text = io.StringIO()
+    writer = csv.DictWriter(text, COLUMNS, lineterminator="\n", extrasaction="ignore")
+    writer.writeheader()
+    writer.writerows({name: _escape_cell(value) for name, value in row.items()} for row in rows)
+    content = text.getvalue().encode()
+    # Without a byte order mark, Excel shows März as MÃ¤rz.
+    return content if content.isascii() else codecs.BOM_UTF8 + content
+
+
+def _escape_cell(value: object) -> object:
+    """Prefix a value with an apostrophe if a spreadsheet would evaluate it as a formula. Signed
+    numbers are left unchanged.
+    """
+    return (
+        escape_formulas(value)
+        if isinstance(value, str) and not _SIGNED_NUMBER.fullmatch(value)
+        else value
+    )
+
+
+def _encode_workbook(rows: Sequence[dict[str, Any]]) -> bytes:
+    typed_rows = (
+        row | {"amount": Decimal(row["amount"])} if "amount" in row else row for row in rows
+    )
+    cells = ([_cell_or_empty(row.get(name)) for name in COLUMN_WIDTHS] for row in typed_rows)
+    return build_workbook(
+        "Results", list(COLUMN_WIDTHS.values()), chain([list(COLUMN_WIDTHS)], cells)
+    )
+
+
+def _cell_or_empty(cell: Cell | None) -> Cell:
+    return "" if cell is None else cell

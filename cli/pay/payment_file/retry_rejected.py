@@ -1,0 +1,76 @@
+"""Finds the rejected lines of a payment file and assigns new ids for retrying them.
+
+Retry ids are derived from the original id (`wallet.core.retry_ids`), and every attempt is looked up
+on the ledger. A line is therefore paid at most once, no matter how often or on which computer the
+command runs.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from tallystick.cli.pay.payment_file.journal import Key
+from tallystick.cli.pay.payment_file.lines import build_transfer, line_key
+from tallystick.cli.pay.payment_file.network_lookup import (
+    decode_transaction,
+    describe_id_conflict,
+    fetch_outcomes,
+    to_line_result,
+)
+from tallystick.cli.pay.payment_file.results import PaymentResult
+from tallystick.wallet.core.outcomes import Interim, Settled
+from tallystick.wallet.core.payment_file import Line
+from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_for_attempt
+from tallystick.wallet.core.tx_builder import has_same_intent
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+
+NOT_SENT = "has not been paid or rejected yet; run the command without --pay-rejected to pay it"
+
+
+@dataclass(slots=True)
+class RetryPlan:
+    """The plan for retrying the rejected lines of a payment file."""
+
+    lines: list[Line] = field(default_factory=list)
+    """Rejected lines, each with its retry id, and lines that were paid on the first attempt."""
+    ends: dict[Key, PaymentResult] = field(default_factory=dict)
+    """Outcomes of the lines that are already paid."""
+    faults: dict[int, str] = field(default_factory=dict)
+    """Error messages by line number, for lines that cannot be retried."""
+    others: dict[int, str] = field(default_factory=dict)
+    """Messages by line number, for lines that have never been sent."""
+
+
+async def plan_retries(wallet: "Wallet", lines: Sequence[Line]) -> RetryPlan:
+    """Find the rejected lines and give each the first retry id that has not been used on the
+    ledger.
+    """
+    plan = RetryPlan()
+    remaining = list(lines)
+    for attempt in range(ATTEMPTS_MAX + 1):
+        attempts = [(line, line_for_attempt(line, attempt)) for line in remaining]
+        outcomes = await fetch_outcomes(wallet, (line_key(attempted) for _, attempted in attempts))
+        remaining = []
+        for line, attempted in attempts:
+            outcome = outcomes.get(line_key(attempted))
+            if outcome is not None and not isinstance(outcome, Settled | Interim):
+                remaining.append(line)  # rejected or expired, which consumes the id
+            elif outcome is None and not attempt:
+                plan.others[line.number] = f"{line.id_text} {NOT_SENT}"
+            elif outcome is None:
+                plan.lines.append(attempted)
+            elif has_same_intent(decode_transaction(outcome), build_transfer(wallet, attempted)):
+                plan.lines.append(attempted)
+                plan.ends[line_key(attempted)] = to_line_result(outcome)
+            else:
+                plan.faults[line.number] = describe_id_conflict(wallet, attempted, outcome)
+        if not remaining:
+            break
+    for line in remaining:
+        plan.faults[line.number] = (
+            f"{line.id_text} was rejected {ATTEMPTS_MAX + 1} times; give it a new id"
+        )
+    plan.lines.sort(key=lambda line: line.number)
+    return plan

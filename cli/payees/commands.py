@@ -1,0 +1,294 @@
+"""The `tallystick payees` commands, which manage the bank's payee directory.
+
+The directory lets payment files identify payees by name, IBAN, or bank and account number. The
+books service stores and validates the entries, and records who changed what and when.
+`payment_file.payee_lookup` resolves the payees of a payment file.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final, TypeVar
+
+import typer
+
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.options import Json, Reader
+from tallystick.cli.wallet_support.output import (
+    EXIT_USAGE,
+    escape_controls,
+    format_timestamp,
+    report_errors,
+    show_json,
+    show_table,
+)
+from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.wallet.errors import BadFile, NotFound
+from tallystick.wallet.transport.network_file import read_bounded
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.payee_file import PayeeFile
+    from tallystick.wallet.core.payment_columns import Fault
+    from tallystick.wallet.history.payees import AddedPayees, KnownPayee, Payees
+
+T = TypeVar("T")
+
+SHOWN_MAX: Final = 50
+"""Maximum number of errors printed to a terminal. --json lists all of them."""
+_COLUMNS: Final = ("name", "IBAN or number", "bank", "account", "since", "by")
+
+app = typer.Typer(no_args_is_help=True, help="Manage your bank's payee directory.")
+
+Text = Annotated[
+    str, typer.Argument(help="Name, IBAN, or BIC and account number, such as 'DEUTDEFF 1234567'.")
+]
+Replace = Annotated[
+    bool,
+    typer.Option(
+        "--replace", help="Replace any existing entry with the same IBAN, account number or name."
+    ),
+]
+
+
+def _call_directory(options: WalletOptions, call: "Callable[[Payees], Awaitable[T]]") -> T:
+    async def with_payees(wallet: "Wallet") -> T:
+        return await call(wallet.books.payees)
+
+    return options.run(with_payees, key=False)
+
+
+@app.command("list")
+@expand_option_groups
+def list_(
+    text: Text = "",
+    *,
+    ended: Annotated[
+        bool,
+        typer.Option(
+            "--all", help="Include replaced and removed entries, with who ended them and when."
+        ),
+    ] = False,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """List your bank's payees, newest first, or look one up."""
+
+    async def fetch_payees(payees: "Payees") -> "Sequence[KnownPayee]":
+        if text:
+            return (await payees.find([text]))[text].payees
+        return await payees.listed(ended=ended)
+
+    with report_errors(json):
+        entries = _call_directory(reader, fetch_payees)
+        if json:
+            show_json({"payees": entries})
+            return
+        if not entries:
+            typer.echo("no such payee" if text else "the directory is empty")
+            return
+        end_columns = ("until", "ended by") if ended else ()
+        show_table((*_COLUMNS, *end_columns), [_build_payee_row(entry, ended) for entry in entries])
+
+
+@app.command()
+@expand_option_groups
+def add(
+    payee: Annotated[
+        str, typer.Argument(metavar="NAME", help="Payee's name, as used in your payment files.")
+    ],
+    account: Annotated[str, typer.Argument(help="Payee's ledger account (40 hex digits).")],
+    *,
+    iban: Annotated[str, typer.Option("--iban", help="Payee's IBAN.")] = "",
+    bic: Annotated[
+        str,
+        typer.Option(
+            "--bic",
+            help="BIC of the payee's bank. Without --iban or --number, the entry is that bank's own "
+            "account.",
+        ),
+    ] = "",
+    number: Annotated[
+        str,
+        typer.Option("--number", help="Payee's account number at that bank, if there is no IBAN."),
+    ] = "",
+    replace: Replace = False,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """Add a payee to the directory."""
+    fields = {"name": payee, "account": account, "iban": iban, "bic": bic, "number": number}
+
+    async def add_payee(payees: "Payees") -> "AddedPayees":
+        return await payees.add([fields], replace=replace)
+
+    with report_errors(json):
+        result = _call_directory(reader, add_payee)
+        if result.wrong:
+            message = "; ".join(
+                f"{conflict.field}: {conflict.sentence}" for conflict in result.wrong
+            )
+            raise BadFile(
+                message, hint="Nothing was changed. Use --replace to replace a conflicting entry."
+            )
+        _show_added(result, json)
+
+
+@app.command()
+@expand_option_groups
+def remove(payee: Text, *, reader: Reader, json: Json = False) -> None:
+    """Remove a payee from the directory. Past payments still show the payee's name."""
+
+    async def remove_payee(payees: "Payees") -> "KnownPayee":
+        matches = (await payees.find([payee]))[payee].payees
+        if not matches:
+            raise NotFound(f"the directory has no payee {payee!r}", hint="tallystick payees list")
+        if len(matches) > 1:
+            identifiers = ", ".join(match.own or match.party.account for match in matches)
+            raise BadFile(
+                f"{payee!r} matches several payees: {identifiers}",
+                hint="Specify one of the matching payees by the identifier shown.",
+            )
+        await payees.remove(matches[0].id)
+        return matches[0]
+
+    with report_errors(json):
+        removed = _call_directory(reader, remove_payee)
+        if json:
+            show_json({"removed": removed})
+        else:
+            typer.echo(escape_controls(f"removed {removed.name}, {removed.party.account}"))
+
+
+@app.command("import")
+@expand_option_groups
+def import_(
+    file: Annotated[
+        Path,
+        typer.Argument(
+            help="CSV, xlsx or ods file with the columns name, account, and either iban or bic and "
+            "number."
+        ),
+    ],
+    *,
+    replace: Replace = False,
+    dry_run: Annotated[
+        bool,
+        typer.Option("--dry-run", help="Show what would be imported, without changing anything."),
+    ] = False,
+    encoding: Annotated[
+        str,
+        typer.Option(
+            "--encoding", help="Encoding of a text file that is not Unicode, such as windows-1250."
+        ),
+    ] = "",
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """Import payees from a file.
+
+    If any line is invalid, nothing is imported. Importing the same file again creates no
+    duplicates.
+    """
+    from tallystick.wallet.core.payee_file import parse_payees
+    from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
+
+    with report_errors(json):
+        payees = parse_payees(read_bounded(file, FILE_BYTES_MAX), encoding)
+        _exit_on_errors(file, payees.faults, json)
+        for warning in payees.warnings:
+            typer.secho(escape_controls(f"{file}: {warning}"), fg="yellow", err=True)
+        if payees.others and not json:
+            typer.secho(
+                f"ignored columns: {escape_controls(', '.join(payees.others))}",
+                fg="yellow",
+                err=True,
+            )
+        if not payees.lines:
+            raise BadFile(
+                f"{file}: there are no payees below the header row", hint="Nothing was changed."
+            )
+        rows = [line.texts for line in payees.lines]
+
+        async def add_payees(directory: "Payees") -> "AddedPayees":
+            return await directory.add(rows, replace=replace, check=dry_run)
+
+        result = _call_directory(reader, add_payees)
+        _exit_on_errors(file, _conflicts_to_line_errors(payees, result), json)
+        _show_added(result, json, dry_run)
+
+
+def _conflicts_to_line_errors(payees: "PayeeFile", result: "AddedPayees") -> "Sequence[Fault]":
+    """Convert the errors that the books service reported for imported payees to errors that point
+    to a line and column of the payee file.
+    """
+    return [
+        payees.fault(payees.lines[conflict.place].line, conflict.field, conflict.sentence)
+        for conflict in result.wrong
+    ]
+
+
+def _exit_on_errors(file: Path, errors: "Sequence[Fault]", json: bool) -> None:
+    if not errors:
+        return
+    if json:
+        message = f"{file}: {len(errors)} error{'s' * (len(errors) != 1)}; nothing was changed"
+        error_rows = [
+            {"line": line_error.line, "column": line_error.column, "sentence": str(line_error)}
+            for line_error in errors
+        ]
+        show_json(
+            {
+                "error": {
+                    "code": "BAD_FILE",
+                    "sentence": message,
+                    "hint": "See the `faults` list.",
+                },
+                "faults": error_rows,
+            }
+        )
+        raise typer.Exit(EXIT_USAGE)
+    for error in errors[:SHOWN_MAX]:
+        typer.secho(escape_controls(f"{file}: {error}"), fg="red", err=True)
+    if len(errors) > SHOWN_MAX:
+        typer.echo(f"… and {len(errors) - SHOWN_MAX} more; --json lists all", err=True)
+    typer.echo("Nothing was changed. Correct the lines.", err=True)
+    raise typer.Exit(EXIT_USAGE)
+
+
+def _show_added(result: "AddedPayees", json: bool, dry_run: bool = False) -> None:
+    if json:
+        show_json(
+            {
+                "dry_run": dry_run,
+                "added": result.added,
+                "known": result.known,
+                "replaced": result.replaced,
+            }
+        )
+        return
+    typer.echo(f"{'would add' if dry_run else 'added'}: {result.added}")
+    if result.known:
+        typer.echo(f"already in the directory: {result.known}")
+    if result.replaced:
+        typer.echo(
+            f"earlier entries {'that would be replaced' if dry_run else 'replaced'}: "
+            f"{result.replaced}"
+        )
+
+
+def _build_payee_row(payee: "KnownPayee", include_ended: bool) -> list[str]:
+    ended_ms = payee.ended_ms
+    end_cells = (
+        ("" if ended_ms is None else format_timestamp(ended_ms)[:16], payee.ended_by or "")
+        if include_ended
+        else ()
+    )
+    return [
+        payee.name,
+        payee.own,
+        payee.party.bank,
+        payee.party.account,
+        format_timestamp(payee.added_ms)[:16],
+        payee.author,
+        *end_cells,
+    ]

@@ -1,0 +1,46 @@
+"""The `tallystick people certify` command. A bank uses it to record on the ledger the hash of an
+erasure certificate, a document which states that a customer's personal data was erased.
+"""
+
+from hashlib import sha256
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.options import TIMEOUT_S, Json, Payer, Timeout
+from tallystick.cli.wallet_support.output import report_errors
+from tallystick.cli.wallet_support.submission import send_and_report
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.outcomes import Outcome
+
+
+@expand_option_groups
+def certify(
+    certificate: Annotated[
+        Path, typer.Argument(help="Erasure certificate written by `people erase`.")
+    ],
+    *,
+    who: Payer,
+    timeout: Timeout = TIMEOUT_S,
+    json: Json = False,
+) -> None:
+    """Record an erasure certificate's SHA-256 hash on the ledger.
+
+    The hash on the ledger proves that the erasure certificate was not backdated or altered. No
+    money moves. The command sends a key replacement that leaves the keys of the bank's account
+    unchanged, with the certificate's hash as the transaction's `id` and `payload_root`.
+    """
+    with report_errors(json):
+        digest = sha256(certificate.read_bytes()).digest()
+
+    async def record_digest(wallet: "Wallet") -> "Outcome":
+        current = await wallet.balance()
+        return await wallet.replace_keys(
+            current.keys, current.threshold, payload_root=digest, id=digest.hex(), timeout_s=timeout
+        )
+
+    send_and_report(who, record_digest, json, digest.hex())

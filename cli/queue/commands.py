@@ -1,0 +1,278 @@
+"""The `tallystick queue` commands, with which a bank sends and manages queued payments."""
+
+from datetime import datetime, time, timedelta
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.options import TIMEOUT_S, Amount, Holder, Json, Payer, Timeout
+from tallystick.cli.wallet_support.outcome_output import show_outcome
+from tallystick.cli.wallet_support.output import (
+    format_timestamp,
+    report_errors,
+    show_json,
+    show_table,
+)
+from tallystick.cli.wallet_support.submission import Sending, send_and_report
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import BodyId, TxDigest
+from tallystick.wallet.argument_checks import parse_account_id, parse_or_generate_id
+from tallystick.wallet.core.outcomes import Interim, Reference
+from tallystick.wallet.core.tx_builder import Terms, uetr_of
+from tallystick.wallet.errors import OutcomeUnknown
+from tallystick.wallet.tabular.clock_times import parse_time_of_day, parse_zoned_time
+from tallystick.wallet.tabular.typed_times import DATE, parse_date, parse_duration
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.outcomes import Outcome
+    from tallystick.wallet.core.payment_queue import PaymentQueue
+
+app = typer.Typer(
+    no_args_is_help=True, help="Send and manage a bank's payments that wait for funds (level 6)."
+)
+
+TIME_FORMS = "a local time (14:30), a date and time, or a duration from now (90m)"
+
+Asset = Annotated[str, typer.Argument(help="Asset code, such as USD.")]
+PaymentArgument = Annotated[
+    str, typer.Argument(metavar="PAYMENT", help="The payment's --id, or its id in `queue show`.")
+]
+OtherPayer = Annotated[
+    str,
+    typer.Option("--payer", metavar="ACCOUNT", help="The paying account, if it is not your own."),
+]
+
+
+@app.command()
+@expand_option_groups
+def pay(
+    creditor: Annotated[str, typer.Argument(help="Payee's account (40 hex digits).")],
+    amount: Amount,
+    asset: Asset,
+    priority: Annotated[str, typer.Option(help="normal, high or urgent.")] = "normal",
+    earliest: Annotated[
+        str, typer.Option(metavar="TIME", help=f"Do not settle before {TIME_FORMS}.")
+    ] = "",
+    latest: Annotated[
+        str,
+        typer.Option(
+            metavar="TIME", help="Expire at this time. Default: 24 hours after it is due."
+        ),
+    ] = "",
+    for_customer: Annotated[
+        bool, typer.Option("--for-customer", help="Apply the customer cut-off.")
+    ] = False,
+    may_wait: Annotated[
+        bool, typer.Option("--may-wait", help="Allow a hold for manual review.")
+    ] = False,
+    wait: Annotated[
+        bool, typer.Option("--wait", help="If it is queued, wait up to --timeout for it to end.")
+    ] = False,
+    *,
+    sender: Sending,
+) -> None:
+    """Pay now if funds allow, and otherwise queue the payment.
+
+    The exit codes are the same as for `pay`. A queued payment exits with 3: it is not final.
+    """
+    from tallystick.wallet.core.queue_builder import parse_priority
+
+    times = (
+        _parse_time_option(earliest, "--earliest", time()),
+        _parse_time_option(latest, "--latest", time.max),
+    )
+
+    async def queue_payment(wallet: "Wallet") -> "Outcome":
+        outcome = await wallet.queue_payment(
+            creditor,
+            amount,
+            asset,
+            priority=parse_priority(priority),
+            earliest=times[0],
+            latest=times[1],
+            for_customer=for_customer,
+            may_wait=may_wait,
+            id=sender.id,
+            timeout_s=sender.timeout_s,
+        )
+        if wait and isinstance(outcome, Interim):
+            return await _wait_or_resolve(wallet, outcome.reference, sender.timeout_s)
+        return outcome
+
+    sender.send(queue_payment)
+
+
+@app.command()
+@expand_option_groups
+def show(
+    asset: Asset,
+    bank: Annotated[
+        str, typer.Option(help="For a supervisor: the bank's name or participant id.")
+    ] = "",
+    *,
+    holder: Holder,
+    json: Json = False,
+) -> None:
+    """List your bank's queue, front first. A proof shows that the list is complete."""
+
+    async def fetch_queue(wallet: "Wallet") -> "PaymentQueue":
+        bank_ids = {
+            participant.name: participant.id for participant in wallet.network.genesis.participants
+        }
+        if bank and bank not in bank_ids and not (bank.isascii() and bank.isdigit()):
+            raise typer.BadParameter(f"--bank must be a number or one of {', '.join(bank_ids)}")
+        return await wallet.queue(asset, bank=int(bank_ids.get(bank, bank)) if bank else None)
+
+    with report_errors(json):
+        document = _build_queue_document(holder.run(fetch_queue, key=not (holder.account or bank)))
+        if json:
+            show_json(document)
+            return
+        rows = [
+            (payment["priority"], payment["amount"], payment["payee"], format_timestamp(payment["from_ms"]),
+             format_timestamp(payment["latest_ms"]), payment["uetr"] or payment["id"])
+            for payment in document["payments"]
+        ]  # fmt: skip
+        if rows:
+            show_table(("priority", "amount", "payee", "due from", "expires", "id"), rows)
+        typer.echo(
+            f"{len(rows):,} queued, {document['total']} {asset} in total, as of block "
+            f"{document['height']}"
+        )
+
+
+@app.command("wait")
+@expand_option_groups
+def wait_(
+    payment: PaymentArgument,
+    payer: OtherPayer = "",
+    *,
+    holder: Holder,
+    timeout: Timeout = TIMEOUT_S,
+    json: Json = False,
+) -> None:
+    """Wait until a queued payment ends. Exits with 3 if it is still queued after --timeout."""
+
+    async def wait_for_payment(wallet: "Wallet") -> "tuple[Outcome, Terms]":
+        current = await wallet.resolve(_build_reference(wallet, payment, payer))
+        return await _wait_or_resolve(wallet, current.reference, timeout), wallet.terms
+
+    with report_errors(json):
+        show_outcome(*holder.run(wait_for_payment, key=not (holder.account or payer)), json)
+
+
+@app.command()
+@expand_option_groups
+def cancel(
+    payment: PaymentArgument,
+    payer: OtherPayer = "",
+    id_: Annotated[
+        str, typer.Option("--id", help="Idempotency key. By default it is derived from PAYMENT.")
+    ] = "",
+    *,
+    who: Payer,
+    timeout: Timeout = TIMEOUT_S,
+    json: Json = False,
+) -> None:
+    """Remove a payment from the queue. Exits with 1 if the payment had already ended."""
+
+    async def cancel_payment(wallet: "Wallet") -> "Outcome":
+        reference = _build_reference(wallet, payment, payer)
+        return await wallet.cancel_queued(reference, id=id_ or None, timeout_s=timeout)
+
+    send_and_report(who, cancel_payment, json, id_)
+
+
+@app.command("priority")
+@expand_option_groups
+def priority_(
+    payment: PaymentArgument,
+    priority: Annotated[str, typer.Argument(help="normal, high or urgent.")],
+    payer: OtherPayer = "",
+    *,
+    sender: Sending,
+) -> None:
+    """Change a queued payment's priority. It goes behind the others of that priority."""
+    from tallystick.wallet.core.queue_builder import parse_priority
+
+    sender.send(
+        lambda wallet: wallet.set_priority(
+            _build_reference(wallet, payment, payer),
+            parse_priority(priority),
+            id=sender.id,
+            timeout_s=sender.timeout_s,
+        )
+    )
+
+
+@app.command()
+@expand_option_groups
+def front(payment: PaymentArgument, payer: OtherPayer = "", *, sender: Sending) -> None:
+    """Move a queued payment ahead of the others of its priority."""
+    sender.send(
+        lambda wallet: wallet.move_to_front(
+            _build_reference(wallet, payment, payer), id=sender.id, timeout_s=sender.timeout_s
+        )
+    )
+
+
+@app.command()
+@expand_option_groups
+def end(payment: PaymentArgument, payer: OtherPayer = "", *, sender: Sending) -> None:
+    """Move a queued payment behind the others of its priority."""
+    sender.send(
+        lambda wallet: wallet.move_to_end(
+            _build_reference(wallet, payment, payer), id=sender.id, timeout_s=sender.timeout_s
+        )
+    )
+
+
+def _build_reference(wallet: "Wallet", payment: str, payer: str) -> Reference:
+    account = parse_account_id(payer) if payer else wallet.account
+    return Reference(account, parse_or_generate_id(payment), TxDigest(b""), BodyId(b""))
+
+
+async def _wait_or_resolve(
+    wallet: "Wallet", payment: Reference, timeout_s: float | None
+) -> "Outcome":
+    """Return a payment's final outcome, or its current state after the timeout."""
+    try:
+        return await wallet.wait_for_outcome(payment, timeout_s=timeout_s)
+    except OutcomeUnknown:
+        return await wallet.resolve(payment)
+
+
+def _parse_time_option(text: str, option: str, default_time: time) -> datetime | timedelta | None:
+    """Parse --earliest or --latest. A date without a time means `default_time` on that date."""
+    if not text or (duration := parse_duration(text)) is not None:
+        return duration if text else None
+    try:
+        if (typed_date := DATE.search(text)) is None:
+            return datetime.combine(datetime.now().astimezone(), time()) + parse_time_of_day(text)
+        day, clock = parse_date(text), text[typed_date.end() :].strip(" ,Tt")
+        if not clock:
+            return datetime.combine(day, default_time)
+        elapsed, zone = parse_zoned_time(clock)
+        return datetime.combine(day, time(), zone) + elapsed
+    except Refused as error:
+        raise typer.BadParameter(f"{option}: {error.detail}") from None
+
+
+def _build_queue_document(queue: "PaymentQueue") -> dict[str, Any]:
+    payments = [
+        {
+            "id": payment.id.hex(),
+            "uetr": uetr_of(payment.id),
+            "payer": payment.payer.hex(),
+            "payee": payment.payee.hex(),
+            "amount": f"{payment.amount:f}",
+            "priority": payment.priority.name.lower(),
+            "from_ms": payment.from_ms,
+            "latest_ms": payment.latest_ms,
+        }
+        for payment in queue.payments
+    ]
+    header = {"bank": queue.bank, "asset": queue.asset, "height": queue.height}
+    return header | {"time_ms": queue.time_ms, "total": f"{queue.total:f}", "payments": payments}

@@ -1,0 +1,291 @@
+"""The `tallystick receipt` commands, which fetch receipts and verify them offline against the
+genesis file.
+"""
+
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.options import (
+    DEFAULT_GENESIS_FILE,
+    TIMEOUT_S,
+    Force,
+    GenesisFile,
+    Json,
+    Out,
+    Reader,
+    Timeout,
+)
+from tallystick.cli.wallet_support.outcome_output import build_outcome_document, show_outcome
+from tallystick.cli.wallet_support.output import (
+    EXIT_REJECTED,
+    exit_with_error,
+    report_errors,
+    show_json,
+)
+from tallystick.cli.wallet_support.verification_output import show_verification_result
+from tallystick.cli.wallet_support.wallet_factory import load_genesis_file
+from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.errors import BadFile
+
+if TYPE_CHECKING:
+    from tallystick.network.wire.eip712 import Digester
+    from tallystick.network.wire.transactions import Transaction
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.outcomes import Outcome
+
+_HEX = re.compile(rb"(?:[0-9a-f]{2}){100,}")
+"""Matches hex strings of at least 100 bytes. In journals and approval files, only transactions are
+that long.
+"""
+
+app = typer.Typer(no_args_is_help=True, help="Fetch and verify proofs of payment outcomes.")
+
+
+@app.command()
+@expand_option_groups
+def show(
+    account: Annotated[str, typer.Argument(help="Payer's account (40 hex digits).")],
+    id_: Annotated[
+        str, typer.Argument(metavar="ID", help="Payment id: 64 hex digits, a UETR or a reference.")
+    ],
+    digest: Annotated[str, typer.Option(help="Match only the transaction with this digest.")] = "",
+    out: Annotated[
+        Path | None, typer.Option("--out", "-o", help="Save the receipt to this file.")
+    ] = None,
+    force: Force = False,
+    *,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """Fetch and verify a receipt, and show the payment's outcome.
+
+    The exit codes are the same as for `pay`.
+    """
+    from tallystick.network.proofs.json_format import receipt_to_bytes
+
+    digest_bytes = _parse_digest(digest) if digest else None
+
+    async def fetch_outcome(wallet: "Wallet") -> "tuple[Outcome, Terms]":
+        return await wallet.resolve(account, id_, digest_bytes), wallet.terms
+
+    with report_errors(json):
+        if out is not None:
+            check_writable(out, replace=force)
+        outcome, terms = reader.run(fetch_outcome, key=False)
+        receipt = getattr(outcome, "receipt", None)
+        if out is not None and receipt is not None:
+            write_output(out, receipt_to_bytes(receipt), replace=force)
+        show_outcome(outcome, terms, json)
+
+
+@app.command()
+@expand_option_groups
+def absent(
+    account: Annotated[str, typer.Argument(help="Payer's account (40 hex digits).")],
+    id_: Annotated[
+        str, typer.Argument(metavar="ID", help="Payment id: 64 hex digits, a UETR or a reference.")
+    ],
+    transaction: Annotated[
+        Path,
+        typer.Option(
+            "--transaction",
+            "-x",
+            help="File containing the transaction in hex, such as the file of `pay --keep` or the "
+            "journal of `pay --file`.",
+        ),
+    ],
+    digest: Annotated[
+        str,
+        typer.Argument(
+            help="Transaction digest. Required if the file has several transactions with this id."
+        ),
+    ] = "",
+    out: Out = None,
+    force: Force = False,
+    *,
+    reader: Reader,
+    timeout: Timeout = None,
+    json: Json = False,
+) -> None:
+    """Prove that a payment was never ordered and never can be.
+
+    The ledger groups transactions into time periods by their deadlines. The proof is available once
+    the period that contains the payment's deadline has ended. You must supply the original
+    transaction, because its deadline determines which period the proof must cover. The
+    transaction's signatures are not required. Use `receipt verify` to check a proof saved with
+    `--out`.
+
+    \b
+    Exit codes:
+      0 proven: never ordered, and never can be
+      1 the payment was ordered; its receipt is shown as by `receipt show`
+      2 invalid command line or file
+      3 not known yet: the window is still open, try again later
+    """
+    digest_bytes = _parse_digest(digest) if digest else None
+
+    async def prove_absence(wallet: "Wallet") -> "tuple[Outcome, Terms]":
+        signed = find_transaction_in_file(transaction, account, id_, digest_bytes, wallet.digester)
+        timeout_s = TIMEOUT_S if timeout is None else timeout
+        return await wallet.resolve(
+            account, id_, transaction=signed, timeout_s=timeout_s
+        ), wallet.terms
+
+    with report_errors(json):
+        if out is not None:
+            check_writable(out, replace=force)
+        outcome, terms = reader.run(prove_absence, key=False)
+        absence = getattr(outcome, "absence", None)
+        if absence is None:
+            show_outcome(outcome, terms, json)
+            raise typer.Exit(EXIT_REJECTED)
+        if out is not None:
+            from tallystick.network.proofs.json_format import absence_to_bytes
+
+            write_output(out, absence_to_bytes(absence), replace=force)
+        if json:
+            show_json(build_outcome_document(outcome, terms))
+        else:
+            typer.secho("PROVEN: never ordered, and never can be", fg="green", bold=True)
+
+
+@app.command()
+def verify(
+    file: Annotated[Path, typer.Argument(help="Receipt or other proof file.")],
+    genesis: GenesisFile = DEFAULT_GENESIS_FILE,
+    payee: Annotated[str | None, typer.Option(metavar="ACCOUNT", help="Expected payee.")] = None,
+    payer: Annotated[str | None, typer.Option(metavar="ACCOUNT", help="Expected payer.")] = None,
+    amount: Annotated[
+        str | None, typer.Option(metavar="AMOUNT", help="Expected amount, such as 4.00.")
+    ] = None,
+    asset: Annotated[str | None, typer.Option(help="Expected asset, such as USD.")] = None,
+    reference: Annotated[
+        str | None,
+        typer.Option(metavar="ID", help="Expected payment id: hex, a UETR or a reference."),
+    ] = None,
+    json: Json = False,
+    request: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TEXT", help="Payment request that the receipt must pay, as text or a file."
+        ),
+    ] = None,
+) -> None:
+    """Verify a receipt or other proof offline, using only the genesis file.
+
+    Accepts receipts, non-inclusion proofs, statements with proofs and ISO 20022 message proofs, and
+    shows each check.
+
+    A valid receipt may belong to a different payment. Pass the details that you expect, to check
+    that the payment matches them and has settled.
+
+    Exit codes: 0 if valid and final, 1 if invalid or unreadable, 3 if valid but interim (true at
+    its height, but not the final outcome).
+    """
+    from tallystick.cli.receipt.message_proofs import verify_saved_message
+    from tallystick.cli.receipt.statement_proofs import is_statement, verify_saved_statement
+    from tallystick.cli.request.commands import read_text_or_file
+    from tallystick.cli.wallet_support.proof_files import read_proof
+    from tallystick.network.iso20022.message_proof import is_message_proof
+    from tallystick.network.proofs.json_format import (
+        absence_from_bytes,
+        is_absence,
+        receipt_from_bytes,
+    )
+    from tallystick.network.proofs.non_inclusion import verify_absence
+    from tallystick.network.proofs.payment_details import ExpectedPayment
+    from tallystick.network.proofs.statement_file import STATEMENT_BYTES_MAX
+    from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
+    from tallystick.network.proofs.verifier import Verifier
+    from tallystick.network.wire.errors import Refused
+    from tallystick.wallet.errors import Untrusted
+    from tallystick.wallet.verification.proof_files import add_request_check
+
+    with report_errors(json):
+        document = load_genesis_file(genesis)
+        verifier, expected = (
+            Verifier(document),
+            ExpectedPayment(payee, payer, amount, asset, reference),
+        )
+        try:
+            content = read_proof(file, STATEMENT_BYTES_MAX)
+        except BadFile as read_error:
+            exit_with_error(read_error, json, EXIT_NOT_VERIFIED)
+        try:
+            if request is not None and (
+                is_statement(content) or is_message_proof(content) or is_absence(content)
+            ):
+                raise typer.BadParameter(
+                    f"--request requires a receipt, but {file} contains a different kind of proof"
+                )
+            if is_statement(content):
+                raise typer.Exit(verify_saved_statement(content, document, json))
+            if is_message_proof(content):
+                raise typer.Exit(verify_saved_message(content, verifier, expected, json))
+            if is_absence(content):
+                absence = absence_from_bytes(content)
+                verdict = verifier.verify_expected(verify_absence(absence, document), expected)
+                show_verification_result(verdict, absence, Terms.of(document), json)
+                raise typer.Exit(verdict.exit_code)
+            receipt = receipt_from_bytes(content)
+        except Refused as refusal:
+            hint = (
+                "The file is not a receipt, or was modified. Fetch it again with `tallystick "
+                "receipt show`."
+            )
+            error = Untrusted(f"{file} cannot be read as a receipt: {refusal.detail}", hint=hint)
+            exit_with_error(error, json, EXIT_NOT_VERIFIED)
+        verdict = verifier.verify_expected(verifier.receipt(receipt), expected)
+        if request is not None:
+            verdict = add_request_check(verdict, receipt, read_text_or_file(request))
+        show_verification_result(verdict, receipt, Terms.of(document), json)
+    raise typer.Exit(verdict.exit_code)
+
+
+def _parse_digest(text: str) -> bytes:
+    if not re.fullmatch("(0x)?[0-9a-fA-F]{64}", text):
+        raise typer.BadParameter(f"a digest must be 64 hex digits, got {text!r}")
+    return bytes.fromhex(text.removeprefix("0x"))
+
+
+def find_transaction_in_file(
+    path: Path, account: str, id_: str, digest: bytes | None, digester: "Digester"
+) -> "Transaction":
+    """Find the transaction with the given account, id and optional digest in a file.
+
+    The file may be a journal, an approval file, or just the transaction in hex.
+    """
+    from tallystick.cli.pay.payment_file.journal import FILE_BYTES_MAX
+    from tallystick.network.wire.errors import Refused
+    from tallystick.network.wire.transactions.codec import decode
+    from tallystick.wallet.core.tx_builder import parse_account, parse_id
+    from tallystick.wallet.transport.network_file import read_bounded
+
+    key = (parse_account(account), parse_id(id_))
+    by_digest: dict[bytes, Transaction] = {}
+    for match in _HEX.finditer(read_bounded(path, FILE_BYTES_MAX)):
+        try:
+            transaction = decode(bytes.fromhex(match[0].decode()))
+        except Refused:
+            continue
+        if (transaction.account, transaction.id) == key:
+            by_digest[digester.digest(transaction)] = transaction
+    if digest is not None and digest in by_digest:
+        return by_digest[digest]
+    if digest is None and len(by_digest) == 1:
+        return next(iter(by_digest.values()))
+    if digest is None and by_digest:
+        digests = ", ".join(candidate.hex() for candidate in by_digest)
+        raise BadFile(
+            f"{path} contains several transactions with this id",
+            hint=f"Specify one of these digests: {digests}",
+        )
+    raise BadFile(
+        f"{path} contains no transaction with {'this id' if digest is None else 'this digest'}",
+        hint="Use the file written by `pay --keep`, or the journal of `pay --file`.",
+    )

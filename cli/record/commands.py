@@ -1,0 +1,202 @@
+"""The `tallystick record` commands, which fetch a state record or a proof that it does not exist,
+and verify saved records offline.
+"""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from tallystick.cli.record.governance_history import changes
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.options import (
+    DEFAULT_GENESIS_FILE,
+    Force,
+    GenesisFile,
+    Json,
+    Out,
+    Reader,
+)
+from tallystick.cli.wallet_support.output import (
+    escape_controls,
+    exit_with_error,
+    report_errors,
+    show_json,
+)
+from tallystick.cli.wallet_support.verification_output import build_check_documents, show_checks
+from tallystick.cli.wallet_support.wallet_factory import load_genesis_file
+from tallystick.common.atomic_files import check_writable, write_output
+
+if TYPE_CHECKING:
+    from tallystick.network.proofs.state_records import ProvenRecord
+    from tallystick.network.wire.genesis import Genesis
+    from tallystick.wallet.client import Wallet
+
+FIELDS = {
+    b"account": (
+        "participant", "serial", "tier", "threshold", "keys", "balances", "sent",
+        "holds_begun", "holds_ended",
+    ),
+    b"asset": ("exponent", "issuer", "supply_cap_minor", "supply_minor"),
+    b"assets": ("added",),
+    b"role": ("holder", "after_ms", "since_height", "account", "id"),
+    b"tier": ("tier", "since_height", "account", "id"),
+    b"members": ("epoch", "governor", "members", "spares", "retired", "checkpoint_keys"),
+}  # fmt: skip
+"""Field names of state records in format 1 or 2, by key prefix. The leading format number is not
+included.
+"""
+
+ENTRIES = {
+    "balances": ("asset", "minor"),
+    "sent": ("asset", "by_hour"),
+    "members": ("id", "name", "participant", "vote_key", "tls_key_hash"),
+    "spares": ("id", "participant"),
+    "retired": ("id", "vote_key", "tls_key_hash"),
+}
+"""Field names of the entries in list-valued fields."""
+
+app = typer.Typer(no_args_is_help=True, help="Fetch and verify state records, such as AML limits.")
+app.command()(changes)
+
+
+@app.command()
+@expand_option_groups
+def show(
+    record: Annotated[
+        str,
+        typer.Argument(
+            help="Record key: account/ACCOUNT (40 hex digits), asset/USD, role/compliance, rules "
+            "or members."
+        ),
+    ],
+    out: Out = None,
+    force: Force = False,
+    *,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """Fetch and verify a state record, or a proof that it does not exist."""
+
+    async def fetch_record(wallet: "Wallet") -> "tuple[ProvenRecord, Genesis]":
+        return await wallet.record(record), wallet.network.genesis
+
+    with report_errors(json):
+        if out is not None:
+            check_writable(out, replace=force)
+        proven, genesis = reader.run(fetch_record, key=False)
+        if out is not None:
+            from tallystick.network.proofs.state_records import record_to_bytes
+
+            write_output(out, record_to_bytes(proven), replace=force)
+        if json:
+            show_json(_build_record_document(proven))
+        else:
+            _print_record(proven, genesis)
+
+
+@app.command()
+def verify(
+    file: Annotated[Path, typer.Argument(help="File saved by `record show --out`.")],
+    genesis: GenesisFile = DEFAULT_GENESIS_FILE,
+    json: Json = False,
+) -> None:
+    """Verify a saved state record offline, using only the genesis file.
+
+    Also verifies proofs that a record does not exist.
+
+    Exit codes: 0 if valid, 1 if invalid or unreadable.
+    """
+    from tallystick.cli.wallet_support.proof_files import read_proof
+    from tallystick.network.proofs.state_records import record_from_bytes, verify_record
+    from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
+    from tallystick.network.wire.errors import Refused
+    from tallystick.wallet.errors import Untrusted
+
+    with report_errors(json):
+        trusted_genesis = load_genesis_file(genesis)
+        try:
+            record = record_from_bytes(read_proof(file))
+        except Refused as refusal:
+            hint = (
+                "The file is not a record, or was modified. Fetch it again with `tallystick "
+                "record show --out`."
+            )
+            error = Untrusted(f"{file} cannot be read as a record: {refusal.detail}", hint=hint)
+            exit_with_error(error, json, EXIT_NOT_VERIFIED)
+        verdict = verify_record(record, trusted_genesis)
+        if json:
+            checks = build_check_documents(verdict.checks)
+            document = _build_record_document(record) if verdict.ok else {}
+            show_json({"verified": verdict.ok, "checks": checks} | document)
+        else:
+            show_checks(verdict.checks)
+            typer.echo("VERIFIED" if verdict.ok else "NOT VERIFIED: this file proves nothing.")
+            if verdict.ok:
+                _print_record(record, trusted_genesis)
+    raise typer.Exit(verdict.exit_code)
+
+
+def _build_record_document(record: "ProvenRecord") -> dict[str, Any]:
+    """Convert a verified record to a JSON object, with bytes as hex and fields in the order of
+    docs/reference/wire-formats.md, section 5.
+    """
+    import msgspec
+
+    header = record.block.header
+    fields = None if record.value is None else _hexify_bytes(msgspec.msgpack.decode(record.value))
+    return {
+        "key": record.key.hex(),
+        "exists": record.value is not None,
+        "fields": fields,
+        "height": header.height,
+        "time_ms": header.time_ms,
+    }
+
+
+def _hexify_bytes(value: Any) -> Any:
+    if isinstance(value, list):
+        return [_hexify_bytes(item) for item in value]
+    return value.hex() if isinstance(value, bytes) else value
+
+
+def _print_record(record: "ProvenRecord", genesis: "Genesis") -> None:
+    document = _build_record_document(record)
+    heading = f"after block {document['height']}"
+    if not document["exists"]:
+        typer.echo(f"{heading}: there is no such record")
+        return
+    if record.key == b"rules":
+        from tallystick.cli.record.limits_table import show_limits
+
+        show_limits(record, genesis)
+        return
+    typer.echo(f"{heading}:")
+    format_, *fields = document["fields"]
+    names = FIELDS.get(bytes.fromhex(document["key"]).split(b"/")[0]) if format_ in (1, 2) else None
+    if names is None:
+        # a record type that this release does not know
+        typer.echo(f"  {escape_controls(document['fields'])}")
+        return
+    for name, field in _label_fields(names, fields):
+        if name not in ENTRIES:
+            typer.echo(f"  {name}: {escape_controls(field)}")
+            continue
+        typer.echo(f"  {name}:{'' if field else ' none'}")
+        for entry in field:
+            pairs = _label_fields(ENTRIES[name], entry)
+            typer.echo(
+                "    " + ", ".join(f"{part} {escape_controls(value)}" for part, value in pairs)
+            )
+
+
+def _label_fields(names: Sequence[str], values: Sequence[Any]) -> list[tuple[str, Any]]:
+    """Pair each field of a state record with its name, for display.
+
+    A record may omit trailing fields. Extra fields from a later release are labelled by position.
+    """
+    return [
+        (names[index] if index < len(names) else f"field {index + 1}", value)
+        for index, value in enumerate(values)
+    ]

@@ -1,0 +1,158 @@
+"""The `tallystick record changes` command, which lists past changes to limits, tiers, assets and
+roles.
+"""
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.options import Json, Reader
+from tallystick.cli.wallet_support.output import (
+    escape_controls,
+    format_timestamp,
+    report_errors,
+    show_json,
+    show_table,
+)
+from tallystick.wallet.core.change_description import (
+    FRAUD_SCORE,
+    RULE_SCOPES,
+    format_limit_row,
+    format_score_rule,
+)
+from tallystick.wallet.errors import Denied, NotFound
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.tx_builder import Terms
+    from tallystick.wallet.history.control_history import RowAnswer, RuleChange
+    from tallystick.wallet.history.entries import ChangeAnswer, DecisionAnswer
+
+COLUMNS = ("signed (UTC)", "what", "before", "after", "from block", "signed by", "receipt")
+RULE_COLUMNS = ("signed (UTC)", "rules for", "", "rule", "signed by", "position")
+
+
+@expand_option_groups
+def changes(
+    *,
+    asset: Annotated[
+        str | None, typer.Option("--asset", help="Show only changes for this asset.")
+    ] = None,
+    account: Annotated[
+        str | None,
+        typer.Option("--account", help="Show only tier and rule changes for this account."),
+    ] = None,
+    limit: Annotated[int, typer.Option(min=1, max=100_000, help="Maximum number of changes.")] = 50,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """List changes to limits, rules, tiers, assets and roles, newest first.
+
+    Shows the signer, the old and new values, and the block from which each change applies. The data
+    comes from the books service.
+    """
+
+    async def fetch_changes(
+        wallet: "Wallet",
+    ) -> "tuple[list[ChangeAnswer], list[RuleChange], Terms]":
+        filters = {k: v for k, v in {"asset": asset, "account": account}.items() if v}
+        change_list, rules = await wallet.books.changes({**filters}, limit), []
+        with suppress(Denied, NotFound):  # a customer's token, or an older books service
+            rules = await wallet.books.control_history.fetch_rule_changes(filters, limit)
+        return change_list, rules, wallet.terms
+
+    with report_errors(json):
+        change_list, rules, terms = reader.run(fetch_changes, key=False)
+        if json:
+            import msgspec
+
+            show_json(msgspec.to_builtins({"changes": change_list, "rule_changes": rules}))
+            return
+        if change_list:
+            show_table(
+                COLUMNS, [row for change in change_list for row in _build_change_rows(change)]
+            )
+            typer.echo("To verify a change, run `tallystick receipt show ACCOUNT ID`", err=True)
+        if rules:
+            show_table(
+                RULE_COLUMNS,
+                [row for rule_change in rules for row in _build_rule_rows(rule_change, terms)],
+            )
+        if not (change_list or rules):
+            typer.echo("no changes since genesis", err=True)
+
+
+def _build_rule_rows(rule_change: "RuleChange", terms: "Terms") -> list[tuple[object, ...]]:
+    """Return one table row for each rule that a change added or removed."""
+    change, before = rule_change.change, rule_change.change.rows_before
+    scope = f"{rule_change.source}: {rule_change.asset}, {rule_change.account or f'tier {rule_change.tier}'}"
+    edits = [("new", rule) for rule in rule_change.rows if rule not in before]
+    edits += [("removed", rule) for rule in before if rule not in rule_change.rows]
+    signed_at, signer = format_timestamp(change.time_ms)[:16], change.signed_by
+    signed_by = f"{escape_controls(signer.bank)} ({signer.account[:12]}…)"
+    return [
+        (
+            signed_at,
+            scope,
+            edit,
+            _format_rule(row, rule_change.asset, terms),
+            signed_by,
+            change.place,
+        )
+        for edit, row in edits
+    ]
+
+
+def _format_rule(row: "RowAnswer", asset: str, terms: "Terms") -> str:
+    from tallystick.contracts.aml.measures import MEASURES
+    from tallystick.network.proofs.aml_findings import DECISIONS
+    from tallystick.network.wire.transactions.controls import LimitRow, Period
+
+    try:
+        measure = {definition.name: definition.number for definition in MEASURES.values()}[
+            row.measure
+        ]
+        counted = Period[row.period.upper()], row.per_customer, int(row.threshold)
+        actions = DECISIONS.index(row.action), DECISIONS.index(row.if_missing)
+    except (KeyError, ValueError):
+        return f"a rule on {escape_controls(row.measure)}, which this release cannot read"
+    return format_limit_row(
+        LimitRow(measure, *counted, *actions, row.wait_ms, row.visible), asset, terms
+    )
+
+
+def _build_change_rows(change: "ChangeAnswer") -> list[tuple[object, ...]]:
+    """Return one table row for each item in a change."""
+    signed_by = f"{escape_controls(change.account.bank)} ({len(change.keys)} {'key' if len(change.keys) == 1 else 'keys'})"
+    receipt_args = f"{change.account.account} {change.id}"
+    return [
+        (format_timestamp(change.time_ms)[:16], _describe_decision(decision), _format_decision_value(decision, decision.before), _format_decision_value(decision, decision.after), decision.from_height, signed_by, receipt_args)
+        for decision in change.decisions
+    ]  # fmt: skip
+
+
+def _describe_decision(decision: "DecisionAnswer") -> str:
+    match decision.kind:
+        case "limit":
+            rule = int((decision.rule or "R0")[1:])
+            return f"{decision.asset}, tier {decision.tier}, {RULE_SCOPES.get(rule, escape_controls(decision.rule))}"
+        case "tier":
+            return f"tier of {'' if decision.account is None else decision.account}"
+        case "asset":
+            return f"new asset {escape_controls(decision.asset)}, at most"
+    return f"{escape_controls(decision.kind)} {escape_controls(decision.role)}"
+
+
+def _format_decision_value(decision: "DecisionAnswer", value: str | None) -> str:
+    from tallystick.network.wire.money import format_amount
+
+    if not value:
+        return "none"
+    if decision.rule == f"R{FRAUD_SCORE}" and value.isdecimal():
+        return format_score_rule(int(value))
+    if decision.exponent is None or not value.isdecimal():
+        return str(escape_controls(value))
+    whole, point, fraction = format_amount(int(value), decision.exponent).partition(".")
+    return f"{int(whole):,}{point}{fraction}"

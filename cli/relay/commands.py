@@ -1,0 +1,110 @@
+"""The `tallystick relay run`, `schema` and `topics` commands, which publish payments to Kafka as
+CloudEvents.
+"""
+
+import json
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tallystick.cli.books.commands import books_install_hint
+from tallystick.cli.operator_support.output import fail, format_error, print_result, print_text
+from tallystick.common.install_hint import pip_install_command
+from tallystick.network.wire.errors import OperationalError
+
+relay_app = typer.Typer(
+    no_args_is_help=True, help="Publish payments from the books database to Kafka as CloudEvents."
+)
+
+
+def relay_install_hint() -> str:
+    """Return installation instructions for the Kafka client library."""
+    return f"""\
+This command requires the Kafka client library. Install it with:
+    {pip_install_command("books", "events")}\
+"""
+
+
+Config = Annotated[Path, typer.Option("--config", help="Path to relay.toml.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+
+
+@relay_app.callback()
+def _installed() -> None:
+    for package, install_hint in (
+        ("sqlalchemy", books_install_hint),
+        ("aiokafka", relay_install_hint),
+    ):
+        if find_spec(package) is None:
+            typer.echo(install_hint(), err=True)
+            raise typer.Exit(1)
+
+
+@relay_app.command("run")
+def run(
+    config: Config,
+    begin: Annotated[
+        int | None,
+        typer.Option(
+            "--from",
+            min=0,
+            metavar="HEIGHT",
+            help="Starting block for a new topic (default: the first). An existing topic resumes "
+            "from its stored position.",
+        ),
+    ] = None,
+    once: Annotated[
+        bool,
+        typer.Option(
+            "--once",
+            help="Exit after publishing everything that is currently in the books database.",
+        ),
+    ] = False,
+    as_json: Json = False,
+) -> None:
+    """Publish events until SIGTERM, resuming from the ledger position that is stored in Kafka. Logs
+    JSON lines to standard error.
+    """
+    from tallystick.services.relay.config import load_config
+    from tallystick.services.relay.service import run_relay
+
+    def on_ready(address: str) -> None:
+        status_suffix = f"; status at {address}/readyz" if address else ""
+        print_result(
+            as_json,
+            {"name": "relay", "topic": settings.topic, "address": address},
+            f"relay runs: {settings.topic} at {', '.join(settings.brokers)}{status_suffix}",
+        )
+
+    try:
+        settings = load_config(config)
+        code = run_relay(settings, begin, once, on_ready)
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    raise typer.Exit(code)
+
+
+@relay_app.command("topics")
+def topics(config: Config) -> None:
+    """Print the commands that create the relay's topics, for clusters where the relay may not
+    create them.
+    """
+    from tallystick.services.relay.config import load_config
+    from tallystick.services.relay.topics import format_create_commands
+
+    try:
+        print_text(
+            "\n".join(command.strip() for command in format_create_commands(load_config(config)))
+        )
+    except (OSError, OperationalError) as error:
+        fail(False, format_error(error))
+
+
+@relay_app.command("schema")
+def schema() -> None:
+    """Print the JSON Schema of the event payload."""
+    from tallystick.services.relay.cloud_events import build_json_schema
+
+    print_text(json.dumps(build_json_schema(), indent=2))

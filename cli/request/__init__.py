@@ -1,0 +1,1 @@
+"""The `tallystick request`, `refund` and `account badge` commands."""

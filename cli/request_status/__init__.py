@@ -1,0 +1,1 @@
+"""The `tallystick request-status` and `request-cancel` commands."""

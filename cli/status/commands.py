@@ -1,0 +1,169 @@
+"""The `tallystick status` command, which shows every node's self-reported status in one table."""
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import typer
+
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.options import Json, Reader
+from tallystick.cli.wallet_support.output import (
+    EXIT_OK,
+    EXIT_REJECTED,
+    EXIT_UNREACHABLE,
+    escape_controls,
+    report_errors,
+    show_json,
+    show_table,
+)
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.reads.node_reader import NodeStatus
+
+
+@expand_option_groups
+def status(reader: Reader, json: Json = False) -> None:
+    """Show each node's height, view, leader, state root and lag.
+
+    Exits with 1 if the network is not settling payments, or 5 if no node responds.
+    """
+
+    async def fetch_statuses(wallet: "Wallet") -> "list[NodeStatus]":
+        return await wallet.status()
+
+    with report_errors(json):
+        statuses = reader.run(fetch_statuses, key=False)
+        nodes, unlisted, is_settling = (
+            [_build_node_document(node) for node in statuses],
+            _find_unlisted_validators(statuses),
+            _can_settle(statuses),
+        )
+        if json:
+            show_json({"nodes": nodes, "unlisted": unlisted, "settles": is_settling})
+        else:
+            _print_status_table(nodes, unlisted)
+            if is_settling is False:
+                typer.echo(_STALLED_MESSAGE)
+    if is_settling is None:
+        raise typer.Exit(EXIT_UNREACHABLE)
+    raise typer.Exit(EXIT_OK if is_settling else EXIT_REJECTED)
+
+
+_STALLED_MESSAGE = (
+    "The network is not settling: no validator is ready. Run `tallystick why-stalled` to see what "
+    "a validator is waiting for."
+)
+
+
+def _can_settle(nodes: "Sequence[NodeStatus]") -> bool | None:
+    """Return whether the network can settle payments, which is assumed if any validator reports
+    that it is ready. Return None if no node responded.
+
+    Observers count only if no validator responded. A node is ready if its latest block is recent
+    and it is connected to a quorum.
+    """
+    statuses = [node.status for node in nodes if node.status is not None]
+    members = [report for report in statuses if report.role == "member"]
+    return any(report.ready for report in members or statuses) if statuses else None
+
+
+def _find_unlisted_validators(nodes: "Sequence[NodeStatus]") -> list[dict[str, Any]]:
+    """Return the validators that joined after network.json was written, according to the node with
+    the highest block.
+    """
+    statuses = [node.status for node in nodes if node.status is not None]
+    newest = max(statuses, key=lambda report: report.height, default=None)
+    names, ids = {node.name for node in nodes}, {report.node for report in statuses}
+    return [
+        {"id": member.id, "name": member.name, "up": member.up}
+        for member in (() if newest is None else newest.members)
+        if member.id not in ids and member.name not in names
+    ]
+
+
+def _build_node_document(node: "NodeStatus") -> dict[str, Any]:
+    row: dict[str, Any] = {"name": node.name, "url": node.url, "up": node.status is not None}
+    if node.status is None:
+        error = node.error
+        return row | {
+            "error": None if error is None else {"code": error.code, "sentence": error.sentence}
+        }
+    report = node.status
+    return row | {
+        "role": report.role,
+        "height": report.height,
+        "view": report.view,
+        "leader": report.leader,
+        "link": report.link,
+        "state_root": report.state_root,
+        "lag_ms": node.lag_ms,
+        "pool_size": report.pool_size,
+        "in_flight": report.in_flight,
+        "peers_up": list(report.peers_up),
+        "ready": report.ready,
+        "halted": report.halted,
+    }
+
+
+def _format_failure_label(code: str, message: str) -> str:
+    """Return the label that the status table shows for a node whose status query failed: "down",
+    "no access" or "not asked".
+
+    "not asked" means that the identity provider issued no token, so the node itself may be healthy.
+    """
+    from tallystick.wallet.transport.endpoints import NOT_ASKED
+
+    if message.startswith(NOT_ASKED):
+        return "not asked"
+    return "down" if code == "UNREACHABLE" else "no access"
+
+
+def _print_status_table(nodes: list[dict[str, Any]], unlisted: list[dict[str, Any]]) -> None:
+    """Print one table row per node. Longer notes follow the table, so that it fits in 80
+    columns.
+    """
+    rows, notes = [], []
+    for node in nodes:
+        if not node["up"]:
+            error = node["error"] or {"code": "", "sentence": "no answer"}
+            message = error["sentence"].removeprefix(node["name"] + ": ")
+            rows.append((node["name"], _format_failure_label(error["code"], message), *("",) * 7))
+            notes.append(f"{node['name']}: {message}")
+            continue
+        state = "halted" if node["halted"] else "ready" if node["ready"] else "not ready"
+        if node["halted"]:
+            notes.append(f"{node['name']}: {node['halted']}")
+        rows.append(
+            (
+                node["name"],
+                state,
+                str(node["height"]),
+                str(node["view"]),
+                str(node["leader"]),
+                node["state_root"][:8],
+                str(node["lag_ms"]),
+                str(len(node["peers_up"])),
+                str(node["pool_size"]),
+            )
+        )
+    for member in unlisted:
+        rows.append((member["name"], "not asked", *("",) * 7))
+        reachability = "its peers can reach it" if member["up"] else "its peers cannot reach it"
+        notes.append(
+            f"{member['name']}: validator {member['id']} joined after network.json was "
+            f"written, so its address is unknown; {reachability}"
+        )
+    columns = ("node", "state", "height", "view", "leader", "root", "lag ms", "peers", "pool")
+    show_table(columns, rows)
+    for note in notes:
+        typer.echo(escape_controls(note))
+    if any(
+        node["error"]["code"] in ("UNAUTHENTICATED", "FORBIDDEN")
+        for node in nodes
+        if node.get("error")
+    ):
+        typer.echo(
+            "hint:  Authenticate with --as PARTICIPANT or --token-file FILE. Observers require "
+            "the scope read:all."
+        )

@@ -1,0 +1,397 @@
+"""The `tallystick waiting` commands for reviewing held payments, and `tallystick account limits`.
+
+The ledger enforces who may review a payment. The wallet's hold API verifies each held payment.
+"""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import asdict
+from decimal import Decimal
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+
+from tallystick.cli.wallet_support.control_output import (
+    describe_control_findings,
+    format_control_finding,
+)
+from tallystick.cli.wallet_support.instruction_output import build_leg_document
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.options import Holder, Json
+from tallystick.cli.wallet_support.outcome_output import (
+    build_finding_document,
+    build_score_document,
+    format_finding_line,
+    format_score_line,
+)
+from tallystick.cli.wallet_support.output import (
+    format_timestamp,
+    report_errors,
+    show_json,
+    show_pairs,
+    show_table,
+)
+from tallystick.cli.wallet_support.submission import Sending
+from tallystick.network.proofs.aml_findings import FIRST_CONTROL_RULE
+from tallystick.wallet.argument_checks import convert_refusals
+from tallystick.wallet.errors import NotSent, OutcomeUnknown, WalletError
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.account_limits import Limits, RuleUsage
+    from tallystick.wallet.core.outcomes import Outcome, Reference
+    from tallystick.wallet.core.tx_builder import Terms
+    from tallystick.wallet.history.held_payments import PayerActivity, WaitingPayment
+
+app = typer.Typer(no_args_is_help=True, help="List, release and deny payments held for review.")
+
+OUTCOME_TIMEOUT_S: Final = 2.0
+"""How long to wait for a released payment's outcome. It becomes final in the same block as the
+decision, so every node has it by then.
+"""
+
+OUTCOME_UNKNOWN_MESSAGE: Final = (
+    "The decision was recorded, but the payment's outcome is not known yet. Run `tallystick "
+    "waiting list` to see whether it is still held."
+)
+
+RULE_COLUMNS: Final = ("asset", "rule", "limit", "used", "left", "action", "counted since")
+
+Digest = Annotated[str, typer.Argument(help="Digest of the payment, as shown by `waiting list`.")]
+
+
+@app.command("list")
+@expand_option_groups
+def list_(*, holder: Holder, json: Json = False) -> None:
+    """List your bank's held payments, oldest first.
+
+    Each payment is verified against its receipt.
+    """
+
+    async def call(wallet: "Wallet") -> "tuple[list[WaitingPayment], Terms]":
+        return await wallet.waiting(), wallet.terms
+
+    with report_errors(json):
+        held_payments, terms = holder.run(call, key=not holder.account)
+        if json:
+            show_json(
+                {
+                    "waiting": [
+                        _build_held_payment_document(held_payment, terms)
+                        for held_payment in held_payments
+                    ]
+                }
+            )
+            return
+        if not held_payments:
+            typer.echo("no held payments")
+        for held_payment in held_payments:
+            _show_held_payment(held_payment, terms)
+
+
+@app.command("release")
+@app.command("let-go", hidden=True)
+@expand_option_groups
+def release(payment: Digest, *, sender: Sending) -> None:
+    """Release a held payment.
+
+    Above the bank's dual approval threshold, a second reviewer must also release it.
+    """
+
+    release_message = ""
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        nonlocal release_message
+        reference = None if sender.json else await _find_held_reference(wallet, payment)
+        outcome = await wallet.release(payment, id=sender.id, timeout_s=sender.timeout_s)
+        if outcome and reference is not None:
+            release_message = await _describe_release(wallet, reference)
+        return outcome
+
+    sender.send(call)
+    if release_message:
+        typer.echo(release_message)
+
+
+@app.command()
+@expand_option_groups
+def deny(payment: Digest, *, sender: Sending) -> None:
+    """Deny a held payment. The reserved funds return to the payer immediately."""
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        return await wallet.deny(payment, id=sender.id, timeout_s=sender.timeout_s)
+
+    sender.send(call)
+
+
+@app.command()
+@expand_option_groups
+def cancel(payment: Digest, *, sender: Sending) -> None:
+    """Cancel one of your own held payments, or free the funds of one that is overdue."""
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        return await wallet.cancel(payment, id=sender.id, timeout_s=sender.timeout_s)
+
+    sender.send(call)
+
+
+@app.command()
+@expand_option_groups
+def appoint(
+    decider: Annotated[
+        list[str] | None,
+        typer.Argument(help="Reviewer accounts at this bank (40 hex digits each)."),
+    ] = None,
+    two_above: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--two-above",
+            metavar="ASSET=AMOUNT",
+            help="Require two reviewers to release payments above this amount. Repeat for each "
+            "asset.",
+        ),
+    ] = None,
+    *,
+    sender: Sending,
+) -> None:
+    """Set your bank's reviewers, replacing the previous list.
+
+    The bank's root account can always review.
+    """
+    with report_errors(sender.json):
+        amounts = _parse_asset_amounts(two_above or [])
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        return await wallet.appoint(
+            decider or [], amounts, id=sender.id, timeout_s=sender.timeout_s
+        )
+
+    sender.send(call)
+
+
+@expand_option_groups
+def limits(*, holder: Holder, json: Json = False) -> None:
+    """Show how much an account can still send, and which limit applies.
+
+    The data is verified against the genesis file, except for the table of rules, which one node
+    reports. A customer's token gets only the rules that are visible to customers.
+    """
+
+    async def call(wallet: "Wallet") -> "Limits":
+        return await wallet.limits()
+
+    with report_errors(json):
+        account_limits = holder.run(call, key=not holder.account)
+        if json:
+            show_json(_build_limits_document(account_limits))
+            return
+        for asset_limits in account_limits.assets.values():
+            typer.secho(str(asset_limits), bold=True)
+            show_pairs(
+                {
+                    "balance": asset_limits.balance,
+                    "one payment": asset_limits.one_payment,
+                    "within 24 hours": asset_limits.in_24_hours
+                    and f"{asset_limits.sent} of {asset_limits.in_24_hours}",
+                    "more from": asset_limits.more_at_ms
+                    and format_timestamp(asset_limits.more_at_ms),
+                    "held for review up to": asset_limits.asks_up_to,
+                }
+            )
+        if account_limits.rules:
+            show_table(RULE_COLUMNS, [_build_rule_cells(rule) for rule in account_limits.rules])
+        typer.echo(
+            f"as of block {account_limits.height}, {format_timestamp(account_limits.time_ms)}; tier {account_limits.tier}"
+        )
+
+
+async def _find_held_reference(wallet: "Wallet", digest: str) -> "Reference | None":
+    """Look up a held payment's payer account and id in the books service, given its digest.
+
+    Return None if the lookup fails. The payment can still be released or denied in that case.
+    """
+    from tallystick.network.wire.ids import AccountId, BodyId, PaymentId
+    from tallystick.wallet._api.holds import parse_digest
+    from tallystick.wallet.core.outcomes import Reference
+
+    with convert_refusals():
+        payment_digest = parse_digest(digest)
+    with suppress(WalletError):
+        payment = (await wallet.books.case(payment_digest)).payment
+        account, id_ = bytes.fromhex(payment.payer.account), bytes.fromhex(payment.id)
+        return Reference(AccountId(account), PaymentId(id_), payment_digest, BodyId(b""))
+    return None
+
+
+async def _describe_release(wallet: "Wallet", payment: "Reference") -> str:
+    """Describe the payment's state after a release decision.
+
+    A settled decision does not imply a settled payment, because dual approval may require a second
+    reviewer.
+    """
+    from tallystick.wallet.core.outcomes import Interim
+
+    try:
+        outcome = await wallet.wait_for_outcome(payment, timeout_s=OUTCOME_TIMEOUT_S)
+    except OutcomeUnknown:
+        with suppress(WalletError):
+            if isinstance(await wallet.resolve(payment), Interim):
+                return "The payment is still held: a second reviewer must also release it."
+        return OUTCOME_UNKNOWN_MESSAGE
+    except WalletError:
+        return OUTCOME_UNKNOWN_MESSAGE
+    return "The payment is settled." if outcome else f"The payment was not paid: {outcome}"
+
+
+def _parse_asset_amounts(args: list[str]) -> Mapping[str, str]:
+    from tallystick.network.wire.reason_codes import RejectReason
+
+    pairs = [text.partition("=") for text in args]
+    for asset, separator, amount in pairs:
+        if not (asset and separator and amount):
+            detail = "--two-above must be ASSET=AMOUNT, such as USD=10000.00"
+            raise NotSent(RejectReason.BAD_FIELD, detail)
+    amounts = {asset.strip().upper(): amount.strip() for asset, _, amount in pairs}
+    if len(amounts) < len(pairs):
+        raise NotSent(
+            RejectReason.BAD_FIELD,
+            "--two-above (the dual approval threshold) was given twice for the same asset",
+        )
+    return amounts
+
+
+def _build_held_payment_document(held_payment: "WaitingPayment", terms: "Terms") -> dict[str, Any]:
+    payment, baseline = held_payment.payment, held_payment.usual
+    asset = next((leg.asset for leg in held_payment.outcome.legs), "")
+    return {
+        "digest": held_payment.digest.hex(),
+        "payer": held_payment.outcome.reference.account.hex(),
+        "payee": None if payment is None else payment.payee.hex(),
+        **(
+            {}
+            if payment
+            else {"legs": [build_leg_document(leg) for leg in held_payment.outcome.legs]}
+        ),
+        "amount": None if payment is None else str(payment.amount),
+        "asset": None if payment is None else payment.asset,
+        "id": held_payment.outcome.reference.id.hex(),
+        "reference": held_payment.reference,
+        "since_ms": held_payment.since_ms,
+        "until_ms": held_payment.until_ms,
+        "let_go_by": [account.hex() for account in held_payment.let_go_by],
+        "findings": [
+            *(
+                {"rule": finding.rule, "decision": finding.decision}
+                for finding in held_payment.outcome.findings
+                if int(finding.rule[1:]) < FIRST_CONTROL_RULE
+            ),
+            *describe_control_findings(held_payment.outcome.receipt, terms, asset),
+            *filter(None, [build_score_document(held_payment.outcome.receipt)]),
+        ],
+        "usual": None
+        if baseline is None
+        else {
+            "payments": baseline.payments,
+            "days": baseline.days,
+            "largest": str(baseline.largest),
+            "typical": str(baseline.typical),
+            "to_this_payee": baseline.to_this_payee,
+        },
+        "since_held": None
+        if held_payment.since_held is None
+        else list(map(_to_json_fields, held_payment.since_held)),
+    }
+
+
+def _to_json_fields(record: "PayerActivity | RuleUsage") -> dict[str, Any]:
+    fields = asdict(record).items()
+    return {name: str(value) if isinstance(value, Decimal) else value for name, value in fields}
+
+
+def _format_activity(activity: "PayerActivity") -> str:
+    parts = []
+    if activity.payments:
+        count = f"the newest {activity.payments}" if activity.is_partial else activity.payments
+        parts.append(
+            f"{count} settled ({activity.total} {activity.asset}), {activity.to_this_payee} of them to this"
+            f" payee ({activity.to_this_payee_total} {activity.asset})"
+        )
+    if activity.held:
+        parts.append(f"{activity.held} more held ({activity.held_total} {activity.asset})")
+    return "; ".join(parts)
+
+
+def _show_held_payment(held_payment: "WaitingPayment", terms: "Terms") -> None:
+    payment, baseline = held_payment.payment, held_payment.usual
+    if payment is not None:
+        typer.secho(f"{payment.amount} {payment.asset}", bold=True)
+    else:
+        for leg in held_payment.outcome.legs:
+            typer.secho(f"{leg.amount} {leg.asset} to {leg.payee.hex()}", bold=True)
+    show_pairs(
+        {
+            "digest": held_payment.digest.hex(),
+            "payer": held_payment.outcome.reference.account.hex(),
+            "payee": None if payment is None else payment.payee.hex(),
+            "reference": held_payment.reference or None,
+            "since": format_timestamp(held_payment.since_ms),
+            "until": f"{format_timestamp(held_payment.until_ms)}, then the reserved funds are returned",
+            "agreed": ", ".join(account.hex() for account in held_payment.let_go_by) or None,
+            "usually": None if baseline is None else _format_usual_activity(held_payment),
+            "sent since": "; ".join(map(_format_activity, held_payment.since_held or ())) or None,
+        }
+    )
+    asset = "" if payment is None else payment.asset
+    for finding in held_payment.outcome.findings:
+        # the headroom of an ALLOW finding assumes that this payment settles
+        if finding.decision != "ALLOW" and int(finding.rule[1:]) < FIRST_CONTROL_RULE:
+            typer.echo(format_finding_line(build_finding_document(finding, terms, asset), asset))
+    for control in describe_control_findings(held_payment.outcome.receipt, terms, asset):
+        if control["decision"] != "ALLOW":
+            typer.echo(format_control_finding(control))
+    if fraud_score := build_score_document(held_payment.outcome.receipt):
+        typer.echo(format_score_line(fraud_score))
+
+
+def _format_usual_activity(held_payment: "WaitingPayment") -> str:
+    baseline = held_payment.usual
+    if baseline is None or not baseline.payments:
+        return "nothing sent in the 30 days before this payment"
+    summary = f"{baseline.payments} payments in {baseline.days} days, typically {baseline.typical}"
+    return f"{summary}, at most {baseline.largest}; {baseline.to_this_payee} to this payee"
+
+
+def _build_rule_cells(rule: "RuleUsage") -> tuple[object, ...]:
+    limit = f"{rule.threshold:,}{' %' * (rule.unit == '%')}"
+    used, remaining = (
+        "" if amount is None else f"{amount:,}" for amount in (rule.used, rule.headroom)
+    )
+    action = rule.action if rule.visible else f"{rule.action} (confidential)"
+    since = "" if rule.counted_since_ms is None else format_timestamp(rule.counted_since_ms)
+    return rule.asset, rule.subject, limit, used, remaining, action, since
+
+
+def _build_limits_document(account_limits: "Limits") -> dict[str, Any]:
+    def format_amount(amount: object) -> str | None:
+        return None if amount is None else str(amount)
+
+    return {
+        "account": account_limits.account.hex(),
+        "tier": account_limits.tier,
+        "height": account_limits.height,
+        "time_ms": account_limits.time_ms,
+        "assets": {
+            code: {
+                "next_payment": str(asset_limits.next_payment),
+                "bound": asset_limits.bound.value,
+                "balance": str(asset_limits.balance),
+                "one_payment": format_amount(asset_limits.one_payment),
+                "in_24_hours": format_amount(asset_limits.in_24_hours),
+                "sent": str(asset_limits.sent),
+                "asks_up_to": format_amount(asset_limits.asks_up_to),
+                "more_at_ms": asset_limits.more_at_ms,
+            }
+            for code, asset_limits in account_limits.assets.items()
+        },
+        "rules": [_to_json_fields(rule) for rule in account_limits.rules],
+    }

@@ -1,0 +1,80 @@
+"""The `--approvals FILE` option, which writes a transaction to a file for others to sign instead of
+sending it.
+"""
+
+from pathlib import Path
+from typing import TYPE_CHECKING, NoReturn
+
+import msgspec
+import typer
+
+from tallystick.cli.wallet_support.output import show_json
+from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.transactions import RaiseLevel, Transaction
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+
+CLOCK_SKEW_MARGIN_MS = 60_000
+"""Margin for clock skew, subtracted from the network's maximum validity period for approval
+requests.
+"""
+
+
+def approval_validity_ms(max_validity_ms: int) -> int:
+    """Return how long a transaction stays valid while its signatures are being collected: the
+    network's maximum validity period, minus a safety margin.
+
+    If the network's maximum is under two minutes, the period is half of that maximum.
+    """
+    return max_validity_ms - min(CLOCK_SKEW_MARGIN_MS, max_validity_ms // 2)
+
+
+class ApprovalRequired(Exception):
+    """Raised in place of signing when `--approvals` is given. Carries the unsigned transaction and
+    the path of the approval file.
+    """
+
+    def __init__(self, transaction: Transaction, file: Path) -> None:
+        super().__init__("the transaction must be signed through an approval file")
+        self.transaction = transaction
+        self.file = file
+
+
+class DeferredSigner:
+    """A signer that has no key and raises `ApprovalRequired` when asked to sign."""
+
+    key = b""
+
+    def __init__(self, file: Path) -> None:
+        self.file = file
+
+    def sign(self, _: bytes, transaction: Transaction) -> NoReturn:
+        raise ApprovalRequired(transaction, self.file)
+
+
+async def write_approval_request(wallet: "Wallet", required: ApprovalRequired, json: bool) -> None:
+    """Write the approval file and print a summary.
+
+    The eligible keys and the threshold come from the verified state record of the sending account.
+    """
+    from tallystick.wallet.core import approvals
+
+    account_balance = await wallet.balance(required.transaction.account)
+    until_ms = wallet.now_ms() + approval_validity_ms(wallet.terms.max_validity_ms)
+    # the validators' readiness signatures expire sooner
+    if isinstance(required.transaction, RaiseLevel):
+        until_ms = min(until_ms, *(statement.until_ms for statement in required.transaction.ready))
+    transaction = msgspec.structs.replace(required.transaction, valid_until_ms=until_ms)
+    approval = approvals.create_approval(
+        transaction, wallet.digester, account_balance.keys, account_balance.threshold
+    )
+    write_output(required.file, approvals.to_bytes(approval), private=True, replace=False)
+    if json:
+        keys = [key.hex() for key in approval.keys]
+        show_json({"file": str(required.file), "threshold": approval.threshold, "keys": keys})
+    else:
+        threshold_text = f"{approval.threshold} of {len(approval.keys)}"
+        typer.echo(
+            f"{required.file}: not sent. {threshold_text} must sign it: tallystick approval sign FILE"
+        )

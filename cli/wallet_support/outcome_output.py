@@ -1,0 +1,376 @@
+"""Text and JSON output for transaction outcomes, and their exit codes."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+import typer
+
+from tallystick.cli.wallet_support.control_output import (
+    describe_control,
+    describe_control_findings,
+    format_control_finding,
+)
+from tallystick.cli.wallet_support.instruction_output import (
+    build_instruction_fields,
+    format_instruction_lines,
+)
+from tallystick.cli.wallet_support.output import (
+    EXIT_NOT_FINAL,
+    EXIT_OK,
+    EXIT_REJECTED,
+    escape_controls,
+    format_timestamp,
+    show_json,
+    show_pairs,
+)
+from tallystick.cli.wallet_support.queue_output import build_day_document, describe_queue_change
+from tallystick.cli.wallet_support.sent_record import SENT_RECORD
+from tallystick.network.proofs.aml_findings import DECISIONS, FIRST_CONTROL_RULE
+from tallystick.network.proofs.governance_records import SCORE_MAX
+from tallystick.network.proofs.outcome_checks import moved_amount
+from tallystick.network.proofs.payment_details import ACTION_RESULTS
+from tallystick.network.proofs.receipts import Receipt, Receipt2
+from tallystick.network.wire.transactions import (
+    Change,
+    ChangePolicy,
+    Decide,
+    ExtendDay,
+    Instruction,
+    LinkCustomer,
+    ManageQueue,
+    MovesMoney,
+    Redeem,
+    ReplaceSeed,
+    Resolve,
+    Restrict,
+    Ruling,
+    Seize,
+    SetCalendar,
+)
+from tallystick.network.wire.transactions.codec import decode, unknown_kind_number
+from tallystick.wallet.core.account_limits import Bound
+from tallystick.wallet.core.change_description import (
+    FRAUD_SCORE,
+    RULE_SCOPES,
+    NameFormatter,
+    describe_change,
+    format_score,
+)
+from tallystick.wallet.core.outcomes import (
+    Accepted,
+    Expired,
+    Interim,
+    Outcome,
+    Pending,
+    ReceiptOutcome,
+    Received,
+    Rejected,
+    RuleFinding,
+    Settled,
+)
+from tallystick.wallet.core.tx_builder import Terms, uetr_of
+
+EARLIER_ATTEMPT_HINT: Final = (
+    "This is the outcome of an earlier attempt; nothing was sent now. An id can be used only "
+    "once. Fix the cause, then run the command with a new --id or without one."
+)
+YES_NO: Final = {True: "yes", False: "no"}
+_DERIVED_ID_ACTIONS: Final = ("capture", "void")
+"""The actions whose rejections a new id does not change."""
+
+
+def build_outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
+    """Convert an outcome to a JSON object with its identifiers, block and rule findings. Amounts
+    are decimal strings.
+    """
+    reference = outcome.reference
+    document: dict[str, Any] = {
+        "outcome": type(outcome).__name__.lower(),
+        "paid": outcome.paid,
+        "reserved": outcome.reserved,
+        "account": reference.account.hex(),
+        "id": reference.id.hex(),
+        "uetr": uetr_of(reference.id),
+        "digest": reference.digest.hex(),
+    }
+    match outcome:
+        case Settled() | Rejected() | Expired() | Interim():
+            if outcome.receipt is not None:
+                document |= build_payment_document(
+                    outcome.receipt.transaction, terms, moved_amount(outcome.receipt.outcome)
+                )
+            document |= _build_status_fields(outcome)
+            if outcome.action:
+                document["action"] = outcome.action
+            if outcome.was_queued:
+                document["was_queued"] = True
+            payer_assets = (leg.asset for leg in outcome.legs if leg.payer == reference.account)
+            asset = document.get("asset") or next(payer_assets, "")
+            match outcome:
+                case Settled():
+                    document["settled_before"] = outcome.settled_before
+                case Rejected():
+                    document["rejected_before"] = outcome.rejected_before
+                case Expired():
+                    document["expired_before"] = outcome.expired_before
+            document["findings"] = [
+                build_finding_document(finding, terms, asset) for finding in outcome.findings
+            ]
+            if fraud_score := build_score_document(outcome.receipt):
+                document["fraud_score"] = fraud_score
+            if controls := describe_control_findings(outcome.receipt, terms, asset):
+                document["controls"] = controls
+        case Accepted():
+            document["holders"] = list(outcome.holders)
+        case Received():
+            document["node"] = outcome.node
+        case Pending():
+            document["state"] = outcome.state
+    if outcome.request_id:
+        document["request_id"] = outcome.request_id
+    return document
+
+
+def build_payment_document(
+    raw: bytes, terms: Terms, moved_minor: int | None = None
+) -> dict[str, Any]:
+    """Return the details of an encoded transaction as JSON fields, such as payer, payee and amount.
+
+    These are always shown, because a valid proof may concern a different payment than the user
+    expects.
+    """
+    if (kind := unknown_kind_number(raw)) is not None:
+        return {"unknown_kind": kind}
+    transaction = decode(raw)
+    document = {
+        "account": transaction.account.hex(),
+        "id": transaction.id.hex(),
+        "uetr": uetr_of(transaction.id),
+    }
+    if isinstance(
+        transaction, Change | ChangePolicy | LinkCustomer | ReplaceSeed | Restrict | Seize
+    ):
+        if isinstance(transaction, Change | ChangePolicy):
+            changes = list(describe_change(transaction, terms, NameFormatter(None)))
+        else:
+            changes = describe_control(transaction, terms)
+        if isinstance(transaction, Seize):
+            document |= {
+                "debtor": transaction.holder.hex(),
+                "creditor": transaction.creditor.hex(),
+                "amount": terms.text(transaction.amount_minor, transaction.asset),
+                "asset": transaction.asset,
+            }
+        return document | {
+            "changes": changes,
+            "signed_by": [witness.key.hex() for witness in transaction.witnesses],
+        }
+    if isinstance(transaction, SetCalendar):
+        days = list(map(build_day_document, transaction.days))
+        return document | {"changes": describe_queue_change(transaction)[:1], "days": days}
+    if isinstance(transaction, ManageQueue | ExtendDay):
+        return document | {"changes": describe_queue_change(transaction)}
+    if isinstance(transaction, Instruction | Resolve | Redeem):
+        return document | build_instruction_fields(transaction, terms, moved_minor)
+    if isinstance(transaction, Decide):
+        return document | {
+            "decides": Ruling(transaction.verdict).name.lower().replace("_", "-"),
+            "payment": transaction.payment.hex(),
+            "creditor": transaction.creditor.hex(),
+            "amount": terms.text(transaction.amount_minor, transaction.asset),
+            "asset": transaction.asset,
+        }
+    if not isinstance(transaction, MovesMoney):
+        return document
+    return document | {
+        "creditor": transaction.creditor.hex(),
+        "payer": transaction.account.hex(),
+        "payee": transaction.creditor.hex(),
+        "amount": terms.text(transaction.amount_minor, transaction.asset),
+        "asset": transaction.asset,
+    }
+
+
+def _build_status_fields(outcome: ReceiptOutcome) -> dict[str, Any]:
+    fields: dict[str, Any] = {}
+    if outcome.receipt is not None:
+        header = outcome.receipt.block.header
+        fields = {"height": header.height, "time_ms": header.time_ms}
+    if isinstance(outcome, Rejected | Expired):
+        fields |= {"reason": outcome.reason.code, "detail": outcome.reason.sentence}
+    match outcome:
+        case Interim(state=state, reason=reason):
+            fields |= {"state": state, "reason": reason.code, "detail": reason.sentence}
+        case Settled() if outcome.opened is not None:
+            fields["opened"] = outcome.opened.hex()
+        case Expired() if outcome.absence is not None:
+            header = outcome.absence.proof.block.header
+            fields |= {"absent": True, "height": header.height, "time_ms": header.time_ms}
+        case Expired() if outcome.evidence is not None:
+            evidence = outcome.evidence
+            fields |= {
+                "certified_time_ms": evidence.certified_time_ms,
+                "nodes": list(evidence.nodes),
+            }
+        case _:
+            pass
+    return fields
+
+
+def build_finding_document(finding: RuleFinding, terms: Terms, asset: str) -> dict[str, Any]:
+    """Convert an AML rule finding to a JSON object, with amounts as decimal strings."""
+    return {
+        "rule": finding.rule,
+        "label": finding.label,
+        "version": finding.version,
+        "decision": finding.decision,
+        "observed": terms.text(finding.observed_minor, asset),
+        "threshold": terms.text(finding.threshold_minor, asset),
+        "headroom": terms.text(finding.headroom_minor, asset),
+    }
+
+
+def exit_code_for_outcome(outcome: Outcome) -> int:
+    match outcome:
+        case Settled():
+            return EXIT_OK
+        case Rejected() | Expired():
+            return EXIT_REJECTED
+        case _:
+            return EXIT_NOT_FINAL
+
+
+def show_outcome(outcome: Outcome, terms: Terms, json: bool) -> None:
+    """Print an outcome. Unless it is settled, exit with the corresponding code."""
+    document = build_outcome_document(outcome, terms)
+    if json:
+        show_json(document)
+    else:
+        _show_outcome_text(document, outcome.advice)
+    if exit_code_for_outcome(outcome) != EXIT_OK:
+        raise typer.Exit(exit_code_for_outcome(outcome))
+
+
+def _show_outcome_text(document: dict[str, Any], advice: str) -> None:
+    colour = {"settled": "green", "rejected": "red", "expired": "red"}.get(
+        document["outcome"], "yellow"
+    )
+    reason = f": {document['reason']}. {document['detail']}" if "reason" in document else ""
+    headline = "queued" if document.get("state") == "queued" else document["outcome"]
+    if headline == "queued" and document["reason"] == "INSUFFICIENT_FUNDS":
+        reason = ": INSUFFICIENT_FUNDS. The payment waits for incoming funds or for netting."
+    if headline == "settled" and "action" in document:
+        headline = ACTION_RESULTS[document["action"]]
+    if document.get("settled_before") and SENT_RECORD.again:
+        verb = "paid" if document["paid"] else "done"
+        headline = f"already {verb}, in block {document['height']}; nothing was {verb} now"
+    is_earlier_attempt = SENT_RECORD.again and (
+        document.get("rejected_before") or document.get("expired_before")
+    )
+    if is_earlier_attempt:
+        headline = f"already {headline}, in block {document['height']}"
+    typer.secho(f"{headline}{reason}", fg=colour, bold=True)
+    show_details(document)
+    if is_earlier_attempt and document.get("type") == "deal" and document["outcome"] == "rejected":
+        typer.echo("hint:  Nothing was sent now. To commit again, pass --again.", err=True)
+        return
+    has_derived_id = (
+        document.get("type") == "deal" or document.get("decides") in _DERIVED_ID_ACTIONS
+    )
+    is_withdrawn = bool(advice) and document.get("reason") in ("VOIDED", "CANCELLED")
+    if is_earlier_attempt and not (has_derived_id or is_withdrawn):
+        typer.echo(f"hint:  {EARLIER_ATTEMPT_HINT}", err=True)
+        return
+    if advice:
+        typer.echo(f"hint:  {advice}", err=True)
+
+
+def show_details(document: dict[str, Any]) -> None:
+    """Print a transaction's details, block and rule findings from its outcome document."""
+    height, asset = document.get("height"), document.get("asset", "")
+    show_pairs(
+        {
+            "opened": document.get("opened"),
+            "decides": document.get("decides"),
+            "amount": f"{document['amount']} {asset}" if asset else None,
+            "creditor": document.get("creditor"),
+            "payer" if "payer" in document else "account": document["account"],
+            "id": document["uetr"] or document["id"],
+            "digest": document["digest"] if document["outcome"] == "expired" else None,
+            "block": None
+            if height is None
+            else f"{height} at {format_timestamp(document['time_ms'])}",
+            "holders": ", ".join(map(str, document.get("holders", ()))),
+            "held by": document.get("node"),
+            "state": document.get("state"),
+            **_build_funds_pairs(document),
+            "signed by": ", ".join(document.get("signed_by", ())) or None,
+        }
+    )
+    for line in (*document.get("changes", ()), *format_instruction_lines(document)):
+        typer.echo(escape_controls(line))
+    payer_assets = (
+        leg["asset"] for leg in document.get("legs", ()) if leg["payer"] == document["account"]
+    )
+    asset = asset or next(payer_assets, "")
+    for finding in document.get("findings", ()):
+        if int(finding["rule"][1:]) < FIRST_CONTROL_RULE:
+            typer.echo(format_finding_line(finding, asset))
+    for finding in document.get("controls", ()):
+        typer.echo(format_control_finding(finding))
+    if "fraud_score" in document:
+        typer.echo(format_score_line(document["fraud_score"]))
+
+
+def _build_funds_pairs(document: Mapping[str, Any]) -> dict[str, str]:
+    """Return the lines that say whether a transaction's amount was paid or is reserved.
+
+    A release or a rejected action shows the amount of another payment, whose state it does not
+    prove. A reader would take "no" for that state, so these lines are omitted.
+    """
+    if "action" in document:
+        has_freed_funds = document["action"] in ("void", "deny", "cancel")
+        is_known = document["paid"] or (has_freed_funds and document["outcome"] == "settled")
+    else:
+        is_known = "amount" in document or "legs" in document
+    return {name: YES_NO[document[name]] for name in ("paid", "reserved") if is_known}
+
+
+def build_score_document(receipt: Receipt | None) -> dict[str, Any] | None:
+    """Return the result of the fraud score rule (R28) from a receipt, as a JSON object.
+
+    Return None if the rule did not run or the receipt has no findings. Nodes omit findings from
+    customers' receipts.
+    """
+    disclosed = receipt.findings if isinstance(receipt, Receipt2) else None
+    for finding in () if disclosed is None else disclosed.findings:
+        if finding.rule == FRAUD_SCORE:
+            return {
+                "rule": f"R{FRAUD_SCORE}",
+                "decision": DECISIONS[finding.outcome],
+                "score": None if finding.observed > SCORE_MAX else format_score(finding.observed),
+                "high_from": format_score(finding.threshold),
+            }
+    return None
+
+
+def format_score_line(document: Mapping[str, Any]) -> str:
+    """Format the result of the fraud score rule as one line of text: the rule's decision, the
+    payment's score and the threshold for a high score.
+    """
+    score_text = f"a fraud score of {document['score']}" if document["score"] else "no fraud score"
+    return f"{document['rule']} {document['decision']:6}  {score_text}; {document['high_from']} or more is high"
+
+
+def format_finding_line(finding: Mapping[str, Any], asset: str) -> str:
+    """Format a rule finding as one line of text, with the observed amount, the limit and any
+    remaining headroom.
+    """
+    rule = finding["rule"]
+    scope = RULE_SCOPES.get(int(rule[1:]), f"under version {finding['version']} of this rule")
+    observed_text = f"{finding['observed']} {asset} {scope}; the limit is {finding['threshold']}"
+    # A per-payment limit is not used up, so it has no remaining headroom.
+    headroom_text = (
+        f", and {finding['headroom']} can still be sent" if rule == Bound.ROLLING.value else ""
+    )
+    return f"{rule} {finding['decision']:6}  {observed_text}{headroom_text}"

@@ -1,0 +1,126 @@
+"""Shared flow of the commands that sign and send one transaction and print its outcome.
+
+Each command builds its own transaction. `outcome_output` formats the outcome and chooses the exit
+code.
+"""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+from tallystick.cli.wallet_support.option_groups import Group
+from tallystick.cli.wallet_support.options import TIMEOUT_S, Json, Payer, Timeout, TransactionId
+from tallystick.cli.wallet_support.outcome_output import exit_code_for_outcome, show_outcome
+from tallystick.cli.wallet_support.output import report_errors
+from tallystick.cli.wallet_support.sent_record import SENT_RECORD
+from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.common.atomic_files import check_writable
+from tallystick.wallet.argument_checks import new_id
+from tallystick.wallet.errors import BadFile
+
+if TYPE_CHECKING:
+    from tallystick.network.wire.transactions import Transaction
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.outcomes import Outcome
+    from tallystick.wallet.core.tx_builder import Terms
+
+
+def id_or_random(id_: str) -> str:
+    """Return `id_`, or a random id if it is empty.
+
+    The id is chosen before sending so that an interrupted command can report it.
+    """
+    return id_ or new_id()
+
+
+def send_and_report(
+    options: WalletOptions,
+    call: "Callable[[Wallet], Awaitable[Outcome]]",
+    json: bool,
+    id_: str = "",
+    needs_key: bool = True,
+) -> None:
+    """Run a command that sends one transaction: unlock the key, sign and send through the given
+    callback, and print the outcome.
+
+    Exits with the outcome's code unless the transaction settled. If `options.approvals` is set,
+    writes an approval file and sends nothing.
+
+    Args:
+        id_: The transaction id, reported if the command is interrupted.
+        needs_key: False if `call` does not sign anything.
+    """
+
+    from tallystick.cli.wallet_support.approval_option import (
+        ApprovalRequired,
+        write_approval_request,
+    )
+
+    async def send_with_terms(wallet: "Wallet") -> "tuple[Outcome | None, Terms]":
+        try:
+            return await call(wallet), wallet.terms
+        except ApprovalRequired as approval:
+            await write_approval_request(wallet, approval, json)
+            return None, wallet.terms
+
+    with report_errors(json):
+        SENT_RECORD.again = rerun_hint(id_)
+        if options.approvals is not None:
+            _check_approval_path(options.approvals)
+        outcome, terms = options.run(send_with_terms, key=needs_key)
+        if outcome is not None:
+            SENT_RECORD.end(exit_code_for_outcome(outcome))
+            show_outcome(outcome, terms, json)
+
+
+def _check_approval_path(file: Path) -> None:
+    """Raise `BadFile` or `OSError` if an approval file cannot be created at `file`."""
+    try:
+        check_writable(file, private=True, replace=False)
+    except FileExistsError:
+        hint = "Choose another name. The existing file may contain other signatures."
+        raise BadFile(f"{file} already exists", hint=hint) from None
+
+
+def rerun_hint(id_: str) -> str:
+    """Return a hint on how to rerun the command safely."""
+    with_id = f" with --id {id_}" if id_ else ""
+    return f"Or run the same command again{with_id}: the same id is never executed twice."
+
+
+@dataclass(frozen=True, slots=True)
+class Sender:
+    """Options of a command that sends one transaction: signer, id, timeout and output format."""
+
+    who: WalletOptions
+    id: str
+    """The transaction id. Never empty."""
+    timeout_s: float | None
+    json: bool
+
+    def send(self, call: "Callable[[Wallet], Awaitable[Outcome]]") -> None:
+        """Send a transaction through the given callback with this command's options, and print the
+        outcome.
+
+        The callback must use `self.id` as the transaction id.
+        """
+        send_and_report(self.who, call, self.json, self.id)
+
+    def sign_and_send(self, build: "Callable[[Wallet], Transaction]") -> None:
+        """Sign the transaction that `build` returns, send it, and wait for the final outcome."""
+
+        async def sign_and_submit(wallet: "Wallet") -> "Outcome":
+            return await wallet.send(wallet.sign(build(wallet)), timeout_s=self.timeout_s)
+
+        self.send(sign_and_submit)
+
+
+def _build_sender(
+    *, id_: TransactionId = "", who: Payer, timeout: Timeout = TIMEOUT_S, json: Json = False
+) -> Sender:
+    return Sender(who, id_or_random(id_), timeout, json)
+
+
+Sending = Annotated[Sender, Group(_build_sender)]
+"""Option group for commands that sign and send one transaction."""

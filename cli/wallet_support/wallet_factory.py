@@ -1,0 +1,197 @@
+"""Builds a wallet from command-line options, by loading the network files, the key and the token.
+
+`--as NAME` is shorthand for the files that `tallystick network init` creates for a participant. The
+options are declared in `options`.
+"""
+
+import warnings
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from getpass import GetPassWarning
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar
+
+import typer
+
+from tallystick.wallet.errors import BadFile, BadKeystore
+
+if TYPE_CHECKING:
+    from tallystick.network.wire.genesis import Genesis
+    from tallystick.network.wire.ids import AccountId
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.approvals import Signer
+    from tallystick.wallet.keys.signers import LocalSigner
+    from tallystick.wallet.transport.app_token import AppToken
+    from tallystick.wallet.transport.network_file import NetworkFile
+
+T = TypeVar("T")
+
+SECRET_BYTES_MAX = 16 * 1024
+"""Maximum size of a password or token file."""
+
+
+@dataclass(frozen=True, slots=True)
+class WalletOptions:
+    """The command-line options that select a network, a key and an account."""
+
+    network: Path
+    name: str = ""
+    keystore: Path | None = None
+    password_file: Path | None = None
+    token_file: Path | None = None
+    account: str = ""
+    approvals: Path | None = None
+    """Approval file to write instead of signing, if any."""
+
+    @property
+    def folder(self) -> Path:
+        return self.network if self.network.is_dir() else self.network.parent
+
+    def signer(self) -> "LocalSigner":
+        """Unlock the keystore and return its signer.
+
+        Raises `BadKeystore` if it cannot be unlocked, or `BadFile` if no keystore was specified.
+        """
+        from tallystick.wallet.keys.signers import LocalSigner
+
+        keystore, password_file = self.keystore, self.password_file
+        if keystore is None and self.name:
+            keystore = self.folder / "wallets" / f"{self.name}.keystore.json"
+            if not keystore.exists():
+                raise BadFile(
+                    f"no keystore for {self.name!r} at {keystore}",
+                    hint=self._build_participant_hint(),
+                )
+            password_file = password_file or self.folder / "wallets" / f"{self.name}.password"
+        if keystore is None:
+            raise BadFile("no key was specified", hint="Pass --keystore FILE or --as PARTICIPANT.")
+        return LocalSigner.from_keystore(keystore, read_password(password_file))
+
+    def _build_participant_hint(self) -> str:
+        """Return a hint that lists the valid values for `--as`."""
+        files = sorted((self.folder / "wallets").glob("*.keystore.json"))[:20]
+        names = ", ".join(file.name.removesuffix(".keystore.json") for file in files)
+        if names:
+            return f"Pass --as with one of: {names}."
+        return (
+            f"There are no wallets in {self.folder.resolve()}. Select the network directory with "
+            "--network, or pass --keystore FILE."
+        )
+
+    def token(self) -> "str | AppToken | None":
+        """Return the bearer token or token provider, or None if none was specified or found in the
+        network directory.
+        """
+        if self.token_file is not None:
+            return load_token_file(self.token_file)
+        if not self.name:
+            return None
+        token_path = self.folder / "tokens" / f"{self.name}.jwt"
+        if token_path.exists():
+            return read_token(token_path)
+        keystore = self.keystore or self.folder / "wallets" / f"{self.name}.keystore.json"
+        if not keystore.exists():
+            raise BadFile(
+                f"no participant named {self.name!r} in {self.folder.resolve()}",
+                hint=self._build_participant_hint(),
+            )
+        return None
+
+    def create_wallet(self, *, key: bool) -> "Wallet":
+        """Create a wallet from the command-line options, without connecting it.
+
+        The wallet gets a signer only if `key` is True.
+        """
+        from tallystick.cli.wallet_support.approval_option import DeferredSigner
+        from tallystick.cli.wallet_support.command_wallet import CommandWallet
+        from tallystick.wallet.transport.network_file import NetworkFile
+
+        if not self.network.exists():
+            raise BadFile(
+                f"{self.network}: No such file",
+                hint="Run the command in the network directory, or select it with --network (or "
+                "TALLYSTICK_NETWORK).",
+            )
+        network = NetworkFile.load(self.network)
+        signer: Signer | None = None
+        if key:
+            signer = self.signer() if self.approvals is None else DeferredSigner(self.approvals)
+        account = self.account or (self._find_root_account(network) if self.approvals else None)
+        return CommandWallet(network, signer, account, self.token())
+
+    def _find_root_account(self, network: "NetworkFile") -> "AccountId | None":
+        """Return the root account of the bank named by `--as`.
+
+        With `--approvals`, no key is unlocked, so the account cannot be derived from the key.
+        """
+        from tallystick.wallet.core.tx_builder import Terms
+
+        for participant in network.genesis.participants:
+            if participant.name == self.name:
+                return Terms.of(network.genesis).root_account(participant.id)
+        return None
+
+    def run(self, call: "Callable[[Wallet], Awaitable[T]]", *, key: bool) -> T:
+        """Open a wallet, run `call` with it, close it, and return the result."""
+        import asyncio
+
+        wallet = self.create_wallet(key=key)
+
+        async def call_with_wallet() -> T:
+            async with wallet:
+                return await call(wallet)
+
+        return asyncio.run(call_with_wallet())
+
+
+def load_genesis_file(path: Path) -> "Genesis":
+    """Load a genesis file. Raises `BadFile` with a hint about --genesis if it does not exist."""
+    from tallystick.wallet.transport.network_file import load_genesis
+
+    if not path.exists():
+        raise BadFile(
+            f"{path}: No such file", hint="Select the network's genesis file with --genesis."
+        )
+    return load_genesis(path)
+
+
+def read_secret(path: Path) -> str:
+    """Return the first line of a small text file, regardless of its encoding and line endings."""
+    from tallystick.wallet.transport.secret_file import read_secret_text
+
+    return read_secret_text(path, SECRET_BYTES_MAX)
+
+
+def load_token_file(path: Path) -> "str | AppToken":
+    """Load a bearer token from a file, or an `AppToken` if it is a .toml file. Raises `BadFile` if
+    the file is invalid.
+    """
+    from tallystick.wallet.transport.app_token import AppToken
+
+    return AppToken.load(path) if path.suffix == ".toml" else read_token(path)
+
+
+def read_token(path: Path) -> str:
+    """Read a bearer token from a file. Raises `BadFile` if the file is empty."""
+    token = read_secret(path).strip()
+    if not token:
+        raise BadFile(f"{path} contains no token", hint="Ask your operator for a new token file.")
+    return token
+
+
+def read_password(path: Path | None, *, confirm: bool = False) -> str:
+    """Read the password from `path`, or prompt for it if `path` is None. Raises `BadKeystore` if
+    the prompt is aborted.
+    """
+    if path is not None:
+        return read_secret(path)
+    try:
+        with warnings.catch_warnings():
+            # without a terminal, there is no echo to hide
+            warnings.simplefilter("ignore", GetPassWarning)
+            password: str = typer.prompt(
+                "Password", hide_input=True, confirmation_prompt=confirm, err=True
+            )
+    except typer.Abort:
+        raise BadKeystore("no password was given", hint="Pass --password-file FILE.") from None
+    return password

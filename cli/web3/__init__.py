@@ -1,0 +1,1 @@
+"""The `tallystick web3` commands."""

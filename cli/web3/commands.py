@@ -1,0 +1,43 @@
+"""The `tallystick web3 run` command, which serves the books database over Ethereum JSON-RPC."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tallystick.cli.books.commands import require_books
+from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.network.wire.errors import OperationalError
+
+web3_app = typer.Typer(
+    no_args_is_help=True,
+    help="Serve assets and payments to Ethereum wallets, explorers and libraries.",
+)
+web3_app.callback()(require_books)
+
+
+@web3_app.command("run")
+def run(
+    config: Annotated[Path, typer.Option("--config", help="Path to books.toml.")],
+    port: Annotated[int, typer.Option(min=1, max=65_535, help="Port to listen on.")] = 7695,
+    host: Annotated[str, typer.Option(help="Address to listen on.")] = "127.0.0.1",
+    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
+) -> None:
+    """Serve Ethereum JSON-RPC over HTTPS and WebSocket until SIGTERM. Reads the database that
+    `tallystick books run` maintains.
+    """
+    from tallystick.services.books.app.web3_process import run_web3_server
+    from tallystick.services.books.config import load_config
+
+    def on_ready(address: str) -> None:
+        print_result(
+            as_json,
+            {"name": "web3", "address": address},
+            f"web3 runs at {address}TOKEN, or at {address} with the header Authorization: Bearer TOKEN",
+        )
+
+    try:
+        code = run_web3_server(load_config(config), config, host, port, on_ready)
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    raise typer.Exit(code)

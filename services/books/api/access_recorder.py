@@ -1,0 +1,83 @@
+"""Writes the access log entries for requests to the API and the web pages."""
+
+import asyncio
+from typing import Final
+
+import structlog
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.database.officer import get_user_name
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.store.access_log import Access, AccessAction, append_access
+from tallystick.services.books.database.store.case_tables import OPERATOR
+from tallystick.services.books.database.store.fraud_dispositions import viewer_institution
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.personal_data.authors import pseudonymize_subject
+
+REPEAT_MS: Final = 5 * 60_000
+"""A user's repeated view of one address is logged once in this time, because pages poll."""
+RECENT_VIEWS_MAX: Final = 10_000
+"""Maximum number of remembered views. Forgetting one only causes an additional entry."""
+WRITE_TIMEOUT_S: Final = 2.0
+"""How long a request that may proceed without its entry waits for the database."""
+
+_log = structlog.get_logger("tallystick.books")
+
+
+class AccessRecorder:
+    """Records what users do, before they receive the response."""
+
+    def __init__(self, books: Books) -> None:
+        self._books = books
+        self._recent_views: dict[tuple[int, str, int], int] = {}
+
+    async def record(
+        self, viewer: Viewer, action: AccessAction, subject: str, now_ms: int, digest: bytes = b""
+    ) -> None:
+        """Append an entry durably. Raises `OperationalError` if it cannot be stored."""
+        author = await asyncio.to_thread(
+            pseudonymize_subject, self._books.keys, get_user_name(viewer)
+        )
+        access = Access(_get_institution(viewer), now_ms, author, action, subject, digest)
+        await self._books.database.write_durably(append_access, access)
+
+    async def view(self, viewer: Viewer, path: str, query: str, now_ms: int) -> None:
+        """Record a view unless it repeats a recent one. Raises `OperationalError` on failure.
+
+        The query string distinguishes views but is not stored, because it may contain a name.
+        """
+        key = _get_institution(viewer), viewer.name, hash((path, query))
+        if key in self._recent_views and 0 <= now_ms - self._recent_views[key] < REPEAT_MS:
+            return
+        await self.record(viewer, AccessAction.VIEW, path, now_ms)
+        if len(self._recent_views) >= RECENT_VIEWS_MAX:
+            self._recent_views.clear()
+        self._recent_views[key] = now_ms
+
+    async def try_record(
+        self, viewer: Viewer, action: AccessAction, subject: str, now_ms: int, query: str = ""
+    ) -> None:
+        """Record an action, or write a warning to the service's log if that fails.
+
+        Sign-in and the payment pages use this, so that they keep working on a read replica while
+        the primary is down.
+        """
+        try:
+            async with asyncio.timeout(WRITE_TIMEOUT_S):
+                if action is AccessAction.VIEW:
+                    await self.view(viewer, subject, query, now_ms)
+                else:
+                    await self.record(viewer, action, subject, now_ms)
+        except (OperationalError, TimeoutError) as error:
+            _log.warning(
+                "an access log entry could not be stored",
+                principal=viewer.name,
+                action=action.value,
+                subject=subject,
+                why=str(error) or "the database did not respond in time",
+            )
+
+
+def _get_institution(viewer: Viewer) -> int:
+    institution = viewer_institution(viewer)
+    return OPERATOR if institution is None else institution

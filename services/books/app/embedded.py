@@ -1,0 +1,67 @@
+"""Runs the books server and follower on the caller's event loop, for application tests.
+
+In production they are separate processes.
+"""
+
+import asyncio
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from sqlalchemy import select
+
+from tallystick.common.background_tasks import start_background_task
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.app.http_server import BooksServer, build_books_server
+from tallystick.services.books.app.processes import open_books
+from tallystick.services.books.config import load_config
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.payment_messages import MessageSource
+from tallystick.services.books.database.read_snapshot import POLL_S
+from tallystick.services.books.database.tables import GENERATIONS
+from tallystick.services.books.statements.historical_proofs.worker import run_proof_jobs
+from tallystick.services.books.sync.block_follower import follow
+
+LAG_S_MAX: Final = 20.0
+"""Maximum wait for a block to be indexed. Far longer than the lag on a busy machine."""
+
+
+@dataclass(frozen=True, slots=True)
+class RunningBooks:
+    """A books service running in this process: its server, database and background tasks."""
+
+    server: BooksServer
+    database: Database
+    following: asyncio.Task[None]
+    proving: asyncio.Task[None]
+    stopping: asyncio.Event
+
+    async def wait_for_height(self, height: int) -> None:
+        """Wait until block `height` is indexed, the follower stops, or `LAG_S_MAX` has elapsed."""
+        height_query = select(GENERATIONS.c.height).where(GENERATIONS.c.state == "current")
+        deadline_s = time.monotonic() + LAG_S_MAX
+        while not self.following.done() and time.monotonic() < deadline_s:
+            with suppress(OperationalError):  # the database is not initialized yet
+                if (await self.database.read(lambda db: db.scalar(height_query)) or 0) >= height:
+                    return
+            await asyncio.sleep(POLL_S)
+
+    async def stop(self) -> None:
+        self.stopping.set()
+        self.proving.cancel()
+        await asyncio.wait([self.following, self.proving])
+        await self.server.stop()
+        await self.database.close()
+
+
+async def start_books(source: Path, messages: MessageSource | None = None) -> RunningBooks:
+    """Start the books service configured by the books.toml file at `source`."""
+    config = load_config(source)
+    database, stopping = open_books(config, source), asyncio.Event()
+    server = await build_books_server(config, source, database, messages)
+    await server.start()
+    follower_task = start_background_task(follow(config, database, stopping), "books")
+    prover_task = start_background_task(run_proof_jobs(source, database), "proofs of the past")
+    return RunningBooks(server, database, follower_task, prover_task, stopping)

@@ -1,0 +1,224 @@
+"""Assembles the books service's HTTPS server from its authentication, database, API and web
+pages.
+"""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from aiohttp import web
+from prometheus_client import CollectorRegistry
+
+from tallystick.common.background_tasks import start_background_task
+from tallystick.common.clock import unix_ms
+from tallystick.network.proofs.governance_records import APPOINTMENT
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import chain_of, genesis_hash
+from tallystick.network.wire.transactions import Instruction, Redeem, Transfer
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.server.http.expiry_monitor import (
+    install_expiry_monitor,
+    iter_client_certificate_expiries,
+)
+from tallystick.server.http.https_server import ApiServer
+from tallystick.server.http.metrics import RequestMetrics
+from tallystick.server.http.middleware import MiddlewareParts
+from tallystick.server.http.request_ids import current_id
+from tallystick.server.http.version import installed_version
+from tallystick.server.process.credential_expiry import CredentialKind, Expiry, read_expiry
+from tallystick.server.process.metrics import ProcessMetrics
+from tallystick.server.ratelimit.quotas import Quotas
+from tallystick.server.ratelimit.settings import build_limits
+from tallystick.services.books.api import bounds
+from tallystick.services.books.api.block_waiters import BlockWatcher
+from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies
+from tallystick.services.books.api.viewer_scopes import build_viewer
+from tallystick.services.books.app.api import ERROR_STYLE, HANDLERS, RETRY_ADVICE, make_books_app
+from tallystick.services.books.app.credentials import load_credentials
+from tallystick.services.books.app.pages import add_pages
+from tallystick.services.books.app.routes import ROUTES
+from tallystick.services.books.app.web3_route import ETHEREUM, build_ethereum_handlers
+from tallystick.services.books.backup.key_reconciliation import check_at_startup, prepare_databases
+from tallystick.services.books.compliance.cases.filing import run_filing
+from tallystick.services.books.compliance.controls.node_limits import UsageReader
+from tallystick.services.books.compliance.controls.pages import USAGE
+from tallystick.services.books.config import BooksConfig
+from tallystick.services.books.database.cache.factory import open_query_cache
+from tallystick.services.books.database.connections import Database, write_when_reachable
+from tallystick.services.books.database.payment_messages import MessageSource
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.shard import adopt_shard
+from tallystick.services.books.database.time_zones import load_time_zone
+from tallystick.services.books.index.projection.table_generations import initialize_books
+from tallystick.services.books.web import IssuerSignIn, TokenSignIn
+from tallystick.services.personal_data.vault import Vault, open_vault
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.held_error import Held
+from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.core.payee_credential import Badge
+from tallystick.wallet.core.payment_request import PaymentRequest2
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.errors import BadFile
+from tallystick.wallet.transport.network_file import NetworkFile
+from tallystick.wallet.transport.request_ids import request_id
+from tallystick.wallet.verification.payee_credentials import RootKeyCache
+from tallystick.wallet.verification.split_signers import check_split_signer
+
+
+def iter_books_expiries(config: BooksConfig) -> Iterator[Expiry]:
+    """Yield the expiry of each credential in the books service's configuration."""
+    yield from read_expiry(CredentialKind.CERTIFICATE, config.name, config.tls_certificate)
+    yield from read_expiry(CredentialKind.TOKEN, config.name, config.token)
+    yield from iter_client_certificate_expiries(config.principals)
+
+
+PAYMENT_TIMEOUT_S: Final = 30.0
+"""How long a web page waits for a payment's final outcome."""
+KEYS_TIMEOUT_S: Final = 10.0
+"""How long a web page waits for the nodes to return a bank's keys."""
+REVIEWERS_TIMEOUT_S: Final = 3.0
+"""How long the review page waits for the nodes to prove a bank's appointed reviewers."""
+
+
+@dataclass(slots=True)
+class BooksServer:
+    """The books service's HTTPS server. After `start`, `port` is the port that it listens on."""
+
+    server: ApiServer
+    vault: Vault
+    host: str
+    port: int
+
+    async def start(self) -> None:
+        self.port = await self.server.start(self.host, self.port)
+
+    async def stop(self) -> None:
+        await self.server.stop()
+        self.vault.close()
+
+
+async def build_books_server(
+    config: BooksConfig,
+    config_path: Path,
+    database: Database,
+    messages: MessageSource | None = None,
+) -> BooksServer:
+    """Build the server from the configuration loaded from `config_path`.
+
+    Raises `OperationalError` naming any file that cannot be used.
+    """
+    try:
+        network = await asyncio.to_thread(NetworkFile.load, config.network)
+    except BadFile as error:
+        raise OperationalError(f"{config_path}: network: {error}") from None
+    genesis = network.genesis
+    vault = open_vault(config, config_path)
+    await write_when_reachable(database, initialize_books, genesis)
+    await database.write_durably(adopt_shard, genesis, config.banks)
+    await prepare_databases(Books(database, genesis, vault=vault))
+    await check_at_startup(Books(database, genesis, vault=vault))
+    await database.purge_deleted_data()
+    registry = CollectorRegistry()
+    ProcessMetrics(registry)
+    chain = chain_of(genesis_hash(genesis))
+    credentials = load_credentials(config, config_path, chain, registry)
+    tls_context = credentials.create_tls_context(config.tls_certificate, config.tls_key)
+    secret = await asyncio.to_thread(config.tls_key.read_bytes)
+    query_cache = open_query_cache(
+        config.cache, config.cache_mb, config_path.parent, secret, genesis, registry
+    )
+    books = Books(database, genesis, query_cache, vault, network, messages)
+    limited_routes = {route.name for route in (*ROUTES, ETHEREUM)} | {"page"}
+    limits = build_limits(config, config_path.parent, chain, limited_routes, registry)
+    middleware_parts = MiddlewareParts(
+        credentials.create_access_control(config.metrics_open),
+        Quotas(
+            config.requests_per_s, 1, 1, time.monotonic, RETRY_ADVICE, limits.rules, limits.leases
+        ),
+        RequestMetrics(registry),
+        credentials,
+        ERROR_STYLE,
+    )
+    deps = BooksDependencies(
+        books=books,
+        watch=BlockWatcher(books),
+        name=config.name,
+        zone=load_time_zone(config.time_zone),
+        registry=registry,
+        version=installed_version(),
+        webhooks=config.webhooks,
+    )
+    routes, handlers = (*ROUTES, ETHEREUM), {**HANDLERS, **build_ethereum_handlers(deps)}
+    app = make_books_app(deps, middleware_parts, routes, handlers)
+    app.cleanup_ctx.append(_run_alert_filing)
+    install_expiry_monitor(app, registry, lambda: iter_books_expiries(config))
+    sign_in = TokenSignIn(credentials.tokens, build_viewer)
+    tokens, issuers = credentials.tokens, None
+    if tokens is not None:
+        issuers = IssuerSignIn(credentials.issuers, tokens, build_viewer, unix_ms)
+    submitter = PaymentSubmitter(network)
+    add_pages(app, books, sign_in, secret, config.time_zone, submitter=submitter, issuers=issuers)
+    app[USAGE] = UsageReader(network, config.token).__call__
+    server = ApiServer(app, tls_context, bounds.CONNECTIONS_MAX)
+    return BooksServer(server, vault, config.api_host, config.api_port)
+
+
+async def _run_alert_filing(app: web.Application) -> AsyncIterator[None]:
+    """File new alerts in cases for the lifetime of the application."""
+    task = start_background_task(run_filing(app[BOOKS].books), "case filing")
+    yield
+    task.cancel()
+    await asyncio.wait([task])
+
+
+@dataclass(frozen=True, slots=True)
+class PaymentSubmitter:
+    """Submits transactions that users sign in the web pages to any available node."""
+
+    network: NetworkFile
+    root_keys: RootKeyCache = field(default_factory=dict)
+
+    async def verify_payee_credential(self, badge: Badge, token: str) -> None:
+        """Verify a payee credential. Bank keys fetched from the nodes are cached for all users."""
+        async with Wallet(self.network, token=token) as wallet:
+            wallet.badges.remembered = self.root_keys
+            await wallet.badges.check(badge, KEYS_TIMEOUT_S)
+
+    async def verify_split(self, request: PaymentRequest2, token: str) -> None:
+        """Verify that a current key of the payee signed a request's split."""
+        async with Wallet(self.network, token=token) as wallet:
+            await check_split_signer(wallet.endpoints, wallet.checker, request, KEYS_TIMEOUT_S)
+
+    async def reviewers(self, bank: int, token: str) -> tuple[bytes, ...]:
+        """Return the accounts of the bank's appointed reviewers."""
+        async with (
+            Wallet(self.network, token=token) as wallet,
+            asyncio.timeout(REVIEWERS_TIMEOUT_S),
+        ):
+            record = await wallet.record(f"appointed/{bank}")
+        return () if record.value is None else APPOINTMENT.decode(record.value).deciders
+
+    async def send(self, signed: Signed, token: str) -> Outcome:
+        """Submit a signed transaction and return its outcome.
+
+        If the same payment was already sent with this id, return the original outcome.
+        """
+        wallet = Wallet(self.network, None, signed.reference.account, token)
+        with request_id(current_id() or ""):  # so that nodes log the same request id
+            async with wallet:
+                transaction = decode(signed.raw)
+                # This service may lag by more than the two days for which the ledger keeps an id.
+                if isinstance(transaction, Instruction):  # it can stay pending for weeks
+                    try:
+                        return await wallet.send_unless_paid(
+                            signed, PAYMENT_TIMEOUT_S, wait="ordered"
+                        )
+                    except Held as error:
+                        return error.outcome
+                if isinstance(transaction, Transfer | Redeem):
+                    return await wallet.send_unless_paid(signed, PAYMENT_TIMEOUT_S)
+                outcome = await wallet.send(signed, timeout_s=PAYMENT_TIMEOUT_S)
+                return await wallet.first_outcome(transaction, outcome)

@@ -1,0 +1,235 @@
+"""HTTP handlers for status, health, readiness, metrics, the genesis document and the OpenAPI
+document.
+
+The books service is ready while its database responds and the latest indexed block is at most
+`ready_lag_ms` old.
+"""
+
+import shutil
+from collections import Counter
+from datetime import UTC, datetime, time, timedelta
+from typing import Final
+from zoneinfo import ZoneInfo
+
+from aiohttp import web
+from prometheus_client import CollectorRegistry, Gauge
+
+from tallystick.network.proofs.governance_records import GOVERNOR
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import chain_of, genesis_hash, genesis_to_json
+from tallystick.server.http.client_levels import CLIENT_LEVELS
+from tallystick.server.http.metrics import metrics_response
+from tallystick.server.http.middleware import PRINCIPAL
+from tallystick.server.http.openapi import OPENAPI
+from tallystick.services.books import queries
+from tallystick.services.books.api import schemas
+from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies, get_viewer
+from tallystick.services.books.api.event_streams import STREAMS
+from tallystick.services.books.compliance.holds.queries import count_expiring_holds
+from tallystick.services.books.database import view_models
+from tallystick.services.books.database.connections import Database, SqliteDatabase
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.governance_changes import get_current_roles
+from tallystick.services.books.sync.alerts import BooksAlertKind
+from tallystick.services.books.webhooks.subscriptions import count_abandoned_deliveries
+
+BUSINESS_DAY_START: Final = time(9)
+"""Business days start at 09:00, Monday to Friday. Public holidays are not taken into account."""
+
+
+def next_business_day_ms(now_ms: int, zone: ZoneInfo) -> int:
+    """Return the start of the next business day after today in `zone`, as Unix time in
+    milliseconds.
+    """
+    day = datetime.fromtimestamp(now_ms / 1000, UTC).astimezone(zone).date() + timedelta(days=1)
+    while day.weekday() > 4:
+        day += timedelta(days=1)
+    return int(datetime.combine(day, BUSINESS_DAY_START, zone).timestamp() * 1000)
+
+
+_NOTHING_INDEXED: Final = view_models.AsOf(0, 0)
+
+
+class BooksGauges:
+    """Prometheus gauges of the books service, updated on each scrape."""
+
+    def __init__(self, registry: CollectorRegistry) -> None:
+        self.height = Gauge(
+            "tallystick_books_height", "Height of the latest indexed block.", registry=registry
+        )
+        self.age_s = Gauge(
+            "tallystick_books_block_age_seconds",
+            "Age of the latest indexed block.",
+            registry=registry,
+        )
+        self.up = Gauge(
+            "tallystick_books_up", "1 if the database responds, otherwise 0.", registry=registry
+        )
+        self.alarms = Gauge("tallystick_books_alarms", "Number of open alerts.", registry=registry)
+        self.open_alarms = Gauge(
+            "tallystick_books_open_alarms",
+            "Number of open alerts by kind.",
+            ["kind"],
+            registry=registry,
+        )
+        self.streams = Gauge(
+            "tallystick_books_streams", "Number of open event streams.", registry=registry
+        )
+        self.abandoned_events = Gauge(
+            "tallystick_books_webhook_events_given_up",
+            "Webhook events that were not delivered within three days and need a manual retry.",
+            registry=registry,
+        )
+
+        self.expiring_holds = Gauge(
+            "tallystick_books_waiting_lapsing",
+            "Held payments that expire before the next working day.",
+            registry=registry,
+        )
+
+
+def register_disk_gauge(registry: CollectorRegistry, database: Database) -> None:
+    """Export the free disk space for a SQLite database, under the metric name that nodes use, so
+    that the same alert covers it.
+
+    A PostgreSQL server's disk must be monitored separately.
+    """
+    if isinstance(database, SqliteDatabase):
+        folder = database.path.parent
+        gauge = Gauge(
+            "tallystick_disk_free_bytes", "Free space on the data disk.", registry=registry
+        )
+        gauge.set_function(lambda: shutil.disk_usage(folder).free)
+
+
+GAUGES: web.AppKey[BooksGauges] = web.AppKey("books_gauges", BooksGauges)
+
+
+def _read_as_of(snapshot: ReadSnapshot) -> view_models.AsOf:
+    return snapshot.as_of
+
+
+def _read_status(
+    snapshot: ReadSnapshot, viewer: Viewer
+) -> tuple[view_models.AsOf, tuple[view_models.OpenAlert, ...]]:
+    return snapshot.as_of, queries.list_open_alerts(snapshot, viewer)
+
+
+def _read_metrics(
+    snapshot: ReadSnapshot, next_day_ms: int
+) -> tuple[view_models.AsOf, tuple[view_models.OpenAlert, ...], int, int]:
+    full_viewer = Viewer("metrics", everything=True)
+    abandoned_count = count_abandoned_deliveries(snapshot.connection)
+    return (
+        snapshot.as_of,
+        queries.list_open_alerts(snapshot, full_viewer),
+        abandoned_count,
+        count_expiring_holds(snapshot, next_day_ms),
+    )
+
+
+def find_not_ready_reasons(deps: BooksDependencies, as_of: view_models.AsOf) -> list[str]:
+    """Return the reasons why the books service is not ready, or an empty list if it is."""
+    if as_of == _NOTHING_INDEXED:
+        return ["no block has been indexed yet"]
+    age_ms = deps.now_ms() - as_of.time_ms
+    if age_ms <= deps.ready_lag_ms:
+        return []
+    return [f"the latest indexed block is {age_ms} ms old; the limit is {deps.ready_lag_ms} ms"]
+
+
+async def status(request: web.Request) -> web.Response:
+    """Return the service's height, lag, readiness and open alerts."""
+    deps, viewer = request.app[BOOKS], get_viewer(request)
+    as_of, alerts = await deps.books.ask(_read_status, viewer)
+    genesis, not_ready_reasons = deps.books.genesis, find_not_ready_reasons(deps, as_of)
+    network_hash = genesis_hash(genesis)
+    model = schemas.Status(
+        name=deps.name,
+        network=genesis.name,
+        chain=chain_of(network_hash),
+        genesis_hash=network_hash.hex(),
+        version=deps.version,
+        time_zone=deps.zone.key,
+        height=as_of.height,
+        time_ms=as_of.time_ms,
+        lag_ms=max(0, deps.now_ms() - as_of.time_ms),
+        ready=not not_ready_reasons,
+        missing=not_ready_reasons,
+        alarms=[
+            schemas.Alarm(
+                kind=alert.kind,
+                since_ms=alert.since_ms,
+                height=alert.height,
+                about=alert.about,
+                sentence=alert.sentence,
+            )
+            for alert in alerts
+        ],
+    )
+    return web.Response(text=model.model_dump_json(), content_type="application/json")
+
+
+async def list_clients(request: web.Request) -> web.Response:
+    """Return the recent clients of an older or unknown level that the caller may see."""
+    governor, _ = (await request.app[BOOKS].books.ask(get_current_roles))[GOVERNOR]
+    clients = request.app[CLIENT_LEVELS].list_visible_clients(
+        request[PRINCIPAL], governor.participant
+    )
+    return web.Response(text=clients.model_dump_json(), content_type="application/json")
+
+
+async def get_genesis(request: web.Request) -> web.Response:
+    """Return the network's genesis document."""
+    body = genesis_to_json(request.app[BOOKS].books.genesis)
+    return web.Response(body=body, content_type="application/json")
+
+
+async def healthz(request: web.Request) -> web.Response:
+    """Respond with 200 to show that the process is running."""
+    return web.json_response({"status": "ok"})
+
+
+async def readyz(request: web.Request) -> web.Response:
+    """Respond with 200 if the service is ready, or with 503 and the reasons if it is not."""
+    deps = request.app[BOOKS]
+    try:
+        as_of = await deps.books.ask(_read_as_of)
+        reasons, lag_ms = find_not_ready_reasons(deps, as_of), max(0, deps.now_ms() - as_of.time_ms)
+    except (OperationalError, Refused) as error:
+        reasons, lag_ms = [str(error)], None
+    model = schemas.Ready(ready=not reasons, missing=reasons, lag_ms=lag_ms)
+    return web.Response(
+        text=model.model_dump_json(),
+        status=503 if reasons else 200,
+        content_type="application/json",
+    )
+
+
+async def get_metrics(request: web.Request) -> web.Response:
+    """Update the gauges and return the Prometheus metrics."""
+    deps, gauges = request.app[BOOKS], request.app[GAUGES]
+    try:
+        next_day_ms = next_business_day_ms(deps.now_ms(), deps.zone)
+        as_of, alerts, abandoned_count, expiring_count = await deps.books.ask(
+            _read_metrics, next_day_ms
+        )
+        gauges.up.set(1)
+        gauges.height.set(as_of.height)
+        gauges.age_s.set(max(0, deps.now_ms() - as_of.time_ms) / 1000)
+        gauges.alarms.set(len(alerts))
+        gauges.abandoned_events.set(abandoned_count)
+        gauges.expiring_holds.set(expiring_count)
+        counts_by_kind = Counter(alert.kind for alert in alerts)
+        for kind in BooksAlertKind:
+            gauges.open_alarms.labels(kind.value).set(counts_by_kind[kind.value])
+    except (OperationalError, Refused):
+        gauges.up.set(0)
+    gauges.streams.set(len(request.app[STREAMS].open))
+    return metrics_response(request, deps.registry)
+
+
+async def get_openapi(request: web.Request) -> web.Response:
+    """Return the OpenAPI document."""
+    return web.Response(body=request.app[OPENAPI], content_type="application/json")

@@ -1,0 +1,120 @@
+"""Entry point of `tallystick web3 run`, which serves Ethereum JSON-RPC from the books database.
+
+Any number of these processes can run at the same time.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from prometheus_client import CollectorRegistry
+
+from tallystick.common.address import HostPort
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import chain_of, genesis_hash
+from tallystick.server.http.https_server import ApiServer
+from tallystick.server.http.metrics import RequestMetrics
+from tallystick.server.http.middleware import MiddlewareParts
+from tallystick.server.http.version import installed_version
+from tallystick.server.process.log_setup import LOG, configure_logging
+from tallystick.server.process.metrics import ProcessMetrics
+from tallystick.server.process.supervisor import (
+    Component,
+    Supervisor,
+    no_op,
+    run_process,
+)
+from tallystick.server.ratelimit.quotas import Quotas
+from tallystick.server.ratelimit.settings import build_limits
+from tallystick.services.books.api.block_waiters import BlockWatcher
+from tallystick.services.books.api.bounds import CONNECTIONS_MAX
+from tallystick.services.books.app.api import ERROR_STYLE, RETRY_ADVICE
+from tallystick.services.books.app.credentials import load_credentials
+from tallystick.services.books.app.processes import open_books
+from tallystick.services.books.app.web3_server import make_app
+from tallystick.services.books.config import BooksConfig
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.ethereum import bounds
+from tallystick.services.books.ethereum.rpc_handler import RpcHandler
+from tallystick.wallet.errors import BadFile
+from tallystick.wallet.transport.network_file import NetworkFile
+
+
+class Web3Server:
+    """The HTTPS and WebSocket server for Ethereum JSON-RPC."""
+
+    def __init__(
+        self, config: BooksConfig, source: Path, database: Database, host: str, port: int
+    ) -> None:
+        """Build the server from the configuration loaded from `source`.
+
+        Raises `OperationalError` naming any file that cannot be used.
+        """
+        try:
+            network = NetworkFile.load(config.network)
+        except BadFile as error:
+            raise OperationalError(f"{source}: network: {error}") from None
+        genesis = network.genesis
+        registry, books = CollectorRegistry(), Books(database, genesis, network=network)
+        ProcessMetrics(registry)
+        chain = chain_of(genesis_hash(genesis))
+        self._credentials = load_credentials(config, source, chain, registry)
+        context = self._credentials.create_tls_context(config.tls_certificate, config.tls_key)
+        limits = build_limits(config, source.parent, chain, registry=registry)
+        middleware = MiddlewareParts(
+            self._credentials.create_access_control(config.metrics_open),
+            Quotas(
+                bounds.REQUESTS_PER_S_MAX,
+                1,
+                1,
+                time.monotonic,
+                RETRY_ADVICE,
+                limits.rules,
+                limits.leases,
+            ),
+            RequestMetrics(registry),
+            self._credentials,
+            ERROR_STYLE,
+        )
+        self._block_watcher = BlockWatcher(books)
+        app = make_app(
+            middleware, RpcHandler(books, self._block_watcher, installed_version()), registry
+        )
+        self._server = ApiServer(app, context, CONNECTIONS_MAX)
+        self._address = host, port
+        self._credentials_task: asyncio.Task[None] | None = None
+
+    async def start(self) -> None:
+        self._credentials_task = asyncio.create_task(self._credentials.watch())
+        await self._server.start(*self._address)
+
+    async def stop(self) -> None:
+        await self._server.stop()
+        await self._block_watcher.close()
+        if self._credentials_task is not None:
+            self._credentials_task.cancel()
+            await asyncio.wait([self._credentials_task])
+
+
+def run_web3_server(
+    config: BooksConfig, source: Path, host: str, port: int, on_ready: Callable[[str], None]
+) -> int:
+    """Run the web3 server until SIGTERM and return the exit code."""
+    configure_logging("web3", config.log_level)
+
+    async def build_supervisor() -> Supervisor:
+        database = open_books(config, source)
+        server = Web3Server(config, source, database, host, port)
+        components = [
+            Component("database", no_op, database.close),
+            Component("server", server.start, server.stop),
+        ]
+        return Supervisor(components)
+
+    try:
+        return run_process(build_supervisor, partial(on_ready, f"https://{HostPort(host, port)}/"))
+    finally:
+        LOG.drain()

@@ -1,0 +1,155 @@
+"""The web3 server: JSON-RPC over HTTPS and WebSocket for block explorers, wallets and other
+clients.
+
+Many clients can be configured only with a URL, so the token may be sent as the path, and paths are
+never logged. A header or a client certificate also works. Cross-origin requests are allowed with a
+token, but without browser credentials. Request handling and subscriptions are in other modules.
+"""
+
+from typing import Final
+
+import structlog
+from aiohttp import hdrs, web
+from prometheus_client import CollectorRegistry
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.server.auth.tokens import Principal
+from tallystick.server.http import request_ids
+from tallystick.server.http.connection import set_common_headers
+from tallystick.server.http.error_responses import problem, problem_from_refusal
+from tallystick.server.http.metrics import metrics_response
+from tallystick.server.http.middleware import MIDDLEWARE, MiddlewareParts
+from tallystick.services.books.api.query_parameters import parse_min_height
+from tallystick.services.books.api.viewer_scopes import build_viewer
+from tallystick.services.books.app.routes import ROUTES
+from tallystick.services.books.app.web3_route import ETHEREUM
+from tallystick.services.books.ethereum import bounds
+from tallystick.services.books.ethereum.rpc_handler import RpcHandler
+from tallystick.services.books.ethereum.subscriptions import OpenWebSockets, serve_websocket
+
+log = structlog.get_logger("tallystick.books")
+
+RPC_HANDLER: web.AppKey[RpcHandler] = web.AppKey("answering", RpcHandler)
+WEBSOCKETS: web.AppKey[OpenWebSockets] = web.AppKey("listeners", OpenWebSockets)
+REGISTRY: web.AppKey[CollectorRegistry] = web.AppKey("registry", CollectorRegistry)
+METRICS: Final = next(route for route in ROUTES if route.name == "metrics")
+"""The metrics route, with the same access rules as in the books API."""
+_JWT_PATH: Final = r"/{token:[A-Za-z0-9_-]+\.[A-Za-z0-9_-]+\.[A-Za-z0-9_-]+}"
+_CORS: Final = {
+    hdrs.ACCESS_CONTROL_ALLOW_ORIGIN: "*",
+    hdrs.ACCESS_CONTROL_ALLOW_METHODS: "POST",
+    hdrs.ACCESS_CONTROL_ALLOW_HEADERS: "Authorization, Content-Type",
+    hdrs.ACCESS_CONTROL_MAX_AGE: "86400",
+}
+HINT: Final = "This endpoint serves Ethereum JSON-RPC. Send a POST request or open a WebSocket."
+
+
+def make_app(
+    middleware: MiddlewareParts, rpc_handler: RpcHandler, registry: CollectorRegistry
+) -> web.Application:
+    """Create the web3 application. `/metrics` serves `registry`.
+
+    The standard middlewares are omitted because they would log request paths, which may contain
+    tokens.
+    """
+    app = web.Application(client_max_size=bounds.BODY_BYTES_MAX)
+    app[MIDDLEWARE] = middleware
+    app[RPC_HANDLER] = rpc_handler
+    app[WEBSOCKETS] = OpenWebSockets()
+    app[REGISTRY] = registry
+    app.router.add_get("/metrics", _get_metrics)
+    for path in ("/", _JWT_PATH):
+        app.router.add_post(path, _handle_rpc)
+        app.router.add_get(path, _handle_websocket, allow_head=False)
+        app.router.add_options(path, _handle_preflight)
+    app.on_response_prepare.append(_set_headers)
+    app.on_shutdown.append(_close_websockets)
+    return app
+
+
+def authenticate_rpc_caller(request: web.Request) -> Principal:
+    """Authenticate the request against the current keys and return its principal.
+
+    Raises `Refused` if the caller may not read.
+    """
+    middleware, token = request.app[MIDDLEWARE], request.match_info.get("token")
+    if token is None:
+        return middleware.gate.authorize(request, ETHEREUM) or _raise_unauthenticated()
+    tokens = None if middleware.credentials is None else middleware.credentials.tokens
+    principal = _raise_unauthenticated() if tokens is None else tokens.authenticate(token)
+    if not principal.scopes & (ETHEREUM.scopes or frozenset()):
+        raise Refused(RejectReason.FORBIDDEN, "This token has no read scope.")
+    return principal
+
+
+def _raise_unauthenticated() -> Principal:
+    raise Refused(RejectReason.UNAUTHENTICATED)
+
+
+async def _get_metrics(request: web.Request) -> web.Response:
+    middleware = request.app[MIDDLEWARE]
+    try:
+        middleware.gate.authorize(request, METRICS)
+    except Refused as error:
+        return problem_from_refusal(error, middleware.error_style)
+    return metrics_response(request, request.app[REGISTRY])
+
+
+async def _handle_rpc(request: web.Request) -> web.StreamResponse:
+    error_style = request.app[MIDDLEWARE].error_style
+    request_ids.assign_id(request.headers)
+    try:
+        principal = authenticate_rpc_caller(request)
+        quotas = request.app[MIDDLEWARE].quotas
+        await quotas.admit_request(principal.name, principal.participant, ETHEREUM.name)
+        body, min_block_height = await request.read(), parse_min_height(request)
+        response_body = await request.app[RPC_HANDLER].handle_message(
+            build_viewer(principal), body, min_block_height
+        )
+    except Refused as error:
+        return problem_from_refusal(error, error_style)
+    except web.HTTPRequestEntityTooLarge:
+        message = f"The request body exceeds the limit of {bounds.BODY_BYTES_MAX} bytes."
+        return problem(RejectReason.OVERSIZED, message, status=413)
+    except (ConnectionError, web.RequestPayloadError):
+        return problem(RejectReason.BAD_REQUEST, "The request body is incomplete.")
+    except Exception:
+        log.exception("a JSON-RPC request failed")
+        return problem(RejectReason.NOT_READY, error_style.failed, status=500)
+    return web.Response(body=response_body, content_type="application/json")
+
+
+async def _handle_websocket(request: web.Request) -> web.StreamResponse:
+    error_style = request.app[MIDDLEWARE].error_style
+    request_ids.assign_id(request.headers)
+    if request.headers.get(hdrs.UPGRADE, "").lower() != "websocket":
+        return problem(RejectReason.BAD_REQUEST, HINT)
+    try:
+        return await serve_websocket(
+            request,
+            lambda: authenticate_rpc_caller(request),
+            request.app[RPC_HANDLER],
+            request.app[WEBSOCKETS],
+        )
+    except Refused as error:
+        return problem_from_refusal(error, error_style)
+    except web.HTTPException:
+        return problem(
+            RejectReason.BAD_REQUEST,
+            "Invalid WebSocket handshake. Protocol version 13 is required.",
+        )
+
+
+async def _handle_preflight(_: web.Request) -> web.Response:
+    """Respond to a CORS preflight request."""
+    return web.Response(status=204)
+
+
+async def _set_headers(_: web.Request, response: web.StreamResponse) -> None:
+    set_common_headers(response)
+    response.headers.update(_CORS)
+
+
+async def _close_websockets(app: web.Application) -> None:
+    await app[WEBSOCKETS].close()

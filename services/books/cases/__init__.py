@@ -1,1 +1,0 @@
-"""Compliance cases: a bank's alerts, grouped by customer, and what its officers did about them."""

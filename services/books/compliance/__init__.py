@@ -1,0 +1,1 @@
+"""Compliance: cases, alerts, screening hits, held payments, restrictions and limits."""

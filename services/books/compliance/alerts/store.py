@@ -1,0 +1,156 @@
+"""Stores compliance alerts.
+
+    await database.keep(raise_alerts, [NewAlert(AlertSource.RULE, bank, key, title, time_ms)])
+
+The books service then files each alert in its customer's case (`cases.filing`).
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+from hashlib import sha256
+from typing import Any, Final
+
+import msgspec
+from sqlalchemy import Connection, Row, select
+from sqlalchemy.dialects import postgresql, sqlite
+
+from tallystick.network.wire.errors import require_present
+from tallystick.services.books.compliance.alerts.tables import ALERTS, TITLE_MAX
+from tallystick.services.personal_data.identifiers import name_mark
+from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.personal_data.vault import PersonId, Vault
+
+
+class AlertSource(StrEnum):
+    """What raised an alert."""
+
+    MODEL = "model"
+    RULE = "rule"
+    SANCTIONS = "sanctions"
+
+
+class AlertSide(StrEnum):
+    """The direction of an alert's payment, as seen from the bank's own customer."""
+
+    OUTGOING = "outgoing"
+    INCOMING = "incoming"
+
+
+class AlertDetails(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The explanation of an alert. Only the alert's bank sees it."""
+
+    reasons: tuple[str, ...] = ()
+    """Sentences for the officer, most significant first. They may state thresholds."""
+    facts: tuple[tuple[str, str], ...] = ()
+    """Labelled values, such as `("List entry", "OFAC 1234")`."""
+    screened_name: str = ""
+    """The name that matched a sanctions list. If it is set, all details are encrypted."""
+    hit: str = ""
+    """The id under which sanctions screening clears or confirms the hit."""
+
+
+@dataclass(frozen=True, slots=True)
+class NewAlert:
+    """An alert to be stored."""
+
+    source: AlertSource
+    bank: int
+    """The bank that owns the alert."""
+    key: str
+    """The idempotency key, unique per bank and source. It must not contain a name."""
+    title: str
+    """The name of the rule or list. It is stored in plaintext."""
+    raised_ms: int
+    """The payment's block time, or the time of the screening."""
+    account: bytes | None = None
+    """The account of the bank's own customer. An alert without one gets a separate case."""
+    side: AlertSide | None = None
+    position: int | None = None
+    """The payment's ledger position, if it has been ordered."""
+    digest: bytes | None = None
+    """The payment's EIP-712 digest, if the alert is raised before the payment is ordered."""
+    details: AlertDetails = field(default_factory=AlertDetails)
+    subject_marks: tuple[str, ...] = ()
+    """Identifiers of the one person who was screened. The default is `screened_name` alone."""
+
+
+_DETAILS: Final = msgspec.json.Decoder(AlertDetails)
+
+
+def raise_alerts(
+    connection: Connection, alerts: Iterable[NewAlert], vault: Vault | None = None
+) -> int:
+    """Store the alerts whose idempotency keys are new, and return their number.
+
+    An existing alert is never changed, because an officer may have read it. `vault` is required
+    if an alert has a screened name or `subject_marks`.
+    """
+    dialect = postgresql if connection.dialect.name == "postgresql" else sqlite
+    # A concurrent writer may insert the same key between the check and the insert.
+    insert = dialect.insert(ALERTS).on_conflict_do_nothing(index_elements=["key"])
+    stored_count = 0
+    for batch in batched(alerts):
+        alerts_by_key = {_derive_storage_key(alert): alert for alert in reversed(batch)}
+        existing_keys = set(
+            connection.scalars(select(ALERTS.c.key).where(ALERTS.c.key.in_(list(alerts_by_key))))
+        )
+        keys = [
+            key
+            for key in dict.fromkeys(map(_derive_storage_key, batch))
+            if key not in existing_keys
+        ]
+        if keys:
+            rows = [_build_alert_row(key, alerts_by_key[key], vault) for key in keys]
+            stored_count += len(connection.execute(insert.returning(ALERTS.c.number), rows).all())
+    return stored_count
+
+
+def decrypt_alert_details(
+    vault: Vault | None, rows: Sequence[Row[Any]]
+) -> list[AlertDetails | None]:
+    """Return the details of each alert row, or None where they cannot be decrypted any more."""
+    encrypted = [row for row in rows if row.person is not None]
+    decrypted: dict[bytes, bytes | None] = {}
+    if encrypted and vault is not None:
+        contents = vault.decrypt_many(
+            ([PersonId(row.person)], row.details, alert_purpose(row.key)) for row in encrypted
+        )
+        decrypted = {row.key: data for row, data in zip(encrypted, contents, strict=True)}
+    payloads = (row.details if row.person is None else decrypted.get(row.key) for row in rows)
+    return [None if data is None else _DETAILS.decode(data) for data in payloads]
+
+
+def alert_purpose(key: bytes) -> str:
+    """Return the associated data that binds encrypted details to their alert."""
+    return "alert " + key.hex()
+
+
+def alert_id(key: bytes) -> str:
+    """Return an alert's public id. Row numbers would reveal how many alerts other banks have."""
+    return key[:8].hex()
+
+
+def _derive_storage_key(alert: NewAlert) -> bytes:
+    return sha256(msgspec.json.encode((alert.bank, alert.source, alert.key))).digest()
+
+
+def _build_alert_row(key: bytes, alert: NewAlert, vault: Vault | None) -> dict[str, object]:
+    details, person = msgspec.json.encode(alert.details), None
+    if (name := alert.details.screened_name) or alert.subject_marks:
+        required_vault = require_present(vault, "an alert with a screened name requires the vault")
+        person = required_vault.person(*(alert.subject_marks or (name_mark(name),)))
+        details = required_vault.seal([person], details, alert_purpose(key))
+    return {
+        "key": key,
+        "bank": alert.bank,
+        "source": alert.source.value,
+        "title": alert.title.replace("\0", "")[:TITLE_MAX],
+        "account": alert.account,
+        "side": None if alert.side is None else alert.side.value,
+        "position": alert.position,
+        "digest": alert.digest,
+        "raised_ms": alert.raised_ms,
+        "person": person,
+        "details": details,
+    }

@@ -1,0 +1,61 @@
+"""The access log page, which lists and verifies the log of the user's institution."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from aiohttp import web
+
+from tallystick.services.books.api.table_export import EXPORTS
+from tallystick.services.books.compliance.cases.access_log_queries import (
+    list_access_entries,
+    require_log_institution,
+    verify_log,
+)
+from tallystick.services.books.compliance.cases.filters import parse_access_query
+from tallystick.services.books.compliance.cases.pages import (
+    get_nonempty_fields,
+    parse_selected_period,
+)
+from tallystick.services.books.database.store.access_log import AccessAction
+from tallystick.services.books.web.request_context import PageRequest
+
+ACTION_NAMES: Final[Mapping[str, str]] = {
+    AccessAction.SIGN_IN: "Sign-in",
+    AccessAction.VIEW: "View",
+    AccessAction.EXPORT: "Export",
+    AccessAction.CHANGE: "Change",
+    AccessAction.DECISION: "Decision",
+    AccessAction.ERASURE: "Erasure",
+}
+
+
+async def show_access_log_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render one page of the log. With the parameter `verify`, also verify the whole log."""
+    institution = require_log_institution(
+        page_request.viewer, compliance=page_request.identity.compliance
+    )
+    books, fields = (
+        page_request.pages.books,
+        get_nonempty_fields(page_request, "user", "action", "from", "to"),
+    )
+    query = parse_access_query(
+        fields | get_nonempty_fields(page_request, "cursor"), parse_selected_period(page_request)
+    )
+    await page_request.pages.recorder.view(
+        page_request.viewer, "/access-log", "", page_request.now_ms
+    )
+    page = await books.database.read(list_access_entries, books.keys, institution, query)
+    verification = None
+    if page_request.field("verify"):
+        with page_request.request.app[EXPORTS].reserve(page_request.viewer.name, 1):
+            head = page_request.field("head")
+            verification = await books.database.read(verify_log, books.keys, institution, head)
+    return page_request.page(
+        "access_log.html",
+        page=page,
+        wanted=query,
+        fields=fields,
+        actions=ACTION_NAMES,
+        verification=verification,
+        earlier_head=page_request.field("head"),
+    )

@@ -1,0 +1,265 @@
+"""What an officer can do to a case. The API and the web pages share these checks.
+
+Every action appends an event and its access log entry in one durable transaction.
+"""
+
+import asyncio
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Any, Final, NoReturn, assert_never
+
+from sqlalchemy import Connection, Row, select
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.text_checks import plain
+from tallystick.services.books.compliance.alerts.store import (
+    AlertSource,
+    alert_id,
+    decrypt_alert_details,
+)
+from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.cases.filing import DEADLINE_MS, find_open_case
+from tallystick.services.books.compliance.cases.queries import (
+    UNASSIGNED,
+    list_customer_accounts,
+    load_hit_states,
+    require_case,
+)
+from tallystick.services.books.compliance.cases.store import (
+    CaseKey,
+    EventKind,
+    NewEvent,
+    append_event,
+    create_case,
+)
+from tallystick.services.books.compliance.cases.views import CaseOutcome
+from tallystick.services.books.compliance.screening.hits import HitState, clear_hit, confirm_hit
+from tallystick.services.books.database.officer import Officer
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.store.access_log import lock_head
+from tallystick.services.books.database.store.case_tables import CASE_EVENTS
+from tallystick.services.books.database.store.encryption import lookup_account_owners
+from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.personal_data.authors import SUBJECT_MAX, pseudonymize_subject
+from tallystick.services.personal_data.vault import Vault
+
+TEXT_MAX: Final = 4_000
+"""Maximum length of a note or reason, in characters."""
+EVENTS_MAX: Final = 3_000
+"""History length at which a case accepts only decisions. The case page shows the whole history."""
+DEADLINE_MS_MAX: Final = 366 * 86_400_000
+"""How far in the future a deadline may be."""
+
+
+class CaseAction(StrEnum):
+    """The changes that an officer can request."""
+
+    NOTE = "note"
+    ASSIGN = "assign"
+    SET_DEADLINE = "set_deadline"
+    DECIDE = "decide"
+    REOPEN = "reopen"
+    CLEAR_HIT = "clear_hit"
+    CONFIRM_HIT = "confirm_hit"
+
+
+@dataclass(frozen=True, slots=True)
+class CaseChange:
+    """A requested change, with the fields that its action uses."""
+
+    action: CaseAction
+    text: str = ""
+    """The note, or the reason. Only a change of owner may omit it."""
+    owner: str = ""
+    """The new owner's user name. Empty leaves the case unassigned."""
+    deadline_ms: int | None = None
+    outcome: CaseOutcome | None = None
+    alert: str = ""
+    """The id of the sanctions alert to clear or confirm."""
+    version: int | None = None
+    """The version that the officer has read. A decision fails if an alert was added after it."""
+
+
+async def open_case(
+    books: Books, officer: Officer, account: bytes, reason: str, now_ms: int
+) -> int:
+    """Open a case on one of the bank's accounts, and return its number.
+
+    If the customer already has an open case, the reason is added to it as a note.
+    """
+    text = _require_text(reason, "a reason for opening the case")
+
+    def read_customer_accounts(snapshot: ReadSnapshot) -> tuple[bytes, ...]:
+        require_readable_account(snapshot, officer.viewer, account)
+        return list_customer_accounts(snapshot, account)
+
+    accounts, vault = await books.ask(read_customer_accounts), books.keys
+    author = await asyncio.to_thread(pseudonymize_subject, vault, officer.name)
+    (person_id,) = await asyncio.to_thread(lookup_account_owners, vault, [account])
+
+    def write_case(connection: Connection) -> int:
+        lock_head(connection, officer.bank)
+        if (case := find_open_case(connection, officer.bank, accounts)) is not None:
+            key = CaseKey(officer.bank, case.number)
+            _require_event_capacity(case)
+            append_event(
+                connection, vault, key, NewEvent(EventKind.NOTE, now_ms, author, text=text)
+            )
+            return key.number
+        opened_event = NewEvent(
+            EventKind.OPENED, now_ms, author, str(now_ms + DEADLINE_MS), text=text
+        )
+        return create_case(
+            connection, vault, officer.bank, (account, person_id), opened_event
+        ).number
+
+    return await books.database.write_durably(write_case)
+
+
+async def change_case(
+    books: Books, officer: Officer, number: int, change: CaseChange, now_ms: int
+) -> int:
+    """Apply a change to one of the bank's cases, and return the case's new version.
+
+    Raises `Refused(NOT_FOUND)` if the case or alert does not exist, and `Refused(BAD_FIELD)` if the
+    change is incomplete or the case's state does not allow it.
+    """
+    key, vault = CaseKey(officer.bank, number), books.keys
+    event = await asyncio.to_thread(_build_event, vault, officer, change, now_ms)
+
+    def apply_change(connection: Connection) -> int:
+        lock_head(connection, key.bank)
+        case = require_case(connection, key)
+        if event.kind is EventKind.REOPENED:
+            if case.closed_ms is None:
+                _raise_bad_field("The case is already open.")
+        elif case.closed_ms is not None and event.kind is not EventKind.NOTE:
+            _raise_bad_field("The case is closed. Reopen it first.")
+        if event.kind is EventKind.DECIDED:
+            _require_reviewed(connection, vault, key, change.version)
+        elif event.alert:
+            _decide_hit(connection, vault, key, event)
+        else:
+            _require_event_capacity(case)
+        append_event(connection, vault, key, event)
+        return int(case.version) + 1
+
+    return await books.database.write_durably(apply_change)
+
+
+def _build_event(vault: Vault, officer: Officer, change: CaseChange, now_ms: int) -> NewEvent:
+    """Validate the fields of a change, and return its event."""
+    event = NewEvent(EventKind.NOTE, now_ms, pseudonymize_subject(vault, officer.name))
+    match change.action:
+        case CaseAction.NOTE:
+            return replace(event, text=_require_text(change.text, "a note"))
+        case CaseAction.ASSIGN:
+            text, owner = _normalize_text(change.text), change.owner.strip()
+            if len(owner) > SUBJECT_MAX or not owner.isprintable() or owner == UNASSIGNED:
+                _raise_bad_field(
+                    f"The owner must be a user name of up to {SUBJECT_MAX} characters."
+                )
+            value = pseudonymize_subject(vault, owner) if owner else ""
+            return replace(event, kind=EventKind.ASSIGNED, value=value, text=text)
+        case CaseAction.SET_DEADLINE:
+            deadline_ms = change.deadline_ms
+            if deadline_ms is None or not now_ms < deadline_ms <= now_ms + DEADLINE_MS_MAX:
+                _raise_bad_field("The deadline must be in the future, and at most a year from now.")
+            text = _require_text(change.text, "a reason for changing the deadline")
+            return replace(event, kind=EventKind.DEADLINE, value=str(deadline_ms), text=text)
+        case CaseAction.DECIDE:
+            if change.outcome is None:
+                _raise_bad_field("Choose an outcome for the case.")
+            text = _require_text(change.text, "a reason for the decision")
+            return replace(event, kind=EventKind.DECIDED, value=change.outcome.value, text=text)
+        case CaseAction.REOPEN:
+            text = _require_text(change.text, "a reason for reopening")
+            return replace(
+                event, kind=EventKind.REOPENED, value=str(now_ms + DEADLINE_MS), text=text
+            )
+        case CaseAction.CLEAR_HIT | CaseAction.CONFIRM_HIT:
+            if not change.alert:
+                _raise_bad_field("Specify the id of the sanctions alert.")
+            is_cleared = change.action is CaseAction.CLEAR_HIT
+            kind = EventKind.HIT_CLEARED if is_cleared else EventKind.HIT_CONFIRMED
+            text = _require_text(change.text, "a reason for the decision on the hit")
+            return replace(event, kind=kind, alert=change.alert, text=text)
+        case _:
+            assert_never(change.action)
+
+
+def _load_sanctions_hits(
+    connection: Connection, vault: Vault, key: CaseKey
+) -> dict[str, tuple[str, HitState]]:
+    """Return the id and state of a case's sanctions hits, by alert id."""
+    case_filter = ALERTS.c.bank == key.bank, ALERTS.c.case_number == key.number
+    rows = connection.execute(
+        select(ALERTS).where(*case_filter, ALERTS.c.source == AlertSource.SANCTIONS.value)
+    ).all()
+    rows_with_details = zip(rows, decrypt_alert_details(vault, rows), strict=True)
+    alerts = {
+        alert_id(row.key): details for row, details in rows_with_details if details is not None
+    }
+    states = load_hit_states(connection, vault, key.bank, alerts.values())
+    return {
+        alert_key: (alert.hit, states[alert.hit])
+        for alert_key, alert in alerts.items()
+        if alert.hit in states
+    }
+
+
+def _decide_hit(connection: Connection, vault: Vault, key: CaseKey, event: NewEvent) -> None:
+    hit_entry = _load_sanctions_hits(connection, vault, key).get(event.alert)
+    if hit_entry is None:
+        raise Refused(RejectReason.NOT_FOUND, f"Case {key.number} has no such sanctions hit.")
+    hit, state = hit_entry
+    is_cleared = event.kind is EventKind.HIT_CLEARED
+    if state == ("cleared" if is_cleared else "confirmed"):
+        _raise_bad_field(f"The hit is already {state}.")
+    (clear_hit if is_cleared else confirm_hit)(connection, key.bank, hit, event.time_ms)
+
+
+def _require_reviewed(
+    connection: Connection, vault: Vault, key: CaseKey, version: int | None
+) -> None:
+    """Refuse to close a case that has an undecided hit, or an alert that the officer missed."""
+    if version is not None:
+        new_alert_filter = (
+            CASE_EVENTS.c.kind == EventKind.ALERT.value,
+            CASE_EVENTS.c.number > version,
+        )
+        if connection.execute(
+            select(CASE_EVENTS.c.number).where(key.events(), *new_alert_filter)
+        ).first():
+            _raise_bad_field(
+                "A new alert was added after you loaded the case. Review it, then decide."
+            )
+    if any(state == "open" for _, state in _load_sanctions_hits(connection, vault, key).values()):
+        _raise_bad_field("Clear or confirm every sanctions hit before you close the case.")
+
+
+def _require_event_capacity(case: Row[Any]) -> None:
+    if case.version >= EVENTS_MAX:
+        _raise_bad_field(
+            f"The case has reached its limit of {EVENTS_MAX:,} events. Open a new case."
+        )
+
+
+def _normalize_text(text: str) -> str:
+    text = text.replace("\r\n", "\n").strip()
+    if len(text) > TEXT_MAX:
+        _raise_bad_field(f"The text has {len(text):,} characters. Shorten it to {TEXT_MAX:,}.")
+    if "\0" in text:
+        _raise_bad_field("The text contains a NUL character. Remove it.")
+    return text
+
+
+def _require_text(text: str, description: str) -> str:
+    if not plain(text := _normalize_text(text)).strip():
+        _raise_bad_field(f"Enter {description}.")
+    return text
+
+
+def _raise_bad_field(message: str) -> NoReturn:
+    raise Refused(RejectReason.BAD_FIELD, message)

@@ -1,0 +1,199 @@
+"""The page on which officers release or seize the amounts that a case's hits have blocked."""
+
+from collections.abc import Mapping, Sequence
+from secrets import token_bytes
+from typing import Final, NamedTuple
+
+from aiohttp import hdrs, web
+
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.transactions import Subject
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.services.books.api.dependencies import run_query
+from tallystick.services.books.compliance.cases.blocked_amount_queries import (
+    BlockedAmount,
+    list_blocked_in_case,
+)
+from tallystick.services.books.compliance.cases.filters import parse_case_number
+from tallystick.services.books.compliance.cases.queries import load_case_file
+from tallystick.services.books.compliance.cases.seizures import (
+    PlannedSeizure,
+    SeizureAccounts,
+    get_planned_seizure,
+    plan_seizure,
+)
+from tallystick.services.books.compliance.cases.views import CaseFile
+from tallystick.services.books.database.officer import Officer, require_officer
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.payments import control_signing
+from tallystick.services.books.people.payee_directory import resolve_payee
+from tallystick.services.books.queries.limit_findings import amount_formatter
+from tallystick.services.books.queries.payee_names import with_payee_names
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.wallet.core import control_builder, hold_builder
+from tallystick.wallet.core.tx_builder import Terms
+
+_CHANGED_MESSAGE: Final = (
+    "The amount or the decision on its hit has changed. Check the next step below."
+)
+
+
+class _AmountWithPlan(NamedTuple):
+    blocked: BlockedAmount
+    plan: PlannedSeizure | None
+
+
+async def show_blocked_amounts_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render a case's blocked amounts, each with its next step."""
+    return await _render_amounts_page(page_request)
+
+
+async def handle_blocked_amount_form(page_request: PageRequest) -> web.StreamResponse:
+    """Prepare a seizure, or render the signing page of a release, an endorsement or a seizure."""
+    officer, form = (
+        _require_officer(page_request),
+        await control_signing.read_bank_form(page_request),
+    )
+    case, amounts = await page_request.ask(
+        lambda snapshot, _: _load_case_amounts(snapshot, page_request)
+    )
+    same_reference = [
+        amount
+        for amount in amounts
+        if amount.blocked.restriction.reference.hex() == form.get("reference")
+    ]
+    matching = (
+        amount
+        for amount in same_reference
+        if form.get("asset") in (None, amount.blocked.asset.code)
+    )
+    blocked, plan = next(matching, (None, None))
+    action, case_no = form.get("action"), case.summary.number
+    try:
+        if blocked is None or blocked.step != ("release" if action == "release" else "seize"):
+            return await _render_amounts_page(page_request, _CHANGED_MESSAGE)
+        if action == "release":
+            released = [amount.blocked for amount in same_reference]
+            return _render_release_page(
+                page_request, released, parse_account(form.get("signer", "")), case_no
+            )
+        if action == "plan":
+            accounts = await _parse_seizure_accounts(page_request, form)
+            await plan_seizure(
+                page_request.pages.books, officer, case_no, blocked, accounts, page_request.now_ms
+            )
+            return web.Response(status=303, headers={hdrs.LOCATION: _page_path(case_no)})
+    except Refused as error:
+        return await _render_amounts_page(page_request, error.detail or error.reason.sentence, form)
+    if plan is None or plan.failure:
+        return await _render_amounts_page(page_request, _CHANGED_MESSAGE)
+    return _render_seizure_page(page_request, blocked, plan, case_no)
+
+
+async def _parse_seizure_accounts(
+    page_request: PageRequest, form: Mapping[str, str]
+) -> SeizureAccounts:
+    sender, cosigner = (parse_account(form.get(name, "")) for name in ("signer", "cosigner"))
+    creditor = await page_request.ask(resolve_payee, form.get("creditor", "").strip())
+    return SeizureAccounts(sender, cosigner, creditor.account)
+
+
+def _render_release_page(
+    page_request: PageRequest, released: Sequence[BlockedAmount], signer: AccountId, case_no: int
+) -> web.Response:
+    """Render the signing page that frees all amounts under one reference."""
+    blocked = released[0]
+    draft = control_builder.build_restrict(
+        Terms.of(page_request.pages.books.genesis),
+        account=signer,
+        holder=AccountId(blocked.account),
+        lift=RestrictionFlag.BLOCK_AMOUNT,
+        reference=blocked.restriction.reference,
+        id=PaymentId(token_bytes(32)),
+        now_ms=page_request.now_ms,
+        valid_for_ms=control_signing.VALID_MS,
+    )
+    amounts = (amount_formatter(entry.asset)(entry.restriction.amount_minor) for entry in released)
+    title = f"Release {' and '.join(amounts)}"
+    effect = "The customer can spend the amount again. The declined payment is not repeated."
+    facts = ("Account", blocked.account.hex()), ("Effect", effect)
+    return control_signing.render_sign_page(page_request, draft, title, facts, _page_path(case_no))
+
+
+def _render_seizure_page(
+    page_request: PageRequest, blocked: BlockedAmount, plan: PlannedSeizure, case_no: int
+) -> web.Response:
+    """Render the signing page for the signature that a seizure still lacks."""
+    seize = plan.transaction
+    amount = amount_formatter(blocked.asset)(seize.amount_minor)
+    facts = [("From", seize.holder.hex()), ("To blocked account", seize.creditor.hex())]
+    if plan.is_endorsed:
+        facts.append(("Endorsed by", seize.cosigner.hex()))
+        return control_signing.render_sign_page(
+            page_request, seize, f"Seize {amount}", facts, _page_path(case_no)
+        )
+    endorsement = hold_builder.build_attest(
+        Terms.of(page_request.pages.books.genesis),
+        account=AccountId(seize.cosigner),
+        payment=plan.digest,
+        subject=Subject.ENDORSEMENT,
+        value=1,
+        basis=ZERO,
+        now_ms=page_request.now_ms,
+        valid_for_ms=seize.valid_until_ms - page_request.now_ms,
+    )
+    facts.append(("Digest of the seizure", plan.digest.hex()))
+    title = f"Endorse the seizure of {amount}"
+    return control_signing.render_sign_page(
+        page_request, endorsement, title, facts, _page_path(case_no)
+    )
+
+
+async def _render_amounts_page(
+    page_request: PageRequest, error_message: str = "", form_values: Mapping[str, str] | None = None
+) -> web.Response:
+    _require_officer(page_request)
+    case, amounts = await run_query(
+        page_request.request,
+        lambda snapshot: _load_case_amounts(with_payee_names(snapshot), page_request),
+    )
+    await page_request.pages.recorder.view(
+        page_request.viewer, _page_path(case.summary.number), "", page_request.now_ms
+    )
+    return page_request.page(
+        "blocked_amounts.html",
+        case.as_of,
+        400 if error_message else 200,
+        case=case,
+        amounts=amounts,
+        signers=await control_signing.list_signers(page_request),
+        fault=error_message,
+        typed=form_values or {},
+    )
+
+
+def _load_case_amounts(
+    snapshot: ReadSnapshot, page_request: PageRequest
+) -> tuple[CaseFile, list[_AmountWithPlan]]:
+    officer, case_no = (
+        _require_officer(page_request),
+        parse_case_number(page_request.request.match_info["number"]),
+    )
+    case = load_case_file(snapshot, officer, case_no)
+    return case, [
+        _AmountWithPlan(
+            blocked, get_planned_seizure(snapshot, officer, case_no, blocked, page_request.now_ms)
+        )
+        for blocked in list_blocked_in_case(snapshot, officer.viewer, case)
+    ]
+
+
+def _require_officer(page_request: PageRequest) -> Officer:
+    return require_officer(page_request.viewer, compliance=page_request.identity.compliance)
+
+
+def _page_path(case_no: int) -> str:
+    return f"/cases/{case_no}/blocked"

@@ -1,0 +1,91 @@
+"""Serializes cases to JSON for the API and for exports. `schemas` describes the fields."""
+
+from collections.abc import Sequence
+from dataclasses import asdict
+from typing import Any
+
+from tallystick.services.books.api.serializers import payment_document
+from tallystick.services.books.compliance.cases.views import (
+    AlertView,
+    CaseEvent,
+    CaseFile,
+    CaseSummary,
+    Counterparty,
+)
+
+
+def serialize_case_summary(case: CaseSummary) -> dict[str, Any]:
+    """Serialize the current state of a case."""
+    return {
+        "number": case.number,
+        "account": None if case.customer is None else case.customer.account.hex(),
+        "opened_ms": case.opened_ms,
+        "version": case.version,
+        "owner": case.owner,
+        "deadline_ms": case.deadline_ms,
+        "outcome": case.outcome,
+        "closed_ms": case.closed_ms,
+        "counts": [asdict(count) for count in case.counts],
+    }
+
+
+def serialize_case_file(case: CaseFile) -> dict[str, Any]:
+    """Serialize a case in full."""
+    flow = case.flow
+    return serialize_case_summary(case.summary) | {
+        "accounts": [account.party.account.hex() for account in case.accounts],
+        "alerts": [_serialize_alert(alert) for alert in case.alerts],
+        "other_cases": [serialize_case_summary(other_case) for other_case in case.other_cases],
+        "history": [_serialize_event(event) for event in case.history],
+        "flow": {
+            "from_ms": flow.from_ms,
+            "to_ms": flow.to_ms,
+            "is_partial": flow.is_partial,
+            "assets": [
+                {
+                    "asset": asset_flow.asset.code,
+                    "exponent": asset_flow.asset.exponent,
+                    "received": _serialize_counterparties(asset_flow.received),
+                    "sent": _serialize_counterparties(asset_flow.sent),
+                    "internal_minor": str(asset_flow.internal_minor),
+                }
+                for asset_flow in flow.assets
+            ],
+        },
+    }
+
+
+def _serialize_alert(alert: AlertView) -> dict[str, Any]:
+    details = alert.details
+    return {
+        "id": alert.id,
+        "source": alert.source,
+        "title": alert.title,
+        "raised_ms": alert.raised_ms,
+        "account": None if alert.account is None else alert.account.hex(),
+        "side": alert.side,
+        "reasons": list(details.reasons),
+        "facts": [{"label": label, "value": value} for label, value in details.facts],
+        "screened_name": details.screened_name or None,
+        "hit": details.hit or None,
+        "hit_state": alert.hit_state,
+        "payment": None if alert.payment is None else payment_document(alert.payment),
+        "ended": None if alert.ended is None else payment_document(alert.ended),
+    }
+
+
+def _serialize_event(event: CaseEvent) -> dict[str, Any]:
+    return {name: value for name, value in asdict(event).items() if name != "case_number"}
+
+
+def _serialize_counterparties(counterparties: Sequence[Counterparty]) -> list[dict[str, Any]]:
+    return [
+        {
+            "account": None if counterparty.party is None else counterparty.party.account.hex(),
+            "accounts": counterparty.accounts,
+            "total_minor": str(counterparty.total_minor),
+            "payments": counterparty.payments,
+            "has_alert": counterparty.has_alert,
+        }
+        for counterparty in counterparties
+    ]

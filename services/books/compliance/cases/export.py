@@ -1,0 +1,179 @@
+"""Exports a case as one folder: the case as JSON and as text, its receipts, and a manifest.
+
+The manifest lists the SHA-256 of every other file, and the access log records the manifest's own
+hash. `cases.export_verification` checks the folder offline.
+"""
+
+import io
+import json
+import zipfile
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from hashlib import sha256
+from typing import Any, Final
+
+from sqlalchemy import select
+
+from tallystick.network.proofs.json_format import receipt_to_bytes
+from tallystick.network.wire.genesis import genesis_hash
+from tallystick.network.wire.transactions import Seize
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
+from tallystick.services.books.api.serializers import payment_document
+from tallystick.services.books.compliance.cases.documents import serialize_case_file
+from tallystick.services.books.compliance.cases.export_verification import (
+    CASE_FILE,
+    FORMAT,
+    MANIFEST_FILE,
+    receipt_path,
+)
+from tallystick.services.books.compliance.cases.queries import load_case_file
+from tallystick.services.books.compliance.cases.store import EventKind
+from tallystick.services.books.compliance.cases.views import (
+    EVENT_NAMES,
+    OUTCOME_NAMES,
+    SOURCE_NAMES,
+    CaseEvent,
+    CaseFile,
+)
+from tallystick.services.books.compliance.holds.queries import load_payments_at
+from tallystick.services.books.database.officer import Officer
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
+from tallystick.services.books.queries.name_lookup import bank_name
+from tallystick.services.books.queries.receipt_redaction import redact_receipt
+from tallystick.services.books.queries.rejection_advice import format_money
+
+FLOW_RECEIPTS_MAX: Final = 500
+"""Maximum number of receipts for the money flow, in addition to those of the alerts."""
+
+
+@dataclass(frozen=True, slots=True)
+class CaseExport:
+    """The files of an exported case, by path within its folder."""
+
+    name: str
+    files: Mapping[str, bytes]
+
+    @property
+    def digest(self) -> bytes:
+        """The SHA-256 of the manifest, which identifies the whole folder."""
+        return sha256(self.files[MANIFEST_FILE]).digest()
+
+    def to_zip(self) -> bytes:
+        """Return a ZIP archive that contains the folder."""
+        buffer = io.BytesIO()
+        with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED) as archive:
+            for path, content in self.files.items():
+                archive.writestr(f"{self.name}/{path}", content)
+        return buffer.getvalue()
+
+
+def export_case(snapshot: ReadSnapshot, officer: Officer, number: int, now_ms: int) -> CaseExport:
+    """Return the export of one of the bank's cases. The caller must log it before releasing it."""
+    case = load_case_file(snapshot, officer, number)
+    payments = dict(
+        load_payments_at(snapshot, officer.viewer, set(case.flow.positions[:FLOW_RECEIPTS_MAX]))
+    )
+    for alert in case.alerts:
+        payments |= {
+            alert_payment.place.position: alert_payment
+            for alert_payment in (alert.payment, alert.ended)
+            if alert_payment
+        }
+    payments |= load_payments_at(snapshot, officer.viewer, _find_seizure_positions(snapshot, case))
+    files, payment_documents, builder = {}, [], ReceiptBuilder(snapshot.connection)
+    for _, payment in sorted(payments.items()):
+        if (
+            receipt := redact_receipt(snapshot, officer.viewer, builder.at(payment.place))
+        ) is not None:
+            files[receipt_path(str(payment.place))] = receipt_to_bytes(receipt)
+            payment_documents.append(payment_document(payment))
+    bank = bank_name(snapshot, officer.bank)
+    files[CASE_FILE] = _encode_json(
+        serialize_case_file(case) | {"bank": bank, "payments": payment_documents}
+    )
+    omitted_count = len(set(case.flow.positions) - payments.keys())
+    files["summary.txt"] = (
+        "\n".join(_iter_summary_lines(case, bank, len(payment_documents), omitted_count)).encode()
+        + b"\n"
+    )
+    files[MANIFEST_FILE] = _encode_json(
+        {
+            "format": FORMAT,
+            "network": genesis_hash(snapshot.genesis).hex(),
+            "bank": officer.bank,
+            "case": number,
+            "exported_at": _format_timestamp(now_ms),
+            "exported_by": officer.name,
+            "height": snapshot.as_of.height,
+            "files": {path: sha256(content).hexdigest() for path, content in sorted(files.items())},
+        }
+    )
+    return CaseExport(f"case-{number}", files)
+
+
+def _find_seizure_positions(snapshot: ReadSnapshot, case: CaseFile) -> set[int]:
+    """Return the positions of the seizures from the customer's accounts, even after closing."""
+    changes, accounts = (
+        snapshot.tables.controls.restrictions.c,
+        [account.party.account for account in case.accounts],
+    )
+    conditions = changes.subject.in_(accounts), changes.kind == NUMBER_BY_KIND[Seize]
+    query = select(changes.position).where(*conditions).order_by(changes.position.desc())
+    return set(snapshot.connection.scalars(query.limit(FLOW_RECEIPTS_MAX)))
+
+
+def _iter_summary_lines(
+    case: CaseFile, bank: str, receipt_count: int, omitted_count: int
+) -> Iterator[str]:
+    """Yield the lines of the human-readable summary."""
+    summary = case.summary
+    yield f"Case {summary.number} of {bank}"
+    yield "Confidential. Do not disclose this case to the customer."
+    yield ""
+    yield f"Status:   {OUTCOME_NAMES[summary.outcome] if summary.outcome else 'Open'}"
+    yield f"Owner:    {summary.owner or 'Unassigned'}"
+    yield f"Deadline: {_format_timestamp(summary.deadline_ms)}"
+    yield from (f"Account:  {account.party.account.hex()}" for account in case.accounts)
+    yield "\nAlerts"
+    for alert in case.alerts:
+        yield f"  {_format_timestamp(alert.raised_ms)}  {SOURCE_NAMES[alert.source]}: {alert.title}"
+        if name := alert.details.screened_name:
+            yield f"    Screened name: {name}"
+        yield from (f"    {label}: {value}" for label, value in alert.details.facts)
+        if (payment := alert.payment) and payment.asset and payment.asked_minor is not None:
+            amount = (
+                f"{format_money(payment.asked_minor, payment.asset.exponent)} {payment.asset.code}"
+            )
+            yield f"    Payment of {amount}: {receipt_path(str(payment.place))}"
+        yield from (f"    - {reason}" for reason in alert.details.reasons)
+    yield "\nHistory"
+    for event in case.history:
+        author = "" if event.author is None else f" by {event.author}"
+        yield f"  {_format_timestamp(event.time_ms)}  {EVENT_NAMES[event.kind]}{author}{_format_event_value(event)}"
+        yield from (f"    | {line}" for line in event.text.splitlines())
+    yield f"\nReceipts: {receipt_count:,}"
+    if omitted_count or case.flow.is_partial:
+        yield "The receipts of the money flow's older payments are not included."
+    yield "To verify this folder: tallystick cases verify FOLDER --genesis genesis.json"
+
+
+def _format_event_value(event: CaseEvent) -> str:
+    match event.kind:
+        case EventKind.DECIDED:
+            return f": {OUTCOME_NAMES[event.value]}"
+        case EventKind.ASSIGNED:
+            return f": {event.value or 'Unassigned'}"
+        case EventKind.DEADLINE:
+            return f": {_format_timestamp(int(event.value))}"
+        case _:
+            return ""
+
+
+def _format_timestamp(time_ms: int) -> str:
+    return datetime.fromtimestamp(time_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+def _encode_json(document: Mapping[str, Any]) -> bytes:
+    return json.dumps(document, indent=2, ensure_ascii=False).encode() + b"\n"

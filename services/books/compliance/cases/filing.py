@@ -1,0 +1,228 @@
+"""Files new alerts in their customers' open cases, and opens cases where there are none.
+
+Every server does this in the background. The bank's lock keeps two servers from filing one alert
+twice. The fraud model's high scores become alerts here; the other sources store their own.
+"""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import structlog
+from sqlalchemy import Connection, Row, func, select, true, update
+
+from tallystick.common.clock import unix_ms
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.services.books.compliance.alerts.store import (
+    AlertDetails,
+    AlertSide,
+    AlertSource,
+    NewAlert,
+    alert_id,
+    raise_alerts,
+)
+from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.cases.queries import (
+    CASE_ALERTS_MAX,
+    list_customer_accounts,
+)
+from tallystick.services.books.compliance.cases.store import (
+    CaseKey,
+    EventKind,
+    NewEvent,
+    append_event,
+    create_case,
+)
+from tallystick.services.books.compliance.fraud_alerts.queries import load_fraud_alerts_at
+from tallystick.services.books.database.cursor import decode_position, last_position_in
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.store.access_log import lock_head
+from tallystick.services.books.database.store.case_tables import CASES, HEADS, OPERATOR
+from tallystick.services.books.database.store.encryption import (
+    BANK_PERSON_MARK,
+    lookup_account_owners,
+)
+from tallystick.services.books.database.store.fraud_tables import NOTICES
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.personal_data.vault import PersonId, Vault
+
+DEADLINE_MS: Final = 30 * 86_400_000
+"""Default time to decide a case. In the US, a suspicious activity report is due within 30 days."""
+SANCTIONS_DEADLINE_MS: Final = 2 * 86_400_000
+"""Default time to decide a case with a sanctions hit, for which payments may be waiting."""
+BATCH_SIZE: Final = 100
+"""Alerts per transaction. On SQLite, the block follower waits for each one."""
+INTERVAL_S: Final = 2.0
+MODEL_TITLE: Final = "High fraud score"
+
+_log = structlog.get_logger("tallystick.books")
+
+
+async def file_alerts(books: Books, now_ms: int, batches_max: int = 1_000) -> int:
+    """File the alerts that have no case yet, at most `batches_max` batches. Return their number."""
+    filed_count = 0
+    for _ in range(batches_max):
+        model_alerts, last_position = await books.ask(_read_new_model_alerts)
+        if last_position is not None:
+            await books.database.write_durably(_store_model_alerts, model_alerts, last_position)
+        rows, customers = await books.ask(_read_unfiled_alerts)
+        if rows:
+            filed_count += await books.database.write_durably(
+                _file_alert_batch, books.keys, rows, customers, now_ms
+            )
+        elif last_position is None:
+            break
+    return filed_count
+
+
+async def run_filing(books: Books) -> None:
+    """File new alerts until cancelled, and write new access log heads to the service's log.
+
+    A head that is stored outside the database shows whether the access log was rewritten later.
+    """
+    logged_entries: dict[int, int] = {}
+    heads_query = select(HEADS).where(HEADS.c.entries > 0)
+    last_error = ""
+    while True:
+        await asyncio.sleep(INTERVAL_S)
+        try:
+            await file_alerts(books, unix_ms())
+            for row in await books.database.read(
+                lambda connection: connection.execute(heads_query).all()
+            ):
+                if logged_entries.get(row.institution) != row.entries:
+                    logged_entries[row.institution] = row.entries
+                    head = f"{row.entries}:{row.hash.hex()}"
+                    _log.info("access log head", institution=row.institution, head=head)
+            last_error = ""
+        except Refused:
+            continue  # no block is indexed yet, or a rebuild is in progress
+        except OperationalError as error:
+            if last_error != (last_error := str(error)):
+                _log.warning("new alerts could not be filed in cases", why=last_error)
+
+
+def find_open_case(connection: Connection, bank: int, accounts: Sequence[bytes]) -> Row[Any] | None:
+    """Return the newest open case of the customer who owns these accounts."""
+    customer_cases = select(CASES).where(CASES.c.account.in_(accounts), CASES.c.bank == bank)
+    query = customer_cases.where(CASES.c.closed_ms.is_(None)).order_by(CASES.c.number.desc())
+    return connection.execute(query.limit(1)).first()
+
+
+def _read_new_model_alerts(snapshot: ReadSnapshot) -> tuple[list[NewAlert], int | None]:
+    """Return the next high scores that their bank has not reviewed, and the last position read."""
+    last_position = snapshot.connection.scalar(
+        select(HEADS.c.model_position).where(HEADS.c.institution == OPERATOR)
+    )
+    position = NOTICES.c.position
+    rows = snapshot.connection.execute(
+        select(position, NOTICES.c.bank)
+        .where(
+            NOTICES.c.is_high == true(), position > (-1 if last_position is None else last_position)
+        )
+        .where(position <= last_position_in(snapshot.as_of.height))
+        .order_by(position)
+        .limit(BATCH_SIZE)
+    ).all()
+    alerts = []
+    for bank in sorted({row.bank for row in rows}):
+        positions = (decode_position(row.position) for row in rows if row.bank == bank)
+        alerts_by_position = load_fraud_alerts_at(
+            snapshot, Viewer("cases", participant=bank), positions
+        )
+        alerts += [
+            NewAlert(
+                AlertSource.MODEL,
+                bank,
+                str(ledger_position),
+                MODEL_TITLE,
+                alert.payment.time_ms,
+                alert.payment.payer.account,
+                AlertSide.OUTGOING,
+                ledger_position.position,
+                details=AlertDetails(
+                    alert.reasons, (("As unusual as", f"1 in {alert.one_in:,} ordinary payments"),)
+                ),
+            )
+            for ledger_position, alert in sorted(alerts_by_position.items())
+            if alert.verdict is None
+        ]
+    return alerts, rows[-1].position if rows else None
+
+
+def _store_model_alerts(
+    connection: Connection, alerts: Sequence[NewAlert], last_position: int
+) -> None:
+    stored_position = lock_head(connection, OPERATOR).model_position
+    raise_alerts(connection, (alert for alert in alerts if (alert.position or 0) > stored_position))
+    statement = update(HEADS).where(HEADS.c.institution == OPERATOR)
+    connection.execute(statement.values(model_position=max(stored_position, last_position)))
+
+
+def _read_unfiled_alerts(
+    snapshot: ReadSnapshot,
+) -> tuple[Sequence[Row[Any]], dict[bytes, tuple[bytes, ...]]]:
+    """Return the oldest alerts without a case, and the customer's accounts for each account."""
+    query = select(ALERTS).where(ALERTS.c.case_number.is_(None)).order_by(ALERTS.c.number)
+    rows = snapshot.connection.execute(query.limit(BATCH_SIZE)).all()
+    accounts = {row.account for row in rows if row.account is not None}
+    return rows, {account: list_customer_accounts(snapshot, account) for account in accounts}
+
+
+def _file_alert_batch(
+    connection: Connection,
+    vault: Vault,
+    rows: Sequence[Row[Any]],
+    customers: Mapping[bytes, Sequence[bytes]],
+    now_ms: int,
+) -> int:
+    for bank in sorted({row.bank for row in rows}):
+        lock_head(connection, bank)
+    number_filter = ALERTS.c.number.in_([row.number for row in rows])
+    query = select(ALERTS).where(number_filter, ALERTS.c.case_number.is_(None))
+    rows = connection.execute(query.order_by(ALERTS.c.number)).all()
+    person_by_account = dict(
+        zip(customers, lookup_account_owners(vault, list(customers)), strict=True)
+    )
+    for row in rows:
+        is_sanctions = row.source == AlertSource.SANCTIONS
+        deadline_ms = now_ms + (SANCTIONS_DEADLINE_MS if is_sanctions else DEADLINE_MS)
+        case = _find_case_with_capacity(connection, row, customers.get(row.account, ()))
+        if case is None:
+            person: PersonId = (
+                person_by_account.get(row.account) or row.person or vault.person(BANK_PERSON_MARK)
+            )
+            opened_event = NewEvent(EventKind.OPENED, now_ms, value=str(deadline_ms))
+            key = create_case(connection, vault, row.bank, (row.account, person), opened_event)
+        else:
+            key = CaseKey(row.bank, case.number)
+        statement = update(ALERTS).where(ALERTS.c.number == row.number)
+        connection.execute(statement.values(case_number=key.number))
+        alert_event = NewEvent(EventKind.ALERT, now_ms, alert=alert_id(row.key))
+        append_event(connection, vault, key, alert_event)
+        if is_sanctions and case is not None and deadline_ms < case.deadline_ms:
+            deadline_event = NewEvent(EventKind.DEADLINE, now_ms, value=str(deadline_ms))
+            append_event(connection, vault, key, deadline_event)
+    return len(rows)
+
+
+def _find_case_with_capacity(
+    connection: Connection, alert: Row[Any], accounts: Sequence[bytes]
+) -> Row[Any] | None:
+    """Return the open case for an alert. Alerts without an account are grouped by screened name."""
+    case = None
+    if accounts:
+        case = find_open_case(connection, alert.bank, accounts)
+    elif alert.person is not None:
+        case = connection.execute(
+            select(CASES)
+            .where(CASES.c.person == alert.person, CASES.c.bank == alert.bank)
+            .where(CASES.c.closed_ms.is_(None))
+            .order_by(CASES.c.number.desc())
+        ).first()
+    if case is None:
+        return None
+    count_query = select(func.count()).where(
+        ALERTS.c.case_number == case.number, ALERTS.c.bank == alert.bank
+    )
+    return case if (connection.scalar(count_query) or 0) < CASE_ALERTS_MAX else None

@@ -1,0 +1,237 @@
+"""The case list, the case page, and their forms and downloads."""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final
+
+from aiohttp import hdrs, web
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.api.query_parameters import parse_account_param, parse_int_param
+from tallystick.services.books.compliance.cases.actions import (
+    TEXT_MAX,
+    CaseAction,
+    CaseChange,
+    change_case,
+    open_case,
+)
+from tallystick.services.books.compliance.cases.blocked_amount_queries import (
+    BlockedAmount,
+    list_blocked_in_case,
+)
+from tallystick.services.books.compliance.cases.filing import file_alerts
+from tallystick.services.books.compliance.cases.filters import (
+    Period,
+    parse_case_number,
+    parse_case_query,
+    parse_enum_field,
+)
+from tallystick.services.books.compliance.cases.flow_diagram import build_flow_diagram
+from tallystick.services.books.compliance.cases.queries import STATES, list_cases, load_case_file
+from tallystick.services.books.compliance.cases.routes import send_case_export, send_case_sheet
+from tallystick.services.books.compliance.cases.views import (
+    EVENT_NAMES,
+    OUTCOME_NAMES,
+    SOURCE_NAMES,
+    CaseFile,
+    CaseOutcome,
+)
+from tallystick.services.books.database.officer import Officer, require_officer
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.web.formatting import Day
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.books.web.sessions import CSRF_COOKIE
+
+_FILTERS: Final = ("state", "source", "outcome", "owner", "account", "from", "to")
+_TEMPLATE_CONTEXT: Final = {
+    "outcomes": OUTCOME_NAMES,
+    "sources": SOURCE_NAMES,
+    "text_max": TEXT_MAX,
+}
+_INPUT_ERRORS: Final = (RejectReason.BAD_FIELD, RejectReason.BAD_REQUEST)
+
+
+async def show_cases_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render the bank's cases."""
+    return await _render_list_page(page_request, _require_officer(page_request))
+
+
+async def create_case(page_request: PageRequest) -> web.StreamResponse:
+    """Open a case from the form below the list."""
+    officer, form = _require_officer(page_request), await _read_form(page_request)
+    try:
+        account = parse_account_param(form.get("account", "").strip(), "The account")
+        number = await open_case(
+            page_request.pages.books, officer, account, form.get("text", ""), page_request.now_ms
+        )
+    except Refused as error:
+        if error.reason not in (*_INPUT_ERRORS, RejectReason.FOREIGN_ACCOUNT):
+            raise
+        return await _render_list_page(
+            page_request, officer, error.detail or "Your bank has no such account.", form
+        )
+    return _redirect_to_case(number)
+
+
+async def show_case_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render one case."""
+    return await _render_case_page(page_request, _require_officer(page_request))
+
+
+async def update_case(page_request: PageRequest) -> web.StreamResponse:
+    """Apply one of the case page's forms. On an error, show the page again with what was typed."""
+    officer, form = _require_officer(page_request), await _read_form(page_request)
+    number = parse_case_number(page_request.request.match_info["number"])
+    try:
+        case_change = _parse_case_change(page_request, officer, form)
+        await change_case(
+            page_request.pages.books, officer, number, case_change, page_request.now_ms
+        )
+    except Refused as error:
+        if error.reason not in _INPUT_ERRORS:
+            raise
+        return await _render_case_page(page_request, officer, error.detail, form)
+    if case_change.alert:
+        _, blocked = await page_request.ask(_load_case, officer, number)
+        if any(amount.step != "review" for amount in blocked):
+            return web.Response(status=303, headers={hdrs.LOCATION: f"/cases/{number}/blocked"})
+    return _redirect_to_case(number)
+
+
+async def download_case(page_request: PageRequest) -> web.StreamResponse:
+    """Send a case as a ZIP archive."""
+    return await send_case_export(page_request.request, _require_officer(page_request))
+
+
+async def download_spreadsheet(page_request: PageRequest) -> web.StreamResponse:
+    """Send the bank's alerts or decisions of the selected days."""
+    return await send_case_sheet(
+        page_request.request, _require_officer(page_request), parse_selected_period(page_request)
+    )
+
+
+def get_nonempty_fields(page_request: PageRequest, *names: str) -> dict[str, str]:
+    """Return those of the named query parameters that are not empty."""
+    return {name: text for name in names if (text := page_request.field(name))}
+
+
+def parse_selected_period(page_request: PageRequest) -> Period:
+    """Return the period of the date fields `from` and `to`, including both days."""
+    first, last = (_parse_day(page_request, page_request.field(name)) for name in ("from", "to"))
+    return None if first is None else first.from_ms, None if last is None else last.to_ms
+
+
+async def _render_list_page(
+    page_request: PageRequest,
+    officer: Officer,
+    error_message: str = "",
+    form_values: Mapping[str, str] | None = None,
+) -> web.Response:
+    fields = get_nonempty_fields(page_request, *_FILTERS)
+    query = parse_case_query(
+        fields | get_nonempty_fields(page_request, "cursor"), parse_selected_period(page_request)
+    )
+    await file_alerts(page_request.pages.books, page_request.now_ms, batches_max=1)
+    page = await page_request.ask(
+        lambda snapshot, _: list_cases(snapshot, officer, query, page_request.now_ms)
+    )
+    query_string = page_request.request.query_string
+    await page_request.pages.recorder.view(
+        page_request.viewer, "/cases", query_string, page_request.now_ms
+    )
+    return page_request.page(
+        "cases.html",
+        page.as_of,
+        400 if error_message else 200,
+        page=page,
+        wanted=query,
+        fields=fields,
+        states=STATES,
+        officer=officer,
+        at_ms=page_request.now_ms,
+        fault=error_message,
+        typed=form_values or {},
+        **_TEMPLATE_CONTEXT,
+    )
+
+
+async def _render_case_page(
+    page_request: PageRequest,
+    officer: Officer,
+    error_message: str = "",
+    form_values: Mapping[str, str] | None = None,
+) -> web.Response:
+    number = parse_case_number(page_request.request.match_info["number"])
+    case, blocked = await page_request.ask(_load_case, officer, number)
+    await page_request.pages.recorder.view(
+        page_request.viewer, f"/cases/{number}", "", page_request.now_ms
+    )
+    return page_request.page(
+        "case_file.html",
+        case.as_of,
+        400 if error_message else 200,
+        case=case,
+        blocked=blocked,
+        diagrams=[(flow, build_flow_diagram(flow)) for flow in case.flow.assets],
+        titles={alert.id: alert.title for alert in case.alerts},
+        events=EVENT_NAMES,
+        officer=officer,
+        at_ms=page_request.now_ms,
+        fault=error_message,
+        typed=form_values or {},
+        **_TEMPLATE_CONTEXT,
+    )
+
+
+def _load_case(
+    snapshot: ReadSnapshot, viewer: Viewer, officer: Officer, number: int
+) -> tuple[CaseFile, list[BlockedAmount]]:
+    case = load_case_file(snapshot, officer, number)
+    return case, list_blocked_in_case(snapshot, viewer, case)
+
+
+def _parse_case_change(
+    page_request: PageRequest, officer: Officer, form: Mapping[str, str]
+) -> CaseChange:
+    action = parse_enum_field(CaseAction, form, "action")
+    if action is None:
+        raise Refused(RejectReason.BAD_REQUEST, "The form does not say what to do with the case.")
+    case_change = CaseChange(
+        action,
+        text=form.get("text", ""),
+        owner=officer.name if form.get("me") else form.get("owner", ""),
+        outcome=parse_enum_field(CaseOutcome, form, "outcome"),
+        alert=form.get("alert", ""),
+        version=parse_int_param(form["version"], "version") if "version" in form else None,
+    )
+    day = _parse_day(page_request, form.get("deadline", "").strip())
+    return case_change if day is None else replace(case_change, deadline_ms=day.to_ms - 1)
+
+
+def _parse_day(page_request: PageRequest, text: str) -> Day | None:
+    day = page_request.pages.zone.parse_day(text)
+    if text and day is None:
+        raise Refused(
+            RejectReason.BAD_REQUEST, f"{text!r} is not a valid date. Use the format 2026-12-23."
+        )
+    return day
+
+
+async def _read_form(page_request: PageRequest) -> dict[str, str]:
+    posted = await page_request.request.post()
+    form = {name: value for name, value in posted.items() if isinstance(value, str)}
+    if not page_request.pages.sessions.is_csrf_token_valid(
+        page_request.request.cookies.get(CSRF_COOKIE, ""), form.get("mark", "")
+    ):
+        raise Refused(RejectReason.FORBIDDEN, "This form did not come from this site.")
+    return form
+
+
+def _require_officer(page_request: PageRequest) -> Officer:
+    return require_officer(page_request.viewer, compliance=page_request.identity.compliance)
+
+
+def _redirect_to_case(number: int) -> web.Response:
+    return web.Response(status=303, headers={hdrs.LOCATION: f"/cases/{number}"})

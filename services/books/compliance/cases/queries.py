@@ -1,0 +1,365 @@
+"""Queries for one bank's cases, alerts and decisions.
+
+A case is never a field of a payment or an account, so no stream, webhook, cache or statement can
+include it.
+"""
+
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from sqlalchemy import ColumnElement, Connection, Row, Select, func, or_, select, tuple_
+
+from tallystick.network.wire.errors import Refused, require_present
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.compliance.alerts.store import (
+    AlertDetails,
+    AlertSide,
+    AlertSource,
+    alert_id,
+    decrypt_alert_details,
+)
+from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.cases.money_flow import compute_money_flow
+from tallystick.services.books.compliance.cases.store import (
+    CaseKey,
+    EventKind,
+    decrypt_event_texts,
+    strip_salt,
+)
+from tallystick.services.books.compliance.cases.views import (
+    AlertCount,
+    AlertView,
+    CaseEvent,
+    CaseFile,
+    CaseList,
+    CaseOutcome,
+    CaseSummary,
+    CustomerAccount,
+)
+from tallystick.services.books.compliance.holds.queries import load_payments_at
+from tallystick.services.books.compliance.screening.hits import HitState, load_hits
+from tallystick.services.books.database.officer import Officer
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.store.case_tables import CASE_EVENTS, CASES
+from tallystick.services.books.database.tables import id_suffix
+from tallystick.services.books.database.view_models import Party
+from tallystick.services.books.queries.account_history import read_balances
+from tallystick.services.books.queries.filters import LIMIT_MAX
+from tallystick.services.books.queries.name_lookup import parties_by_account
+from tallystick.services.books.queries.payee_names import attach_payee_names
+from tallystick.services.personal_data.authors import format_pseudonym, resolve_pseudonyms
+from tallystick.services.personal_data.identifiers import USER
+from tallystick.services.personal_data.vault import Vault
+
+CASE_ALERTS_MAX: Final = 1_000
+"""Maximum number of alerts per case. Further alerts of the customer start a new case."""
+ACCOUNTS_MAX: Final = 100
+"""Maximum number of a customer's accounts that a case shows."""
+RELATED_MAX: Final = 20
+"""Maximum number of the customer's other cases, and of their alerts, that a case shows."""
+FLOW_LOOKBACK_MS: Final = 30 * 86_400_000
+"""How long before the first alert the money flow begins."""
+UNASSIGNED: Final = "-"
+"""The value of the owner filter that selects unassigned cases."""
+STATES: Final = ("open", "overdue", "closed", "all")
+
+_CURSOR_PATTERN: Final = re.compile(r"([0-9]{1,15})-([0-9]{1,15})")
+_ERASED_DETAILS: Final = AlertDetails(reasons=("The details of this alert have been erased.",))
+
+
+@dataclass(frozen=True, slots=True)
+class CaseQuery:
+    """Filters and paging for cases. Open cases are sorted by deadline, and others newest first."""
+
+    state: str = "open"
+    source: AlertSource | None = None
+    outcome: CaseOutcome | None = None
+    owner: str = ""
+    """A user name, or `UNASSIGNED`."""
+    account: bytes | None = None
+    """Any account of the customer."""
+    from_ms: int | None = None
+    to_ms: int | None = None
+    """Exclusive upper bound on the time at which the case was opened."""
+    cursor: str = ""
+    limit: int = 50
+
+
+def list_customer_accounts(snapshot: ReadSnapshot, account: bytes) -> tuple[bytes, ...]:
+    """Return the given account and its customer's other accounts at the same bank."""
+    links = snapshot.tables.controls.customers.c
+    link_rows = snapshot.connection.execute(
+        select(links.bank, links.customer).filter_by(account=account)
+    )
+    if (link := link_rows.first()) is None:
+        return (account,)
+    linked_accounts = select(links.account).filter_by(bank=link.bank, customer=link.customer)
+    other_accounts = linked_accounts.where(links.account != account).order_by(
+        links.position, links.account
+    )
+    return account, *snapshot.connection.scalars(other_accounts)
+
+
+def list_cases(snapshot: ReadSnapshot, officer: Officer, query: CaseQuery, now_ms: int) -> CaseList:
+    """Return one page of the bank's cases. Raises `Refused(BAD_REQUEST)` for an invalid query."""
+    if not 1 <= query.limit <= LIMIT_MAX:
+        raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {LIMIT_MAX}.")
+    cases, by_deadline = CASES.c, query.state in ("open", "overdue")
+    statement = select(CASES).where(
+        cases.bank == officer.bank, *_build_filter_conditions(snapshot, query, now_ms)
+    )
+    total = snapshot.connection.scalar(statement.with_only_columns(func.count(cases.number))) or 0
+    if query.cursor:
+        if (cursor := _CURSOR_PATTERN.fullmatch(query.cursor)) is None:
+            raise Refused(
+                RejectReason.BAD_REQUEST, "Invalid cursor. Use the value of `next` from a page."
+            )
+        deadline_ms, number = map(int, cursor.groups())
+        after_cursor = or_(
+            cases.deadline_ms > deadline_ms,
+            (cases.deadline_ms == deadline_ms) & (cases.number > number),
+        )
+        statement = statement.where(after_cursor if by_deadline else cases.number < number)
+    order = (cases.deadline_ms, cases.number) if by_deadline else (cases.number.desc(),)
+    rows = snapshot.connection.execute(statement.order_by(*order).limit(query.limit + 1)).all()
+    page = rows[: query.limit]
+    next_cursor = f"{page[-1].deadline_ms}-{page[-1].number}" if len(rows) > len(page) else None
+    return CaseList(
+        build_case_summaries(snapshot, officer, page), total, next_cursor, snapshot.as_of
+    )
+
+
+def require_case(connection: Connection, key: CaseKey) -> Row[Any]:
+    """Return a case's row, or raise `Refused(NOT_FOUND)`."""
+    row = connection.execute(select(CASES).where(key.matches())).first()
+    if row is None:
+        raise Refused(RejectReason.NOT_FOUND, f"Your bank has no case {key.number}.")
+    return row
+
+
+def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> CaseFile:
+    """Return one of the bank's cases in full, or raise `Refused(NOT_FOUND)`."""
+    key, connection = CaseKey(officer.bank, number), snapshot.connection
+    case = require_case(connection, key)
+    bank_alerts = select(ALERTS).where(ALERTS.c.bank == key.bank).order_by(ALERTS.c.number.desc())
+    rows = connection.execute(bank_alerts.where(ALERTS.c.case_number == number)).all()
+    alerts = sorted(
+        build_alert_views(snapshot, officer, rows),
+        key=lambda alert: (alert.hit_state != "open", -alert.raised_ms),
+    )
+    accounts = [alert.account for alert in alerts if alert.account is not None]
+    if case.account is not None:
+        accounts = [case.account, *accounts, *list_customer_accounts(snapshot, case.account)]
+    accounts = list(dict.fromkeys(accounts))[:ACCOUNTS_MAX]
+    same_customer = CASES.c.account.in_(accounts) if accounts else CASES.c.person == case.person
+    other_cases = connection.execute(
+        select(CASES)
+        .where(CASES.c.bank == key.bank, CASES.c.number != number, same_customer)
+        .order_by(CASES.c.number.desc())
+        .limit(RELATED_MAX)
+    ).all()
+    other_case_alerts = bank_alerts.where(
+        ALERTS.c.case_number.in_([row.number for row in other_cases])
+    )
+    earlier_alert_rows = connection.execute(other_case_alerts.limit(RELATED_MAX)).all()
+    started_ms = min([case.opened_ms, *(alert.raised_ms for alert in alerts)])
+    period_ms = (
+        max(0, started_ms - FLOW_LOOKBACK_MS),
+        case.closed_ms or max(snapshot.as_of.time_ms, started_ms),
+    )
+    alerted_positions = {
+        alert_payment.place.position
+        for alert in alerts
+        for alert_payment in (alert.payment, alert.ended)
+        if alert_payment
+    }
+    events = connection.execute(select_events().where(key.events()).order_by(CASE_EVENTS.c.number))
+    return CaseFile(
+        summary=build_case_summaries(snapshot, officer, [case])[0],
+        accounts=tuple(
+            CustomerAccount(party, read_balances(snapshot, officer.viewer, party.account))
+            for party in _load_parties(snapshot, officer, accounts).values()
+            if party.participant == officer.bank
+        ),
+        alerts=tuple(alerts),
+        other_cases=build_case_summaries(snapshot, officer, other_cases),
+        earlier_alerts=build_alert_views(snapshot, officer, earlier_alert_rows),
+        history=build_event_views(snapshot, events.all()),
+        flow=compute_money_flow(snapshot, officer.viewer, accounts, period_ms, alerted_positions),
+        as_of=snapshot.as_of,
+    )
+
+
+def build_case_summaries(
+    snapshot: ReadSnapshot, officer: Officer, rows: Sequence[Row[Any]]
+) -> tuple[CaseSummary, ...]:
+    """Convert rows of `CASES` into summaries."""
+    group = ALERTS.c.case_number, ALERTS.c.source, ALERTS.c.title
+    counts = defaultdict(list)
+    for number, source, title, alert_count in snapshot.connection.execute(
+        select(*group, func.count())
+        .where(ALERTS.c.bank == officer.bank, group[0].in_([row.number for row in rows]))
+        .group_by(*group)
+        .order_by(ALERTS.c.source.desc(), func.count().desc(), ALERTS.c.title)
+    ):
+        counts[number].append(AlertCount(AlertSource(source), title, alert_count))
+    parties_by_id = _load_parties(snapshot, officer, [row.account for row in rows if row.account])
+    names = resolve_pseudonyms(snapshot.vault, (row.owner for row in rows if row.owner))
+    return tuple(
+        CaseSummary(
+            number=row.number,
+            customer=parties_by_id.get(row.account),
+            opened_ms=row.opened_ms,
+            version=row.version,
+            owner=names.get(row.owner),
+            deadline_ms=row.deadline_ms,
+            outcome=None if row.outcome is None else CaseOutcome(row.outcome),
+            closed_ms=row.closed_ms,
+            counts=tuple(counts[row.number]),
+        )
+        for row in rows
+    )
+
+
+def build_alert_views(
+    snapshot: ReadSnapshot, officer: Officer, rows: Sequence[Row[Any]]
+) -> tuple[AlertView, ...]:
+    """Convert rows of `ALERTS` into alerts with their payments."""
+    positions = [_find_payment_position(snapshot, row) for row in rows]
+    payments = load_payments_at(
+        snapshot, officer.viewer, {position for position in positions if position is not None}
+    )
+    end_positions = {
+        position: payment.waited.ended.position
+        for position, payment in payments.items()
+        if payment.waited and payment.waited.ended
+    }
+    final_payments = load_payments_at(snapshot, officer.viewer, set(end_positions.values()))
+    vault = require_present(snapshot.vault, "cases require the vault")
+    alert_details = [
+        stored_details or _ERASED_DETAILS for stored_details in decrypt_alert_details(vault, rows)
+    ]
+    states = load_hit_states(snapshot.connection, vault, officer.bank, alert_details)
+    return tuple(
+        AlertView(
+            id=alert_id(row.key),
+            case_number=row.case_number,
+            source=AlertSource(row.source),
+            title=row.title,
+            raised_ms=row.raised_ms,
+            account=row.account,
+            side=None if row.side is None else AlertSide(row.side),
+            details=details,
+            payment=None if position is None else payments.get(position),
+            ended=None if position is None else final_payments.get(end_positions.get(position, -1)),
+            hit_state=states.get(details.hit),
+        )
+        for row, position, details in zip(rows, positions, alert_details, strict=True)
+    )
+
+
+def load_hit_states(
+    connection: Connection, vault: Vault, bank: int, alerts: Iterable[AlertDetails]
+) -> dict[str, HitState]:
+    """Return the state of these alerts' sanctions hits by hit id, omitting erased hits."""
+    ids = {bytes.fromhex(details.hit) for details in alerts if details.hit}
+    return {hit.id.hex(): hit.state for hit in load_hits(connection, vault, bank, ids)}
+
+
+def select_events() -> Select[Any]:
+    """Return a query for event rows together with the person whose key encrypts them."""
+    join_condition = tuple_(CASES.c.bank, CASES.c.number) == tuple_(
+        CASE_EVENTS.c.bank, CASE_EVENTS.c.case_number
+    )
+    return select(CASE_EVENTS, CASES.c.person, CASES.c.account).join(CASES, join_condition)
+
+
+def build_event_views(snapshot: ReadSnapshot, rows: Sequence[Row[Any]]) -> tuple[CaseEvent, ...]:
+    """Decrypt the rows of `select_events`, and replace pseudonyms with user names."""
+    vault = require_present(snapshot.vault, "cases require the vault")
+    names = resolve_pseudonyms(
+        vault,
+        (stored_name for row in rows for stored_name in (row.author, row.value) if stored_name),
+    )
+    return tuple(
+        CaseEvent(
+            case_number=row.case_number,
+            number=row.number,
+            kind=EventKind(row.kind),
+            time_ms=row.time_ms,
+            author=names.get(row.author),
+            value=names.get(row.value, ""),
+            alert=row.alert,
+            text=strip_salt(salted_text),
+        )
+        for row, salted_text in zip(rows, decrypt_event_texts(vault, rows), strict=True)
+    )
+
+
+def find_pseudonyms(vault: Vault | None, user: str) -> list[str]:
+    """Return the pseudonyms under which a user name may be stored."""
+    return (
+        []
+        if vault is None
+        else [format_pseudonym(person_id) for person_id in vault.found(USER + user)]
+    )
+
+
+def _build_filter_conditions(
+    snapshot: ReadSnapshot, query: CaseQuery, now_ms: int
+) -> list[ColumnElement[bool]]:
+    cases = CASES.c
+    state_conditions: dict[str, list[ColumnElement[bool]]] = {
+        "open": [cases.closed_ms.is_(None)],
+        "overdue": [cases.closed_ms.is_(None), cases.deadline_ms < now_ms],
+        "closed": [cases.closed_ms.is_not(None)],
+        "all": [],
+    }
+    if query.state not in state_conditions:
+        raise Refused(RejectReason.BAD_REQUEST, f"state must be one of {', '.join(STATES)}.")
+    conditions = state_conditions[query.state]
+    alerts = select(ALERTS.c.case_number).where(ALERTS.c.bank == cases.bank)
+    alerts = alerts.where(ALERTS.c.case_number == cases.number)
+    if query.source is not None:
+        conditions.append(alerts.where(ALERTS.c.source == query.source.value).exists())
+    if query.outcome is not None:
+        conditions.append(cases.outcome == query.outcome.value)
+    if query.owner == UNASSIGNED:
+        conditions.append(cases.owner.is_(None))
+    elif query.owner:
+        conditions.append(cases.owner.in_(find_pseudonyms(snapshot.vault, query.owner)))
+    if query.account is not None:
+        conditions.append(cases.account.in_(list_customer_accounts(snapshot, query.account)))
+    if query.from_ms is not None:
+        conditions.append(cases.opened_ms >= query.from_ms)
+    if query.to_ms is not None:
+        conditions.append(cases.opened_ms < query.to_ms)
+    return conditions
+
+
+def _load_parties(
+    snapshot: ReadSnapshot, officer: Officer, accounts: Sequence[bytes]
+) -> dict[bytes, Party]:
+    """Return these accounts in order, with the names from the bank's directory."""
+    known_parties = parties_by_account(snapshot, accounts)
+    parties_by_index = {
+        index: known_parties.get(account, Party(account, None, ""))
+        for index, account in enumerate(accounts)
+    }
+    return {
+        party.account: party
+        for party in attach_payee_names(snapshot, officer.viewer, parties_by_index).values()
+    }
+
+
+def _find_payment_position(snapshot: ReadSnapshot, row: Row[Any]) -> int | None:
+    """Return the position of an alert's payment. It is found by digest if the alert came first."""
+    if row.position is not None or row.digest is None:
+        position: int | None = row.position
+        return position
+    payments = snapshot.tables.payments.c
+    query = select(payments.position).where(payments.digest_end == id_suffix(row.digest))
+    return min(snapshot.connection.scalars(query), default=None)

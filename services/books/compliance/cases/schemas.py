@@ -1,0 +1,170 @@
+"""Pydantic models of the case routes. `documents` builds the responses."""
+
+from typing import Annotated, Literal
+
+from pydantic import Field, StrictInt
+
+from tallystick.server.http.schemas import Hex
+from tallystick.services.books.api.schemas import AsOf, Minor, Model, Payment
+from tallystick.services.books.compliance.alerts.store import AlertSide, AlertSource
+from tallystick.services.books.compliance.cases.actions import CaseAction
+from tallystick.services.books.compliance.cases.store import EventKind
+from tallystick.services.books.compliance.cases.views import CaseOutcome
+
+_Number = Annotated[StrictInt, Field(ge=0, lt=2**53)]
+
+
+class CaseAlertCount(Model):
+    """The number of a case's alerts that one rule, list or model raised."""
+
+    source: AlertSource
+    title: str
+    alerts: int
+
+
+class CaseSummary(Model):
+    """The current state of a compliance case."""
+
+    number: int
+    account: Hex | None
+    """The account with which the case began. Null for a screened name without an account."""
+    opened_ms: int
+    version: int
+    """The number of the last event in its history."""
+    owner: str | None
+    deadline_ms: int
+    outcome: CaseOutcome | None
+    """Null while the case is open."""
+    closed_ms: int | None
+    counts: list[CaseAlertCount]
+
+
+class PageOfCaseSummaries(Model):
+    """One page of cases. Open cases are sorted by deadline, and other lists newest first."""
+
+    cases: list[CaseSummary]
+    total: int
+    next: str | None
+    """Pass this as `cursor` to get the next page."""
+    as_of: AsOf
+
+
+class CaseAlertFact(Model):
+    """A labelled value that explains an alert."""
+
+    label: str
+    value: str
+
+
+class CaseAlert(Model):
+    """An alert from the fraud model, a monitoring rule or sanctions screening."""
+
+    id: str
+    source: AlertSource
+    title: str
+    raised_ms: int
+    account: Hex | None
+    side: AlertSide | None
+    reasons: list[str]
+    facts: list[CaseAlertFact]
+    screened_name: str | None
+    hit: Hex | None
+    """The id of the sanctions hit. Each payment that a hit stops raises another alert."""
+    hit_state: Literal["open", "cleared", "confirmed"] | None
+    payment: Payment | None
+    ended: Payment | None
+    """The final outcome, if the payment was held and the hold has ended."""
+
+
+class CaseEvent(Model):
+    """An entry of a case's history."""
+
+    number: int
+    kind: EventKind
+    time_ms: int
+    author: str | None
+    """Null if the service caused the event."""
+    value: str
+    """The new owner, the deadline in Unix milliseconds, or the outcome."""
+    alert: str
+    text: str
+
+
+class CaseCounterparty(Model):
+    """The settled payments with one counterparty, in one direction."""
+
+    account: Hex | None
+    """Null for issuances, and for a group of several accounts."""
+    accounts: int
+    total_minor: Minor
+    payments: int
+    has_alert: bool
+
+
+class CaseAssetFlow(Model):
+    """The customer's settled payments in one asset."""
+
+    asset: str
+    exponent: int
+    received: list[CaseCounterparty]
+    sent: list[CaseCounterparty]
+    internal_minor: Minor
+    """The total moved between the customer's own accounts."""
+
+
+class CaseMoneyFlow(Model):
+    """The customer's settled payments, from 30 days before the first alert."""
+
+    from_ms: int
+    to_ms: int
+    is_partial: bool
+    """Whether only the newest 5,000 entries were summed."""
+    assets: list[CaseAssetFlow]
+
+
+class CaseFile(CaseSummary):
+    """A case with its alerts, history and money flow."""
+
+    accounts: list[Hex]
+    alerts: list[CaseAlert]
+    other_cases: list[CaseSummary]
+    history: list[CaseEvent]
+    flow: CaseMoneyFlow
+    as_of: AsOf
+
+
+class NewCase(Model):
+    """A request to open a case without an alert."""
+
+    account: str
+    reason: str
+
+
+class NewCaseEvent(Model):
+    """A change to a case."""
+
+    action: CaseAction
+    text: str = ""
+    """The note or the reason, up to 4,000 characters. Required except for `assign`."""
+    owner: str = ""
+    """For `assign`: the subject of the new owner's token. Empty leaves the case unassigned."""
+    deadline_ms: _Number | None = None
+    """For `set_deadline`."""
+    outcome: CaseOutcome | None = None
+    """For `decide`."""
+    alert: str = ""
+    """For `clear_hit` and `confirm_hit`: the id of the alert."""
+    version: _Number | None = None
+    """For `decide`: the version that you read. The request fails if an alert was added since."""
+
+
+class OpenedCase(Model):
+    """The number of a new case, or of the customer's case that was already open."""
+
+    number: int
+
+
+class CaseVersion(Model):
+    """The version of a case after a change."""
+
+    version: int

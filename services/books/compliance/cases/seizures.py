@@ -1,0 +1,181 @@
+"""Plans the seizure of a confirmed hit's amount, and tracks its two signatures.
+
+The cosigner endorses one exact transaction, so its fields are stored in the case's history before
+either reviewer signs. The ledger shows which signatures exist. Any officer can therefore continue.
+"""
+
+import asyncio
+from base64 import b64decode, b64encode
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import Final, NamedTuple, NoReturn
+
+from msgspec import msgpack
+from sqlalchemy import Connection, select
+
+from tallystick.contracts.aml.profile import STOPS_DEBITS
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.eip712 import Digester, Domain
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.genesis import chain_of, genesis_hash
+from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Seize
+from tallystick.services.books.compliance.cases.blocked_amount_queries import BlockedAmount
+from tallystick.services.books.compliance.cases.queries import require_case
+from tallystick.services.books.compliance.cases.store import (
+    CaseKey,
+    EventKind,
+    NewEvent,
+    append_event,
+)
+from tallystick.services.books.compliance.holds.queries import load_payments_at
+from tallystick.services.books.compliance.restrictions.customers import find_customer
+from tallystick.services.books.compliance.restrictions.queries import list_active_restrictions
+from tallystick.services.books.database.officer import Officer
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.store.access_log import lock_head
+from tallystick.services.books.database.store.case_tables import CASE_EVENTS
+from tallystick.services.books.database.view_models import KnownPayment
+from tallystick.services.books.index.projection.controls import find_binding_orders_position
+from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
+from tallystick.services.books.queries.name_lookup import parties_by_account
+from tallystick.services.books.queries.payment_lookup import find_positions_by_id
+from tallystick.services.books.queries.rejection_advice import format_money
+from tallystick.services.books.queries.versions import ControlQuery
+from tallystick.services.personal_data.authors import pseudonymize_subject
+
+_REFERENCE_BYTES: Final = 16
+"""How much of the restriction's reference a plan stores. An event's value has 160 characters."""
+
+
+class SeizureAccounts(NamedTuple):
+    """The accounts that an officer chooses for a seizure."""
+
+    sender: bytes
+    cosigner: bytes
+    creditor: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedSeizure:
+    """An unsigned seizure, and its progress on the ledger."""
+
+    transaction: Seize
+    digest: TxDigest
+    is_endorsed: bool
+    failure: str
+    """Why this plan can no longer settle, or "" if it can."""
+
+
+async def plan_seizure(
+    books: Books,
+    officer: Officer,
+    number: int,
+    blocked: BlockedAmount,
+    accounts: SeizureAccounts,
+    now_ms: int,
+) -> None:
+    """Add a seizure to a case's history. Raises `Refused(BAD_FIELD)` if it could not settle."""
+    await books.ask(_check_accounts, officer, blocked, accounts)
+    key, restriction, asset = CaseKey(officer.bank, number), blocked.restriction, blocked.asset
+    until_ms = now_ms + books.genesis.parameters.max_validity_ms // 2
+    fields = restriction.reference[:_REFERENCE_BYTES], *accounts, restriction.amount_minor, until_ms
+    text = (
+        f"{format_money(restriction.amount_minor, asset.exponent)} {asset.code} from account "
+        f"{blocked.account.hex()} into account {accounts.creditor.hex()}."
+    )
+    author = await asyncio.to_thread(pseudonymize_subject, books.keys, officer.name)
+    value = b64encode(msgpack.encode((*fields, asset.code))).decode()
+
+    def write_event(connection: Connection) -> None:
+        lock_head(connection, key.bank)
+        require_case(connection, key)
+        event = NewEvent(EventKind.SEIZURE, now_ms, author, value, text=text)
+        append_event(connection, books.keys, key, event)
+
+    await books.database.write_durably(write_event)
+
+
+def get_planned_seizure(
+    snapshot: ReadSnapshot, officer: Officer, number: int, blocked: BlockedAmount, now_ms: int
+) -> PlannedSeizure | None:
+    """Return a case's latest plan to seize a blocked amount, if it has one."""
+    seize = _load_latest_plan(snapshot, CaseKey(officer.bank, number), blocked)
+    if seize is None:
+        return None
+    digest = Digester(Domain(seize.chain, genesis_hash(snapshot.genesis))).digest(seize)
+    endorsements = _find_sent_transactions(snapshot, officer, seize.cosigner, digest)
+    failure = ""
+    if seize.amount_minor != blocked.restriction.amount_minor:
+        failure = "The blocked amount has changed since the seizure was prepared."
+    elif seize.valid_until_ms <= now_ms:
+        failure = "The prepared seizure has expired."
+    for payment in (
+        *endorsements,
+        *_find_sent_transactions(snapshot, officer, seize.account, seize.id),
+    ):
+        if payment.reason is not None and payment.reason is not RejectReason.ID_TAKEN:
+            failure = f"The ledger rejected a signature. {payment.reason.sentence}"
+    is_endorsed = any(endorsement.status is Status.SETTLED for endorsement in endorsements)
+    return PlannedSeizure(seize, digest, is_endorsed, failure)
+
+
+def _load_latest_plan(snapshot: ReadSnapshot, key: CaseKey, blocked: BlockedAmount) -> Seize | None:
+    events, reference = CASE_EVENTS.c, blocked.restriction.reference
+    query = select(events.value).where(key.events(), events.kind == EventKind.SEIZURE.value)
+    for value in snapshot.connection.scalars(query.order_by(events.number.desc())).all():
+        prefix, sender, cosigner, creditor, amount_minor, until_ms, *rest = msgpack.decode(
+            b64decode(value)
+        )
+        # Older plans name no asset. They date from when a reference could block only one.
+        if reference.startswith(prefix) and rest in ([], [blocked.asset.code]):
+            id_, chain = sha256(value.encode()).digest(), chain_of(genesis_hash(snapshot.genesis))
+            envelope = (
+                chain,
+                snapshot.genesis.lane,
+                AccountId(sender),
+                PaymentId(id_),
+                until_ms,
+                ZERO,
+            )
+            transfer_fields = AccountId(blocked.account), creditor, blocked.asset.code, amount_minor
+            return Seize(*envelope, *transfer_fields, False, reference, cosigner)
+    return None
+
+
+def _find_sent_transactions(
+    snapshot: ReadSnapshot, officer: Officer, sender: bytes, id_: bytes
+) -> list[KnownPayment]:
+    positions = find_positions_by_id(snapshot, officer.viewer, PaymentQuery(id=id_))
+    payments = load_payments_at(snapshot, officer.viewer, positions).values()
+    return [payment for payment in payments if payment.payer.account == sender]
+
+
+def _check_accounts(
+    snapshot: ReadSnapshot, officer: Officer, blocked: BlockedAmount, accounts: SeizureAccounts
+) -> None:
+    parties = parties_by_account(snapshot, accounts)
+    for account in accounts:
+        if account not in parties or parties[account].participant != officer.bank:
+            _raise_bad_field(f"Your bank has no account {account.hex()}.")
+    if accounts.sender == accounts.cosigner:
+        _raise_bad_field("A seizure needs two reviewers. Choose another account as the cosigner.")
+    query = ControlQuery(account=accounts.creditor, limit=LIMIT_MAX)
+    restrictions = list_active_restrictions(snapshot, officer.viewer, query).lines
+    if accounts.creditor == blocked.account:
+        _raise_bad_field("The blocked account must differ from the customer's account.")
+    if not any(restriction.flags & STOPS_DEBITS for restriction in restrictions):
+        _raise_bad_field(
+            "The blocked account's debits are not stopped. Stop them on its controls page."
+        )
+    is_binding = find_binding_orders_position(snapshot.connection, snapshot.tables) is not None
+    if is_binding and find_customer(snapshot, officer.viewer, accounts.creditor) is not None:
+        _raise_bad_field(
+            "That account is linked to a customer. Choose one of your bank's own accounts."
+        )
+
+
+def _raise_bad_field(message: str) -> NoReturn:
+    raise Refused(RejectReason.BAD_FIELD, message)

@@ -1,0 +1,189 @@
+"""Result types of the case queries, and the display names of their values."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+from tallystick.services.books.compliance.alerts.store import AlertDetails, AlertSide, AlertSource
+from tallystick.services.books.compliance.cases.store import EventKind
+from tallystick.services.books.compliance.screening.hits import HitState
+from tallystick.services.books.database.view_models import AsOf, Asset, Balance, KnownPayment, Party
+
+
+class CaseOutcome(StrEnum):
+    """The decision that closes a case."""
+
+    NOT_SUSPICIOUS = "not_suspicious"
+    MONITOR = "monitor"
+    FRAUD = "fraud"
+    REPORTED = "reported"
+
+
+OUTCOME_NAMES: Final[Mapping[str, str]] = {
+    CaseOutcome.NOT_SUSPICIOUS: "Not suspicious",
+    CaseOutcome.MONITOR: "Keep monitoring",
+    CaseOutcome.FRAUD: "Fraud confirmed",
+    CaseOutcome.REPORTED: "Reported to the authorities",
+}
+SOURCE_NAMES: Final[Mapping[str, str]] = {
+    AlertSource.MODEL: "Fraud model",
+    AlertSource.RULE: "Monitoring rule",
+    AlertSource.SANCTIONS: "Sanctions",
+}
+EVENT_NAMES: Final[Mapping[str, str]] = {
+    EventKind.OPENED: "Case opened",
+    EventKind.ALERT: "Alert added",
+    EventKind.NOTE: "Note",
+    EventKind.ASSIGNED: "Owner changed",
+    EventKind.DEADLINE: "Deadline changed",
+    EventKind.DECIDED: "Case closed",
+    EventKind.REOPENED: "Case reopened",
+    EventKind.HIT_CLEARED: "Sanctions hit cleared",
+    EventKind.HIT_CONFIRMED: "Sanctions hit confirmed",
+    EventKind.SEIZURE: "Seizure prepared",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class AlertCount:
+    """The number of a case's alerts that one rule, list or model raised."""
+
+    source: AlertSource
+    title: str
+    alerts: int
+
+
+@dataclass(frozen=True, slots=True)
+class CaseSummary:
+    """The current state of a case."""
+
+    number: int
+    customer: Party | None
+    """The account with which the case began, or None for a screened name without an account."""
+    opened_ms: int
+    version: int
+    """The number of the last event in its history."""
+    owner: str | None
+    deadline_ms: int
+    outcome: CaseOutcome | None
+    closed_ms: int | None
+    counts: tuple[AlertCount, ...]
+
+    @property
+    def alerts(self) -> int:
+        """The total number of alerts."""
+        return sum(count.alerts for count in self.counts)
+
+    def is_overdue(self, now_ms: int) -> bool:
+        """Return whether the case is open after its deadline."""
+        return self.closed_ms is None and self.deadline_ms < now_ms
+
+
+@dataclass(frozen=True, slots=True)
+class CaseList:
+    """One page of cases."""
+
+    cases: tuple[CaseSummary, ...]
+    total: int
+    """The number of matching cases on all pages."""
+    next: str | None
+    as_of: AsOf
+
+
+@dataclass(frozen=True, slots=True)
+class AlertView:
+    """An alert with its payment."""
+
+    id: str
+    case_number: int | None
+    source: AlertSource
+    title: str
+    raised_ms: int
+    account: bytes | None
+    side: AlertSide | None
+    details: AlertDetails
+    payment: KnownPayment | None
+    """None if there is no payment, or the bank may not see it, or it has not been ordered."""
+    ended: KnownPayment | None
+    """The final outcome, if the payment was held and the hold has ended."""
+    hit_state: HitState | None
+    """The state of its sanctions hit, which several alerts may share."""
+
+
+@dataclass(frozen=True, slots=True)
+class CaseEvent:
+    """One entry of a case's history."""
+
+    case_number: int
+    number: int
+    kind: EventKind
+    time_ms: int
+    author: str | None
+    """None if the service caused the event."""
+    value: str
+    """The new owner, the deadline in Unix milliseconds, or the outcome."""
+    alert: str
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class CustomerAccount:
+    """One of the customer's accounts, with its current balances."""
+
+    party: Party
+    balances: tuple[Balance, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Counterparty:
+    """The settled payments between a customer and one other account, in one direction."""
+
+    party: Party | None
+    """None for issuances, and for a group of several accounts."""
+    total_minor: int
+    payments: int
+    accounts: int = 1
+    has_alert: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class AssetFlow:
+    """A customer's settled payments in one asset, by counterparty, largest total first."""
+
+    asset: Asset
+    received: tuple[Counterparty, ...]
+    sent: tuple[Counterparty, ...]
+    internal_minor: int
+    """The total moved between the customer's own accounts."""
+
+
+@dataclass(frozen=True, slots=True)
+class MoneyFlow:
+    """A customer's settled payments in a period."""
+
+    from_ms: int
+    to_ms: int
+    assets: tuple[AssetFlow, ...]
+    positions: tuple[int, ...]
+    """The ledger positions of the payments, newest first."""
+    is_partial: bool
+    """Whether older payments of the period were left out."""
+
+
+@dataclass(frozen=True, slots=True)
+class CaseFile:
+    """A case with everything that an officer needs to decide it."""
+
+    summary: CaseSummary
+    accounts: tuple[CustomerAccount, ...]
+    alerts: tuple[AlertView, ...]
+    """Undecided sanctions hits first, then newest first."""
+    other_cases: tuple[CaseSummary, ...]
+    """The customer's other cases, newest first."""
+    earlier_alerts: tuple[AlertView, ...]
+    """The newest alerts in those cases."""
+    history: tuple[CaseEvent, ...]
+    """Oldest first."""
+    flow: MoneyFlow
+    as_of: AsOf

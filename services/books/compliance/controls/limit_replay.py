@@ -1,0 +1,463 @@
+"""Replays past payments under the limit rows in force and under a proposed change, and reports the
+payments whose result differs.
+
+Accounts have today's tiers and customers, and the balances that they had at the time. A bank's
+replay applies rows only to its own accounts, and reads only the payments that the bank may see.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import groupby
+from typing import Any, Final, NamedTuple
+
+from sqlalchemy import or_, select
+
+from tallystick.contracts.aml.active_limits import group_limits
+from tallystick.contracts.aml.controls import Credit
+from tallystick.contracts.aml.measures import MEASURES, decode_rule_number, find_row_error
+from tallystick.contracts.aml.profile import MISSING
+from tallystick.contracts.aml.rule_outcome import HOLD
+from tallystick.contracts.aml.what_if import (
+    AML_REJECT_REASONS,
+    PastPayment,
+    RowResult,
+    RowSimulation,
+)
+from tallystick.network.proofs.governance_records import apply_limit_changes, latest_limits
+from tallystick.network.proofs.receipts import INTERIM_STATUSES, Cause, Status
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import NO_ACCOUNT, ChangePolicy
+from tallystick.network.wire.transactions.controls import LimitSet
+from tallystick.services.books.compliance.controls.basic_limit_replay import BasicLimitSimulation
+from tallystick.services.books.compliance.controls.past_assessments import PastAssessments
+from tallystick.services.books.compliance.holds.queries import load_legs_at
+from tallystick.services.books.database.cursor import decode_position, first_position_in
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.unknown_entries import (
+    decode_limit_findings,
+    known_row_condition,
+)
+from tallystick.services.books.database.view_models import Asset, KnownPayment
+from tallystick.services.books.database.visibility import ControlDetail, Viewer
+from tallystick.services.books.index.projection.controls import decode_rows
+from tallystick.services.books.index.projection.decoded_transactions import (
+    INSTRUCTION,
+    ISSUE,
+    PAYMENT,
+    TRANSFER,
+)
+from tallystick.services.books.index.projection.writer_cache import LOOKUP_BATCH
+from tallystick.services.books.queries.active_limits import (
+    get_current_limits,
+    last_position,
+    list_asset_codes,
+)
+from tallystick.services.books.queries.filter_sql import build_visibility_conditions
+from tallystick.services.books.queries.index_ranges import payment_range, settled_condition
+from tallystick.services.books.queries.name_lookup import (
+    assets_by_number,
+    lookup_account_number,
+    lookup_asset_number,
+    lookup_participant,
+)
+from tallystick.services.books.queries.periods import find_height_at
+from tallystick.services.books.queries.reserved_funds import load_reserved_funds
+from tallystick.services.books.queries.running_totals import fetch_running_totals
+from tallystick.services.books.queries.versions import in_force_condition, visible_banks_condition
+
+DAYS_MAX: Final = 92
+REPLAYED_MAX: Final = 50_000
+"""Maximum number of legs per replay. The newest are used."""
+SCANNED_MAX: Final = 1_000_000
+"""Maximum number of the network's newest outcomes that are searched for them."""
+LISTED_MAX: Final = 200
+"""Maximum number of payments that are listed. All are counted."""
+
+_STOP_REASONS: Final = (RejectReason.DECLINED.number, RejectReason.LIMIT_EXCEEDED.number)
+
+
+class Difference(NamedTuple):
+    """A payment with a different result under the proposed rows."""
+
+    payment: KnownPayment
+    """The payment's first leg in the asset."""
+    amount_minor: int
+    before: RowResult
+    after: RowResult
+    may_wait: bool | None
+    """If false, a hold would have declined the payment. None if that is unknown."""
+
+
+class ReplayTotal(NamedTuple):
+    """The payments in one asset whose result changes from one action to another."""
+
+    asset: Asset
+    before: int
+    after: int
+    payments: int
+    amount_minor: int
+
+
+@dataclass(frozen=True, slots=True)
+class Replay:
+    """The result of replaying a proposed change."""
+
+    first_height: int
+    last_height: int
+    is_partial: bool
+    """Whether the period had too many payments, so that the replay begins later."""
+    payments: int
+    not_replayed: tuple[tuple[str, int], ...]
+    """The name of each measure whose proposed rows were left out for lack of a recorded result,
+    with the number of payments.
+    """
+    totals: tuple[ReplayTotal, ...]
+    differences: tuple[Difference, ...]
+    stopped: Counter[int]
+    """How many payments only the proposed rows hold or reject, by minute of block time."""
+    passed: Counter[int]
+    """The same for payments that only today's rows hold or reject."""
+
+
+def replay_change(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    change: ChangePolicy,
+    days: int = 30,
+    first_height: int = 0,
+) -> Replay:
+    """Replay the last `days` days under `change`, which need not be signed.
+
+    If `first_height` is not 0, the replay begins with that block instead.
+
+    Raises:
+        Refused: FORBIDDEN for a customer or for another bank's change; BAD_REQUEST for an invalid
+            period, row or asset.
+    """
+    bank = _validate_replay_request(snapshot, viewer, change, days)
+    affected_codes = {limit_set.asset for limit_set in change.limit_sets} | {
+        limit.asset for limit in change.limits
+    }
+    affected_codes = affected_codes.union(list_asset_codes(snapshot) if change.tiers else ())
+    asset_numbers = {
+        lookup_asset_number(snapshot, code)
+        for code in affected_codes - {new_asset.code for new_asset in change.assets}
+    }
+    replayed_assets = assets_by_number(snapshot, asset_numbers)
+    first_height = (
+        first_height or find_height_at(snapshot, snapshot.as_of.time_ms - days * 86_400_000) + 1
+    )
+    reasons = (
+        (*_STOP_REASONS, *AML_REJECT_REASONS) if change.limits or change.tiers else _STOP_REASONS
+    )
+    rows, replay_height = _load_past_legs(snapshot, viewer, asset_numbers, first_height, reasons)
+    current = list(
+        iter_current_limit_sets(
+            snapshot, viewer, [asset.code for asset in replayed_assets.values()]
+        )
+    )
+    proposed = [*current, *((bank, limit_set) for limit_set in change.limit_sets)]
+    is_attested = any(
+        MEASURES[row.measure].attested for _, limit_set in proposed for row in limit_set.rows
+    )
+    assessments = PastAssessments(snapshot, rows if is_attested else ())
+    ledger = _PastLedger(snapshot, viewer, rows, replayed_assets, bank)
+    before, after = _build_simulations(snapshot, ledger, change, current, proposed)
+    counts, sums = Counter[tuple[int, int, int]](), Counter[tuple[int, int, int]]()
+    changed_rows, replayed_count = list[Any](), 0
+    stopped, passed, skipped = Counter[int](), Counter[int](), Counter[str]()
+    for row, payment in ledger.payments(assessments):
+        old_result, new_result, replayed_count = (
+            before.apply(payment),
+            after.apply(payment),
+            replayed_count + 1,
+        )
+        skipped.update(new_result.skipped)
+        if old_result.action != new_result.action:
+            amount_minor = sum(leg.amount_minor for leg in payment.sent or payment.received)
+            counts[row.asset, old_result.action, new_result.action] += 1
+            sums[row.asset, old_result.action, new_result.action] += amount_minor
+            changed_rows += (
+                [(row, amount_minor, old_result, new_result)]
+                if len(changed_rows) < LISTED_MAX
+                else []
+            )
+        if (old_result.action >= HOLD) != (new_result.action >= HOLD):
+            (stopped if new_result.action >= HOLD else passed)[row.time_ms // 60_000] += 1
+    return Replay(
+        first_height=replay_height,
+        last_height=snapshot.as_of.height,
+        is_partial=replay_height > first_height,
+        payments=replayed_count,
+        not_replayed=tuple(sorted(skipped.items())),
+        totals=tuple(
+            ReplayTotal(replayed_assets[key[0]], *key[1:], counts[key], sums[key])
+            for key in sorted(counts)
+        ),
+        differences=tuple(_iter_differences(snapshot, viewer, changed_rows)),
+        stopped=stopped,
+        passed=passed,
+    )
+
+
+def _build_simulations(
+    snapshot: ReadSnapshot,
+    ledger: "_PastLedger",
+    change: ChangePolicy,
+    current: Sequence[tuple[int | None, LimitSet]],
+    proposed: Sequence[tuple[int | None, LimitSet]],
+) -> Sequence[RowSimulation | BasicLimitSimulation]:
+    """Return the simulations without and with a change. Scheduled limits apply immediately."""
+    tiers: dict[bytes, int] = {tier_change.holder: tier_change.tier for tier_change in change.tiers}
+    retiered_accounts = {
+        account_id: replace(account, tier=tiers.get(account_id, account.tier))
+        for account_id, account in ledger.accounts.items()
+    }
+    before = RowSimulation(current, ledger.accounts, ledger.customers)
+    after = RowSimulation(proposed, retiered_accounts, ledger.customers)
+    if not (change.limits or change.tiers):
+        return before, after
+    limits = get_current_limits(snapshot)
+    proposed_limits = latest_limits(
+        apply_limit_changes(limits, change, snapshot.as_of.height)
+    ).values()
+    return (
+        BasicLimitSimulation(group_limits(limits), before),
+        BasicLimitSimulation(group_limits(proposed_limits), after),
+    )
+
+
+def _validate_replay_request(
+    snapshot: ReadSnapshot, viewer: Viewer, change: ChangePolicy, days: int
+) -> int | None:
+    """Validate a request, and return the bank whose rows change, or None for the network."""
+    bank = lookup_participant(snapshot, change.account) if change.for_bank else None
+    if not viewer.can_see_controls(
+        ControlDetail.HIDDEN_ROWS, bank if change.for_bank else viewer.bank
+    ):
+        raise Refused(
+            RejectReason.FORBIDDEN,
+            "This token can replay only its own bank's or the network's changes.",
+        )
+    if change.for_bank and bank is None:
+        raise Refused(RejectReason.BAD_REQUEST, "The account that sends the change does not exist.")
+    if not 1 <= days <= DAYS_MAX:
+        raise Refused(RejectReason.BAD_REQUEST, f"days must be between 1 and {DAYS_MAX}.")
+    for error in filter(
+        None, (find_row_error(row) for limit_set in change.limit_sets for row in limit_set.rows)
+    ):
+        raise Refused(RejectReason.BAD_REQUEST, f"The change has an invalid limit row: {error}.")
+    return bank
+
+
+def iter_current_limit_sets(
+    snapshot: ReadSnapshot, viewer: Viewer, codes: Sequence[str]
+) -> Iterator[tuple[int | None, LimitSet]]:
+    """Yield the visible limit sets in force for some assets, each with its bank or None."""
+    table = snapshot.tables.controls.limit_sets
+    visible = or_(
+        table.c.bank.is_(None), visible_banks_condition(viewer, ControlDetail.HIDDEN_ROWS, table)
+    )
+    for row in snapshot.connection.execute(
+        select(table).where(visible, in_force_condition(snapshot, table), table.c.asset.in_(codes))
+    ):
+        yield (
+            row.bank,
+            LimitSet(
+                row.asset, row.tier, row.account or NO_ACCOUNT, decode_rows(row.limit_rows), ZERO
+            ),
+        )
+
+
+def _load_past_legs(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    asset_numbers: set[int],
+    first_height: int,
+    reasons: Sequence[int],
+) -> tuple[list[Any], int]:
+    """Return the visible legs that reached the limit rows, oldest first, and their first block."""
+    payments, end = snapshot.tables.payments.c, last_position(snapshot)
+    period_query = select(payments.position).where(
+        payments.position.between(first_position_in(first_height), end)
+    )
+    cutoff_position = snapshot.connection.scalar(
+        period_query.order_by(payments.position.desc()).offset(SCANNED_MAX).limit(1)
+    )
+    first_height = (
+        first_height if cutoff_position is None else decode_position(cutoff_position).height + 1
+    )
+    is_interim = payments.status.in_([int(status) for status in INTERIM_STATUSES])
+    query = (
+        payment_range(snapshot, (), ())
+        .found.add_columns(payments.digest_end)
+        .where(
+            payments.position.between(first_position_in(first_height), end),
+            payments.kind.in_((ISSUE, TRANSFER, PAYMENT, INSTRUCTION)),
+            payments.asset.in_(sorted(asset_numbers)),
+            or_(settled_condition(snapshot), is_interim, payments.reason.in_(sorted(reasons))),
+            known_row_condition(snapshot.tables.payments),
+            *build_visibility_conditions(snapshot, viewer),
+        )
+    )
+    rows = snapshot.connection.execute(
+        query.order_by(payments.position.desc()).limit(REPLAYED_MAX + 1)
+    ).all()
+    if len(rows) > REPLAYED_MAX:
+        first_height = decode_position(rows[-1].position).height + 1
+    replayed_rows = (row for row in rows if row.position >= first_position_in(first_height))
+    return sorted(replayed_rows, key=lambda row: (row.position, row.asset, row.leg)), first_height
+
+
+@dataclass(slots=True)
+class _SimulatedAccount:
+    """An account as a simulation sees it. Implements `controls.AccountFacts`."""
+
+    participant: int
+    tier: int
+    name: bytes
+    holdings: Callable[[bytes, str], int]
+    seed: bytes = b""
+
+    def balance(self, code: str) -> int:
+        return self.holdings(self.name, code)
+
+
+class _PastLedger:
+    """The payments to replay, and the accounts whose rows apply to them."""
+
+    def __init__(
+        self,
+        snapshot: ReadSnapshot,
+        viewer: Viewer,
+        rows: Sequence[Any],
+        replayed_assets: Mapping[int, Asset],
+        bank: int | None,
+    ) -> None:
+        self._snapshot, self._rows, self._assets, self._position = (
+            snapshot,
+            rows,
+            replayed_assets,
+            0,
+        )
+        self._ids_by_number: dict[int, bytes] = {}
+        self.accounts: dict[bytes, _SimulatedAccount] = {}
+        self.customers: dict[bytes, bytes] = {}
+        accounts_table, links = snapshot.tables.accounts, snapshot.tables.controls.customers
+        query = select(accounts_table, links.c.customer).outerjoin(
+            links, links.c.account == accounts_table.c.account
+        )
+        numbers = sorted({number for row in rows for number in (row.payer, row.payee)})
+        for start in range(0, len(numbers), LOOKUP_BATCH):
+            batch = snapshot.connection.execute(
+                query.where(accounts_table.c.number.in_(numbers[start : start + LOOKUP_BATCH]))
+            ).all()
+            same_customer = links.c.customer.in_(
+                {account_row.customer for account_row in batch} - {None}
+            )
+            for account_row in (*batch, *snapshot.connection.execute(query.where(same_customer))):
+                self._ids_by_number[account_row.number] = account_row.account
+                is_visible = viewer.can_see_controls(
+                    ControlDetail.HIDDEN_ROWS, account_row.participant
+                )
+                if (
+                    account_row.participant is not None
+                    and is_visible
+                    and bank in (None, account_row.participant)
+                ):
+                    self.accounts[account_row.account] = _SimulatedAccount(
+                        account_row.participant,
+                        account_row.tier,
+                        account_row.account,
+                        self._get_holdings,
+                    )
+                    self.customers |= (
+                        {account_row.account: account_row.customer} if account_row.customer else {}
+                    )
+
+    def payments(self, assessments: PastAssessments) -> Iterator[tuple[Any, PastPayment]]:
+        """Yield each payment in one asset, with the row of its first leg."""
+        for position, position_rows in groupby(self._rows, key=lambda row: row.position):
+            self._position = position
+            rows = list(position_rows)
+            if rows[0].reason in _STOP_REASONS and not any(map(_was_stopped_by_limit_rows, rows)):
+                continue
+            for asset, group in groupby(rows, key=lambda row: row.asset):
+                asset_rows, code = list(group), self._assets[asset].code
+                first_leg = asset_rows[0]
+                payer = b"" if first_leg.kind == ISSUE else self._ids_by_number[first_leg.payer]
+                legs = [
+                    Credit(payer, self._ids_by_number[row.payee], code, row.amount_minor)
+                    for row in asset_rows
+                ]
+                sent = (
+                    legs if first_leg.cause == Cause.TRANSACTION and payer in self.accounts else []
+                )
+                received = [
+                    leg
+                    for leg in legs
+                    if leg.creditor in self.accounts and first_leg.status not in INTERIM_STATUSES
+                ]
+                payment = PastPayment(
+                    first_leg.time_ms, sent, received, _can_be_held(first_leg) is not False
+                )
+                if sent:
+                    payment_assessments = assessments.of(
+                        first_leg, self.accounts[payer].participant
+                    )
+                    payment = payment._replace(
+                        assessments=payment_assessments, unanswered=_find_unattested_measures(rows)
+                    )
+                if sent or received:
+                    yield first_leg, payment
+
+    def _get_holdings(self, account_id: bytes, code: str) -> int:
+        """Return an account's available and reserved funds before the current payment."""
+        snapshot, previous_position = self._snapshot, self._position - 1
+        account = lookup_account_number(snapshot, account_id)
+        asset = next(
+            number for number, known_asset in self._assets.items() if known_asset.code == code
+        )
+        return (
+            fetch_running_totals(snapshot, account, asset, previous_position).balance_minor
+            + load_reserved_funds(snapshot, account, previous_position)[asset]
+        )
+
+
+def _was_stopped_by_limit_rows(row: Any) -> bool:
+    """Return whether only the payer's limit rows stopped a payment, so it might now pass."""
+    findings = () if row.findings is None else decode_limit_findings(row.findings)
+    rules = [decode_rule_number(finding.rule) for finding in findings if finding.outcome >= HOLD]
+    return bool(rules) and all(rule is not None for rule in rules)
+
+
+def _find_unattested_measures(legs: Sequence[Any]) -> frozenset[int]:
+    """Return the measures that a payment's findings show were required but not attested."""
+    findings = (
+        finding for row in legs if row.findings for finding in decode_limit_findings(row.findings)
+    )
+    rules = filter(
+        None,
+        (decode_rule_number(finding.rule) for finding in findings if finding.observed == MISSING),
+    )
+    return frozenset(rule.measure.number for rule in rules if rule.measure.attested)
+
+
+def _can_be_held(row: Any) -> bool | None:
+    if row.kind != INSTRUCTION:
+        return bool(row.kind == PAYMENT)
+    if row.status == Status.HELD:
+        return bool(row.reason == RejectReason.A_PERSON_DECIDES.number)
+    return None
+
+
+def _iter_differences(
+    snapshot: ReadSnapshot, viewer: Viewer, changed_rows: Sequence[Any]
+) -> Iterator[Difference]:
+    legs_by_position = load_legs_at(snapshot, viewer, {row.position for row, *_ in changed_rows})
+    for row, amount_minor, before, after in changed_rows:
+        payment = next(leg for leg in legs_by_position[row.position] if leg.leg == row.leg)
+        yield Difference(payment, amount_minor, before, after, _can_be_held(row))

@@ -1,0 +1,90 @@
+"""The pages that list limit rows, bank roles, restrictions and the findings of reports."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Any, Final, TypeAlias
+
+from aiohttp import web
+
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.compliance.controls.incoming_findings import list_incoming_findings
+from tallystick.services.books.compliance.controls.reported_payments import list_reported_payments
+from tallystick.services.books.compliance.restrictions import queries as restrictions
+from tallystick.services.books.database.cursor import parse_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Page
+from tallystick.services.books.database.visibility import ControlDetail, Viewer
+from tallystick.services.books.queries import limit_rows
+from tallystick.services.books.queries.versions import ControlQuery
+from tallystick.services.books.web.request_context import PageRequest
+
+_Query: TypeAlias = Callable[[ReadSnapshot, Viewer, ControlQuery], Page[Any]]
+
+_LIMIT_VIEWS: Final[Mapping[str, tuple[str, _Query]]] = {
+    "": ("In force", limit_rows.list_active_limit_sets),
+    "history": ("Changes", limit_rows.list_limit_set_changes),
+    "roles": ("Bank roles", limit_rows.list_bank_role_changes),
+}
+
+
+async def show_limits_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render the limit rows in force, their changes, or the changes to bank roles."""
+    view = page_request.field("view") if page_request.field("view") in _LIMIT_VIEWS else ""
+    query = _parse_control_query(page_request, ControlDetail.HIDDEN_ROWS)
+    page = await page_request.ask(_LIMIT_VIEWS[view][1], query)
+    views = {name: label for name, (label, _) in _LIMIT_VIEWS.items()}
+    banks = {
+        participant.id: participant.name
+        for participant in page_request.pages.books.genesis.participants
+    }
+    return page_request.page(
+        "limit_rows.html", page.as_of, page=page, view=view, views=views, banks=banks
+    )
+
+
+async def show_restrictions_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render the restrictions in force, or their changes including seizures."""
+    view = "history" if page_request.field("view") == "history" else ""
+    fetch_page = (
+        restrictions.list_restriction_history if view else restrictions.list_active_restrictions
+    )
+    query = _parse_control_query(page_request, ControlDetail.RESTRICTIONS)
+    page, bank = await page_request.ask(fetch_page, query), "" if query.bank is None else query.bank
+    views = {"": "In force", "history": "Changes and seizures"}
+    return page_request.page(
+        "restrictions.html", page.as_of, page=page, view=view, views=views, bank=bank
+    )
+
+
+async def show_reported_payments_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render the outgoing payments that a rule reported."""
+    query = _parse_control_query(page_request, ControlDetail.HIDDEN_ROWS)
+    page = await page_request.ask(list_reported_payments, query)
+    bank = "" if query.bank is None else query.bank
+    return page_request.page("reported_payments.html", page.as_of, page=page, bank=bank)
+
+
+async def show_incoming_findings_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render the findings on incoming payments of a bank, of one account or of the network."""
+    query, account = (
+        _parse_control_query(page_request, ControlDetail.INCOMING_FINDINGS),
+        page_request.field("account"),
+    )
+    query = replace(query, account=parse_account(account) if account else None)
+    page = await page_request.ask(list_incoming_findings, query)
+    fields = {"account": account, "bank": "" if query.bank is None else query.bank}
+    return page_request.page(
+        "incoming_findings.html", page.as_of, page=page, fields=fields, account=query.account
+    )
+
+
+def _parse_control_query(page_request: PageRequest, detail: ControlDetail) -> ControlQuery:
+    if not page_request.viewer.can_see_controls(detail, page_request.viewer.bank):
+        raise Refused(RejectReason.FORBIDDEN, "This page is for banks and supervisors.")
+    before, genesis = page_request.field("before"), page_request.pages.books.genesis
+    bank = {str(participant.id): int(participant.id) for participant in genesis.participants}.get(
+        page_request.field("bank")
+    )
+    return ControlQuery(bank=bank, before=parse_position(before) if before else None)

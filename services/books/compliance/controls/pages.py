@@ -1,0 +1,204 @@
+"""An account's controls page: its limit rows with their usage, customer, restrictions and incoming
+findings, and the buttons that restrict it. Only its bank and the supervisor may open it.
+"""
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from functools import reduce
+from operator import or_
+from secrets import token_bytes
+from typing import Final
+
+from aiohttp import web
+
+from tallystick.contracts.aml.explanations import format_restrictions
+from tallystick.contracts.aml.measures import MEASURES
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.controls import LimitRow, Period, RestrictionFlag
+from tallystick.services.books.api.dependencies import run_query
+from tallystick.services.books.compliance.cases.blocked_amount_queries import list_blocked_amounts
+from tallystick.services.books.compliance.controls.incoming_findings import (
+    IncomingPage,
+    list_incoming_findings,
+)
+from tallystick.services.books.compliance.controls.node_limits import AccountUsage, RowUsage
+from tallystick.services.books.compliance.restrictions.customers import Customer, find_customer
+from tallystick.services.books.compliance.restrictions.queries import (
+    KnownRestriction,
+    list_active_restrictions,
+    list_restriction_history,
+)
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Page, Party
+from tallystick.services.books.database.visibility import ControlDetail, Viewer
+from tallystick.services.books.payments import control_signing
+from tallystick.services.books.queries.filters import LIMIT_MAX
+from tallystick.services.books.queries.limit_findings import amount_formatter
+from tallystick.services.books.queries.limit_rows import KnownLimitSet, list_active_limit_sets
+from tallystick.services.books.queries.name_lookup import (
+    parties_by_number,
+    require_readable_account,
+)
+from tallystick.services.books.queries.payee_names import attach_payee_names, with_payee_names
+from tallystick.services.books.queries.versions import ControlQuery
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.wallet.core import control_builder
+from tallystick.wallet.core.tx_builder import Terms
+
+USAGE: Final[web.AppKey[Callable[[bytes], Awaitable[AccountUsage | None]]]] = web.AppKey("usage")
+
+ACTIONS: Final = {
+    "review": (RestrictionFlag.REVIEW, "Put under review", "Every outgoing payment needs review."),
+    "stop-debits": (RestrictionFlag.NO_DEBITS, "Stop debits", "No payment can leave."),
+    "stop-credits": (RestrictionFlag.NO_CREDITS, "Stop credits", "No payment can arrive."),
+    "close": (RestrictionFlag.CLOSED, "Close", "No payment can leave or arrive."),
+}
+"""The flag, label and effect of each button."""
+HISTORY_MAX: Final = 20
+
+
+@dataclass(frozen=True, slots=True)
+class AccountControls:
+    """What the books service knows about an account's controls."""
+
+    holder: Party
+    customer: Customer | None
+    limit_sets: tuple[KnownLimitSet, ...]
+    restrictions: tuple[KnownRestriction, ...]
+    uncleared: frozenset[bytes]
+    """The references of the amounts that must be decided in a case, and not lifted here."""
+    history: Page[KnownRestriction]
+    incoming: IncomingPage
+
+
+async def show_account_controls_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render the controls of the account in the URL."""
+    account = parse_account(page_request.request.match_info["account"])
+    controls = await run_query(
+        page_request.request, _load_account_controls, page_request.viewer, account
+    )
+    read_usage = page_request.request.app.get(USAGE)
+    usage = None if read_usage is None else await read_usage(account)
+    usage_by_row = {
+        (
+            row_usage.asset,
+            row_usage.source,
+            row_usage.measure,
+            row_usage.period,
+            row_usage.per_customer,
+        ): row_usage
+        for row_usage in (usage.limits if usage else ())
+    }
+
+    def find_row_usage(limit_set: KnownLimitSet, row: LimitRow) -> RowUsage | None:
+        owner = limit_set.asset.code, limit_set.source.name.lower()
+        period = Period(row.period).name.lower()
+        return usage_by_row.get((*owner, MEASURES[row.measure].name, period, row.per_customer))
+
+    return page_request.page(
+        "account_controls.html",
+        controls.history.as_of,
+        controls=controls,
+        usage_of=find_row_usage,
+        has_usage=usage is not None,
+        signers=await control_signing.list_signers(page_request),
+        actions=ACTIONS,
+    )
+
+
+async def prepare_restriction(page_request: PageRequest) -> web.StreamResponse:
+    """Build the `Restrict` for the pressed button, and render the page on which it is signed."""
+    form = await control_signing.read_bank_form(page_request)
+    account = parse_account(page_request.request.match_info["account"])
+    controls = await page_request.ask(_load_account_controls, account)
+    add = lift = control_builder.NO_FLAGS
+    if form.get("action") in ACTIONS:
+        add, title, effect = ACTIONS[form["action"]]
+        whole_customer, reference = form.get("scope") == "customer", bytes(32)
+    else:
+        restrictions = _find_restrictions_to_lift(controls, form)
+        lift = reduce(or_, (entry.flags for entry in restrictions))
+        whole_customer, reference = bool(restrictions[0].customer), restrictions[0].reference
+        freed_amounts = [
+            amount_formatter(entry.asset)(entry.amount_minor)
+            for entry in restrictions
+            if entry.asset
+        ]
+        title, effect = "Lift restriction", f"Lifts: {format_restrictions(lift)}."
+        effect += f" Frees {' and '.join(freed_amounts)}." if freed_amounts else ""
+    if whole_customer and controls.customer is None:
+        raise Refused(RejectReason.BAD_FIELD, "This account is not linked to a customer.")
+    draft = control_builder.build_restrict(
+        Terms.of(page_request.pages.books.genesis),
+        account=parse_account(form.get("signer", "")),
+        holder=AccountId(account),
+        add=add,
+        lift=lift,
+        whole_customer=whole_customer,
+        reference=reference,
+        id=PaymentId(token_bytes(32)),
+        now_ms=page_request.now_ms,
+        valid_for_ms=control_signing.VALID_MS,
+    )
+    facts = [
+        *[("Name", controls.holder.name or "")] * bool(controls.holder.name),
+        ("Account", account.hex()),
+        ("Applies to", "All accounts of the customer" if whole_customer else "This account only"),
+        ("Effect", effect),
+    ]
+    back_url = f"/accounts/{account.hex()}/controls"
+    return control_signing.render_sign_page(page_request, draft, title, facts, back_url)
+
+
+def _find_restrictions_to_lift(
+    controls: AccountControls, form: Mapping[str, str]
+) -> list[KnownRestriction]:
+    """Return the bank's restrictions under the reference that the form names, in all assets."""
+    restrictions = [
+        entry
+        for entry in controls.restrictions
+        if form.get("lift")
+        == f"{'customer' if entry.customer else 'account'}:{entry.reference.hex()}"
+        and not entry.by_authority
+    ]
+    if not restrictions:
+        raise Refused(
+            RejectReason.BAD_FIELD,
+            "Your bank has no such restriction in force. Only the freeze authority can lift an "
+            "order.",
+        )
+    if restrictions[0].reference in controls.uncleared:
+        raise Refused(RejectReason.BAD_FIELD, "Clear the screening hit in its case first.")
+    return restrictions
+
+
+def _load_account_controls(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes
+) -> AccountControls:
+    number = require_readable_account(snapshot, viewer, account)
+    holder = attach_payee_names(
+        with_payee_names(snapshot), viewer, parties_by_number(snapshot, [number])
+    )[number]
+    if not viewer.can_see_controls(ControlDetail.RESTRICTIONS, holder.participant, account):
+        raise Refused(RejectReason.FORBIDDEN, "This page is for banks and supervisors.")
+    full_query = ControlQuery(account=account, limit=LIMIT_MAX)
+    history_query = ControlQuery(account=account, limit=HISTORY_MAX)
+    limit_sets = list_active_limit_sets(snapshot, viewer, full_query).lines
+    return AccountControls(
+        holder=holder,
+        customer=find_customer(snapshot, viewer, account),
+        limit_sets=tuple(
+            sorted(limit_sets, key=lambda limit_set: (limit_set.asset.code, limit_set.source))
+        ),
+        restrictions=list_active_restrictions(snapshot, viewer, full_query).lines,
+        uncleared=frozenset(
+            blocked.restriction.reference
+            for blocked in list_blocked_amounts(snapshot, viewer, account)
+            if blocked.hits and blocked.step != "release"
+        ),
+        history=list_restriction_history(snapshot, viewer, history_query),
+        incoming=list_incoming_findings(snapshot, viewer, history_query),
+    )

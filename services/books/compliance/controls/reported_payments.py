@@ -1,0 +1,68 @@
+"""Lists the payments that a rule of their payer reported, such as a threshold report."""
+
+from typing import Final
+
+from sqlalchemy import select
+
+from tallystick.contracts.aml.rule_outcome import REPORT
+from tallystick.services.books.compliance.holds.queries import load_legs_at
+from tallystick.services.books.database.cursor import decode_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.unknown_entries import (
+    decode_known_findings,
+    decode_limit_findings,
+    known_row_condition,
+)
+from tallystick.services.books.database.view_models import KnownPayment, Page
+from tallystick.services.books.database.visibility import ControlDetail, Viewer
+from tallystick.services.books.queries.active_limits import last_position
+from tallystick.services.books.queries.index_ranges import bank_condition
+from tallystick.services.books.queries.versions import ControlQuery
+
+SCANNED_MAX: Final = 20_000
+"""Maximum number of payments with stored findings that one page examines."""
+
+
+def list_reported_payments(
+    snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery
+) -> Page[KnownPayment]:
+    """Return the first leg of each reported payment of the viewer's bank, newest first.
+
+    A supervisor gets those of `query.bank` or of all banks. A page can be short and still have a
+    cursor, if the scan reached its limit.
+    """
+    if not viewer.can_see_controls(ControlDetail.HIDDEN_ROWS, viewer.bank):
+        return Page((), snapshot.as_of, None)
+    payments, end = snapshot.tables.payments.c, last_position(snapshot)
+    end = end if query.before is None else min(end, query.before.position - 1)
+    bank = query.bank if viewer.everything else viewer.bank
+    statement = select(payments.position, payments.findings).where(
+        payments.findings.is_not(None),
+        payments.position <= end,
+        known_row_condition(snapshot.tables.payments),
+    )
+    if bank is not None:
+        statement = statement.where(bank_condition(snapshot, payments.payer, bank))
+    positions, cursor = list[int](), None
+    rows = snapshot.connection.execute(
+        statement.order_by(payments.position.desc()).limit(SCANNED_MAX)
+    )
+    for scanned, (position, encoded_findings) in enumerate(rows.all(), start=1):
+        outcomes = [finding.outcome for finding in decode_known_findings(encoded_findings)]
+        if REPORT in outcomes + [
+            finding.outcome for finding in decode_limit_findings(encoded_findings)
+        ]:
+            positions.append(position)
+        if len(positions) == query.limit or scanned == SCANNED_MAX:
+            cursor = decode_position(position)
+            break
+    legs = load_legs_at(snapshot, viewer, set(positions))
+    return Page(
+        tuple(
+            legs[reported_position][0]
+            for reported_position in positions
+            if legs.get(reported_position)
+        ),
+        snapshot.as_of,
+        cursor,
+    )

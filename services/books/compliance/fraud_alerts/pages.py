@@ -1,0 +1,132 @@
+"""The fraud alerts section of the compliance page, and the form that records an alert's
+disposition.
+"""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from typing import Final
+
+from aiohttp import hdrs, web
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.compliance.fraud_alerts.dispositions import (
+    may_record_disposition,
+    record_disposition,
+)
+from tallystick.services.books.compliance.fraud_alerts.queries import (
+    FraudAlertQuery,
+    list_alerts_reviewed_between,
+    notices,
+)
+from tallystick.services.books.compliance.fraud_alerts.views import FraudAlertView
+from tallystick.services.books.database.cursor import Place, parse_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.web.formatting import Day
+from tallystick.services.books.web.login import safe_redirect_path
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.books.web.sessions import CSRF_COOKIE
+
+OPEN_MAX: Final = 100
+REVIEWED_MAX: Final = 50
+FRAUD_CHOICES: Final[Mapping[str, bool]] = {"yes": True, "no": False}
+"""Valid values of the form field `fraud`."""
+
+AlertsByPayer = tuple[tuple[FraudAlertView, ...], ...]
+"""Alerts grouped by payer, oldest first within each group. The payer with the highest score comes
+first.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class DayFraudAlerts:
+    """The fraud alerts on one day's worklist."""
+
+    open: AlertsByPayer
+    """Alerts without a disposition at the end of the day, including those from earlier days."""
+    earlier: Place | None
+    """Cursor for older open alerts."""
+    has_more: bool
+    """Whether more open alerts are known to exist."""
+    judged: AlertsByPayer
+    """Reviewed alerts that were raised on this day or reviewed on it."""
+    has_more_judged: bool
+
+    @property
+    def count(self) -> int:
+        """The number of open alerts shown."""
+        return sum(map(len, self.open))
+
+
+def load_day_fraud_alerts(
+    snapshot: ReadSnapshot, viewer: Viewer, day: Day, before: Place | None = None
+) -> DayFraudAlerts:
+    """Load the fraud alerts for a day's worklist. `before` is the cursor for the open alerts."""
+    base_query = FraudAlertQuery(reviewed_before_ms=day.to_ms)
+    open_page = notices(
+        snapshot, viewer, replace(base_query, judged=False, before=before, limit=OPEN_MAX)
+    )
+    reviewed_page = notices(
+        snapshot, viewer, replace(base_query, judged=True, from_ms=day.from_ms, limit=REVIEWED_MAX)
+    )
+    recently_reviewed = list_alerts_reviewed_between(
+        snapshot, viewer, day.from_ms, day.to_ms, REVIEWED_MAX + 1
+    )
+    reviewed = {alert.payment.place: alert for alert in (*recently_reviewed, *reviewed_page.lines)}
+    return DayFraudAlerts(
+        open=_group_by_payer(open_page.lines),
+        earlier=open_page.next,
+        has_more=open_page.next is not None and open_page.searched_to is None,
+        judged=_group_by_payer(list(reviewed.values())[:REVIEWED_MAX]),
+        has_more_judged=len(reviewed) > REVIEWED_MAX or reviewed_page.next is not None,
+    )
+
+
+def can_record_disposition(page_request: PageRequest) -> bool:
+    """Return whether the user may record fraud dispositions."""
+    return may_record_disposition(page_request.viewer, compliance=page_request.identity.compliance)
+
+
+async def submit_disposition(page_request: PageRequest) -> web.StreamResponse:
+    """Save the submitted fraud disposition and redirect back to the form's page."""
+    position = parse_position(page_request.request.match_info["place"])
+    raw_form = await page_request.request.post()
+    form = {name: value for name, value in raw_form.items() if isinstance(value, str)}
+    if not page_request.pages.sessions.is_csrf_token_valid(
+        page_request.request.cookies.get(CSRF_COOKIE, ""), form.get("mark", "")
+    ):
+        raise Refused(RejectReason.FORBIDDEN, "This form did not come from this site.")
+    if form.get("fraud") not in FRAUD_CHOICES:
+        raise Refused(RejectReason.BAD_FIELD, "Choose whether the payment was fraud.")
+    await save_user_disposition(page_request, position, is_fraud=FRAUD_CHOICES[form["fraud"]])
+    return_path = safe_redirect_path(form.get("back", f"/payments/{position}"))
+    return web.Response(status=303, headers={hdrs.LOCATION: f"{return_path}#noticed"})
+
+
+async def save_user_disposition(
+    page_request: PageRequest, position: Place, *, is_fraud: bool
+) -> None:
+    """Save the signed-in user's decision on whether a payment was fraud.
+
+    `position` is the payment's ledger position. See `record_disposition`.
+    """
+    books, compliance = page_request.pages.books, page_request.identity.compliance
+    await record_disposition(
+        books,
+        page_request.viewer,
+        position,
+        page_request.now_ms,
+        is_fraud=is_fraud,
+        compliance=compliance,
+    )
+
+
+def _group_by_payer(alerts: Iterable[FraudAlertView]) -> AlertsByPayer:
+    alerts_by_payer: dict[bytes, list[FraudAlertView]] = {}
+    for alert in sorted(alerts, key=lambda alert: alert.payment.place):
+        alerts_by_payer.setdefault(alert.payment.payer.account, []).append(alert)
+    ranked = sorted(
+        alerts_by_payer.values(), key=lambda group: -max(alert.score for alert in group)
+    )
+    return tuple(map(tuple, ranked))

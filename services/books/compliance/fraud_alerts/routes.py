@@ -1,0 +1,268 @@
+"""Schemas, routes and handlers for fraud alerts and their dispositions. Customer tokens cannot
+access these routes.
+"""
+
+from dataclasses import asdict
+from typing import Any, Final
+from zoneinfo import ZoneInfo
+
+from aiohttp import web
+from pydantic import StrictBool
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.server.auth.tokens import Scope
+from tallystick.server.http.middleware import PRINCIPAL, Handler
+from tallystick.server.http.route import Route
+from tallystick.server.http.schemas import Hex
+from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
+from tallystick.services.books.api.etag_responses import etag_response
+from tallystick.services.books.api.query_parameters import (
+    MIN_HEIGHT,
+    parse_search_query,
+    read_query_params,
+)
+from tallystick.services.books.api.request_bodies import parse_json_body
+from tallystick.services.books.api.schemas import AsOf, Model, Payment, PlaceText
+from tallystick.services.books.api.serializers import format_position, payment_document
+from tallystick.services.books.compliance.fraud_alerts import views as fraud_views
+from tallystick.services.books.compliance.fraud_alerts.dispositions import record_disposition
+from tallystick.services.books.compliance.fraud_alerts.queries import (
+    FraudAlertQuery,
+    get_fraud_service_status,
+    notices,
+    require_fraud_alert,
+)
+from tallystick.services.books.database.cursor import parse_position
+
+
+class NewVerdict(Model):
+    is_fraud: StrictBool
+
+
+class Verdict(Model):
+    """A disposition: an officer's decision on whether a payment was fraud."""
+
+    is_fraud: bool
+    author: str
+    said_ms: int
+
+
+class Notice(Model):
+    """A fraud alert: the model's assessment of a payment, and any officers' decisions on whether it
+    was fraud."""
+
+    payment: Payment
+    ended: Payment | None
+    """The final outcome, if the payment was held and the hold has ended."""
+    score: int
+    """Fraud score in basis points. 1 in 100 legitimate payments reaches 5000, 1 in 1,000 reaches
+    7500, and 1 in 10,000 reaches 10000.
+    """
+    is_high: bool
+    model: Hex
+    reasons: list[str]
+    """Human-readable reasons for the score, strongest first."""
+    verdict: Verdict | None
+    """Your organization's disposition."""
+    bank_verdict: Verdict | None
+    """The disposition recorded by the payer's bank. For supervisors only."""
+    earlier_verdicts: list[Verdict] = []
+    """The dispositions that `verdict` replaced, newest first; at most 100."""
+    earlier_bank_verdicts: list[Verdict] = []
+    """The dispositions that `bank_verdict` replaced, newest first; at most 100."""
+
+
+class OneNotice(Notice):
+    """The fraud alert for a single payment."""
+
+    as_of: AsOf
+
+
+class Scoring(Model):
+    """Status of the fraud service. Fraud alerts may be missing while the fraud service is not
+    reporting or lags behind the ledger."""
+
+    height: int
+    """All payments up to this block have been scored."""
+    model: str
+    is_approved: bool
+    is_silent: bool
+    is_behind: bool
+    is_score_drift: bool
+    drifted: list[str]
+    """Features whose distribution differs from the training data, largest drift first."""
+
+
+class PageOfNotices(Model):
+    """One page of high-scoring fraud alerts, newest first."""
+
+    notices: list[Notice]
+    next: PlaceText | None
+    """Pass this as `before` to get the next page, even if this page is empty."""
+    scoring: Scoring | None
+    """Null if the fraud service has never run."""
+    as_of: AsOf
+
+
+_INSTITUTION_SCOPES: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL})
+_REFUSALS: Final = (RejectReason.BAD_REQUEST, RejectReason.NOT_READY)
+_MIN_HEIGHT_PARAM: Final = (
+    MIN_HEIGHT,
+    "Respond with 503 unless this block has been indexed. Its fraud scores may arrive later.",
+)
+
+FRAUD_ALERT_ROUTES: Final = (
+    Route(
+        "notices",
+        "GET",
+        "/v1/notices",
+        _INSTITUTION_SCOPES,
+        "List payments with a high fraud score, with the reasons, newest first. A bank sees "
+        "payments from its own accounts; a supervisor sees all.",
+        PageOfNotices,
+        query=(
+            (
+                "judged",
+                (
+                    "false: only alerts without a disposition from your organization. true: only "
+                    "alerts with one."
+                ),
+            ),
+            (
+                "since",
+                (
+                    "Start of the period: a date or time in the network's time zone, or Unix "
+                    "milliseconds."
+                ),
+            ),
+            ("until", "End of the period (exclusive), in the same formats as `since`."),
+            ("before", "Cursor: the value of `next` on the previous page."),
+            ("limit", "Page size, 1 to 200. Default: 50."),
+            _MIN_HEIGHT_PARAM,
+        ),
+        refusals=_REFUSALS,
+    ),
+    Route(
+        "notice",
+        "GET",
+        "/v1/notices/{place}",
+        _INSTITUTION_SCOPES,
+        "Get the fraud alert for the payment at a ledger position. A payment that is held for "
+        "review has a fraud alert even if its score is low.",
+        OneNotice,
+        query=(_MIN_HEIGHT_PARAM,),
+        refusals=(*_REFUSALS, RejectReason.NOT_FOUND),
+    ),
+    Route(
+        "give_verdict",
+        "PUT",
+        "/v1/notices/{place}/verdict",
+        frozenset({Scope.COMPLIANCE}),
+        "Record whether a flagged payment was fraud. Any previous decision stays in the fraud "
+        "alert's history. Also requires read:own or read:all.",
+        Verdict,
+        request=NewVerdict,
+        refusals=(*_REFUSALS, RejectReason.NOT_FOUND),
+    ),
+)
+
+
+_QUERY_PARAMS: Final = frozenset({"judged", "since", "until", "before", "limit", MIN_HEIGHT})
+_JUDGED_VALUES: Final = {None: None, "true": True, "false": False}
+
+
+async def list_fraud_alerts(request: web.Request) -> web.Response:
+    """Return one page of fraud alerts and the status of the fraud service."""
+    parts, viewer = request.app[BOOKS], get_viewer(request)
+    alert_query, now_ms = (
+        _parse_alert_query(read_query_params(request, _QUERY_PARAMS), parts.zone),
+        parts.now_ms(),
+    )
+    page, service_status = await run_query(
+        request,
+        lambda snapshot: (
+            notices(snapshot, viewer, alert_query),
+            get_fraud_service_status(snapshot, viewer, now_ms),
+        ),
+    )
+    document = {
+        "notices": [_alert_document(alert) for alert in page.lines],
+        "next": format_position(page.next),
+        "scoring": None if service_status is None else _service_status_document(service_status),
+    }
+    return etag_response(request, document, page.as_of)
+
+
+async def get_fraud_alert(request: web.Request) -> web.Response:
+    """Return the fraud alert for the payment at a ledger position."""
+    read_query_params(request, frozenset({MIN_HEIGHT}))
+    position, viewer = parse_position(request.match_info["place"]), get_viewer(request)
+    alert, as_of = await run_query(
+        request, lambda snapshot: (require_fraud_alert(snapshot, viewer, position), snapshot.as_of)
+    )
+    return etag_response(request, _alert_document(alert), as_of)
+
+
+async def put_disposition(request: web.Request) -> web.Response:
+    """Record a fraud alert's disposition. It is durable before the response is sent."""
+    position, parts = parse_position(request.match_info["place"]), request.app[BOOKS]
+    disposition = await record_disposition(
+        parts.books,
+        get_viewer(request),
+        position,
+        parts.now_ms(),
+        is_fraud=(await parse_json_body(request, NewVerdict)).is_fraud,
+        compliance=Scope.COMPLIANCE in request[PRINCIPAL].scopes,
+    )
+    return web.json_response(asdict(disposition))
+
+
+FRAUD_ALERT_HANDLERS: Final[dict[str, Handler]] = {
+    "notices": list_fraud_alerts,
+    "notice": get_fraud_alert,
+    "give_verdict": put_disposition,
+}
+
+
+def _parse_alert_query(query: dict[str, str], zone: ZoneInfo) -> FraudAlertQuery:
+    if query.get("judged") not in _JUDGED_VALUES:
+        raise Refused(RejectReason.BAD_REQUEST, "The parameter `judged` must be true or false.")
+    search_query = parse_search_query(query, zone)
+    return FraudAlertQuery(
+        from_ms=search_query.from_ms,
+        to_ms=search_query.to_ms,
+        judged=_JUDGED_VALUES[query.get("judged")],
+        before=search_query.before,
+        limit=search_query.limit,
+    )
+
+
+def _alert_document(alert: fraud_views.FraudAlertView) -> dict[str, Any]:
+    """Serialize a fraud alert with the fields of the `FraudAlertView` schema."""
+    return {
+        "payment": payment_document(alert.payment),
+        "ended": None if alert.ended is None else payment_document(alert.ended),
+        "score": alert.score,
+        "is_high": alert.is_high,
+        "model": alert.model.hex(),
+        "reasons": alert.reasons,
+        "verdict": alert.verdict,
+        "bank_verdict": alert.bank_verdict,
+        "earlier_verdicts": alert.earlier_verdicts,
+        "earlier_bank_verdicts": alert.earlier_bank_verdicts,
+    }
+
+
+def _service_status_document(status: fraud_views.FraudServiceStatus) -> dict[str, Any]:
+    """Serialize the fraud service's status with the fields of the `FraudServiceStatus` schema."""
+    health = status.health
+    return {
+        "height": health.height,
+        "model": health.model,
+        "is_approved": health.is_approved,
+        "is_silent": status.is_silent,
+        "is_behind": status.is_behind,
+        "is_score_drift": health.is_score_drift,
+        "drifted": [drift.feature for drift in health.drifted],
+    }

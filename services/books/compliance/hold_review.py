@@ -1,0 +1,314 @@
+"""Review page for a held payment: the rule findings, the payer's usual activity and the decision
+form.
+
+A decision takes two steps: the reviewer checks it, then signs it with a browser wallet. This module
+also reports decisions whose outcome is unknown. The ledger enforces who may decide, and
+`compliance` lists the cases.
+"""
+
+from secrets import token_bytes
+from typing import Final, NamedTuple
+
+import structlog
+from aiohttp import web
+from msgspec import json
+
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.wire.eip712 import Digester, Domain, build_typed_data
+from tallystick.network.wire.errors import OperationalError, Refused, require_present
+from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
+from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId, TxDigest
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Decide, Resolve, Ruling
+from tallystick.network.wire.transactions.codec import encode
+from tallystick.network.wire.transactions.instructions import ResolveAction
+from tallystick.services.books.api.dependencies import run_query
+from tallystick.services.books.api.query_parameters import MIN_HEIGHT
+from tallystick.services.books.compliance.fraud_alerts.pages import (
+    FRAUD_CHOICES,
+    can_record_disposition,
+    save_user_disposition,
+)
+from tallystick.services.books.compliance.fraud_alerts.queries import find_fraud_alert
+from tallystick.services.books.compliance.fraud_alerts.views import FraudAlertView
+from tallystick.services.books.compliance.holds.queries import require_held_payment
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.store.access_log import AccessAction
+from tallystick.services.books.database.view_models import AsOf, Case
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.payments.form import SUBMITTER
+from tallystick.services.books.payments.signed_actions import (
+    build_resolution,
+    can_submit_transactions,
+    redirect,
+)
+from tallystick.services.books.queries.payee_names import with_payee_names
+from tallystick.services.books.web.browser_signatures import (
+    decode_signed_transaction,
+    json_safe_typed_data,
+    read_submit_form,
+)
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.wallet.core import hold_builder
+from tallystick.wallet.core.instruction_builder import PendingKey
+from tallystick.wallet.core.outcomes import Rejected, Settled
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.errors import WalletError
+
+VALID_MS: Final = 600_000
+
+RULINGS: Final = {
+    "let-go": Ruling.LET_GO,
+    "deny": Ruling.DENY,
+    "cancel": Ruling.CANCEL,
+}
+_RESOLVE_ACTIONS: Final = {
+    Ruling.LET_GO: ResolveAction.RELEASE,
+    Ruling.DENY: ResolveAction.DENY,
+    Ruling.CANCEL: ResolveAction.CANCEL,
+}
+_KINDS: Final[tuple[type[Decide | Resolve], ...]] = Decide, Resolve
+
+log = structlog.get_logger("tallystick.books.pages")
+
+
+class _CaseDetails(NamedTuple):
+    """The review details and fraud score of a held payment, read from one database snapshot."""
+
+    case: Case
+    notice: FraudAlertView | None
+    as_of: AsOf
+
+
+async def show_case_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render the review page for the held payment named in the URL, with the accounts that may
+    approve or deny it.
+    """
+    return await _render_case(page_request)
+
+
+async def prepare_decision(page_request: PageRequest) -> web.StreamResponse:
+    """Build the unsigned decision and render the page on which the reviewer signs it."""
+    form = await read_submit_form(page_request)
+    details = await page_request.ask(_load_case, _parse_digest_param(page_request))
+    if not can_submit_transactions(page_request):
+        return await _render_case(
+            page_request, "Your token does not allow decisions on this payment.", 403
+        )
+    case = details.case
+    account_text = form.get("account", "").strip()
+    genesis = page_request.pages.books.genesis
+    ruling = RULINGS.get(form.get("verdict", ""))
+    if ruling is None:
+        raise Refused(RejectReason.BAD_FIELD, "Choose a decision for this held payment.")
+    fraud = _disposition_from_form(page_request, form, details)
+    if ruling is Ruling.LET_GO and FRAUD_CHOICES.get(fraud):
+        return await _render_case(
+            page_request,
+            "You cannot release a payment that you marked as fraud. Change one of your choices.",
+            400,
+            account_text,
+        )
+    try:
+        draft = await _build_decision(page_request, case, ruling, parse_account(account_text))
+    except Refused as error:
+        return await _render_case(page_request, error.detail, 400, account_text)
+    if draft is None:
+        return redirect(f"/waiting/{case.digest.hex()}")
+    domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
+    return page_request.page(
+        "decide_sign.html",
+        case=case,
+        verdict=form["verdict"],
+        fraud=fraud,
+        transaction=encode(draft).hex(),
+        typed=json.encode(json_safe_typed_data(build_typed_data(domain, draft))).decode(),
+        chain=hex(domain.chain),
+        until_ms=draft.valid_until_ms,
+    )
+
+
+async def _build_decision(
+    page_request: PageRequest, case: Case, ruling: Ruling, account: AccountId
+) -> Decide | Resolve | None:
+    """Build the unsigned decision: a `Resolve` for an instruction, and otherwise a `Decide`.
+
+    Return None if the account has already made this decision on the instruction.
+    """
+    payment = case.payment
+    asset = require_present(payment.asset, "held payment has no asset")
+    if case.legs:
+        total_minor = sum(leg.asked_minor or 0 for leg in case.legs if leg.asset == asset)
+        payer, payment_id = AccountId(payment.payer.account), PaymentId(payment.id)
+        pending = PendingKey(payer, payment_id, case.digest, asset.code, total_minor)
+        draft, existing = await build_resolution(
+            page_request, pending, _RESOLVE_ACTIONS[ruling], account
+        )
+        return draft if existing is None else None
+    return hold_builder.build_decide(
+        Terms.of(page_request.pages.books.genesis),
+        account=account,
+        payment=TxDigest(case.digest),
+        creditor=AccountId(require_present(payment.payee, "held payment has no payee").account),
+        asset=asset.code,
+        amount_minor=require_present(payment.asked_minor, "held payment has no amount"),
+        ruling=ruling,
+        id=PaymentId(token_bytes(32)),
+        now_ms=page_request.now_ms,
+        valid_for_ms=VALID_MS,
+    )
+
+
+async def submit_decision(page_request: PageRequest) -> web.StreamResponse:
+    """Submit the signed decision, then show the updated case.
+
+    Resubmitting a decision is safe: it takes effect once. A fraud disposition in the same form is
+    saved unless the ledger rejects the decision.
+    """
+    form = await read_submit_form(page_request)
+    genesis = page_request.pages.books.genesis
+    domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
+    try:
+        draft, signed = decode_signed_transaction(form, _KINDS, Digester(domain))
+    except Refused as refusal:
+        return await _render_case(page_request, refusal.detail, 400)
+    if draft.payment != _parse_digest_param(page_request):
+        return await _render_case(
+            page_request, "The signed decision is for a different payment.", 400
+        )
+    details = (
+        await page_request.ask(_load_case, _parse_digest_param(page_request))
+        if form.get("fraud")
+        else None
+    )
+    fraud = "" if details is None else _disposition_from_form(page_request, form, details)
+    subject = f"submitted a decision on held payment {draft.payment.hex()}"
+    await page_request.pages.recorder.try_record(
+        page_request.viewer, AccessAction.DECISION, subject, page_request.now_ms
+    )
+    status, error_message, height = await _send_decision(page_request, signed)
+    if details is not None and fraud and status != _REJECTED_STATUS:
+        try:
+            await save_user_disposition(
+                page_request, details.case.payment.place, is_fraud=FRAUD_CHOICES[fraud]
+            )
+        except OperationalError as error:
+            log.warning("could not save the fraud disposition", error=str(error))
+            error_message = (
+                f"{error_message or 'Your decision was recorded.'} Your fraud disposition may not have "
+                "been saved. Enter it again."
+            )
+    if error_message:
+        return await _render_case(page_request, error_message, status)
+    return redirect(f"/waiting/{draft.payment.hex()}?{MIN_HEIGHT}={height}")
+
+
+async def _send_decision(page_request: PageRequest, signed: Signed) -> tuple[int, str, int]:
+    """Submit a decision. Return the HTTP status, an error message (empty on success) and the height
+    of the decision's block.
+    """
+    try:
+        outcome = await page_request.request.app[SUBMITTER].send(
+            signed, page_request.identity.token
+        )
+    except WalletError as error:
+        return 202, f"{error.sentence} {_UNCONFIRMED_MESSAGE}", 0
+    except Exception:  # the decision may have been sent despite the error
+        log.exception("unexpected error while submitting a decision")
+        return (
+            202,
+            f"An internal error occurred; see the books service's log. {_UNCONFIRMED_MESSAGE}",
+            0,
+        )
+    if isinstance(outcome, Rejected):
+        return _REJECTED_STATUS, outcome.reason.sentence, 0
+    if not isinstance(outcome, Settled):
+        return 202, f"{outcome}. {_UNCONFIRMED_MESSAGE}", 0
+    return 200, "", outcome.receipt.outcome.height
+
+
+_REJECTED_STATUS: Final = 409
+_UNCONFIRMED_MESSAGE: Final = (
+    "Your decision is not confirmed yet. Reload this page before you decide again."
+)
+
+
+def _disposition_from_form(
+    page_request: PageRequest, form: dict[str, str], details: _CaseDetails
+) -> str:
+    """Return the reviewer's answer on the form to whether the payment was fraud.
+
+    The answer is a key of `FRAUD_CHOICES`. It is "" if there is none, the payment has no fraud
+    score, or the user may not record one.
+    """
+    fraud = form.get("fraud", "")
+    return (
+        fraud
+        if fraud in FRAUD_CHOICES
+        and details.notice is not None
+        and can_record_disposition(page_request)
+        else ""
+    )
+
+
+async def _render_case(
+    page_request: PageRequest, error_message: str = "", status: int = 200, account_text: str = ""
+) -> web.Response:
+    """Render the case page, after waiting for the block given by the `min_height` parameter."""
+    digest = _parse_digest_param(page_request)
+    details = await run_query(
+        page_request.request,
+        lambda snapshot: _load_case(with_payee_names(snapshot), page_request.viewer, digest),
+    )
+    can_decide = details.case.ended is None and can_submit_transactions(page_request)
+    is_refresh = "HX-Request" in page_request.request.headers
+    payer = details.case.payment.payer
+    bank = ParticipantId(require_present(payer.participant, "held payment has no payer bank"))
+    root = account_id(chain_of(genesis_hash(page_request.pages.books.genesis)), bank, 0)
+    signers: tuple[bytes, ...] = ()
+    if page_request.viewer.is_customer:
+        signers = (payer.account,)
+    elif can_decide and not is_refresh:
+        signers = await _fetch_reviewers(page_request, bank, root)
+    return page_request.page(
+        "case.html",
+        details.as_of,
+        status,
+        case=details.case,
+        decides=can_decide,
+        signers=signers,
+        root=root,
+        chosen=account_text,
+        notice=details.notice,
+        judges=can_record_disposition(page_request),
+        fault=error_message,
+        poll=None if details.case.ended else f"/waiting/{digest.hex()}",
+    )
+
+
+async def _fetch_reviewers(page_request: PageRequest, bank: int, root: bytes) -> tuple[bytes, ...]:
+    """Return the bank's root account and its appointed reviewers; empty if no node responds."""
+    try:
+        appointed = await page_request.request.app[SUBMITTER].reviewers(
+            bank, page_request.identity.token
+        )
+    except (WalletError, TimeoutError) as error:
+        log.warning("cannot read the appointed reviewers", error=str(error) or "timeout")
+        return ()
+    return (root, *(reviewer for reviewer in appointed if reviewer != root))
+
+
+def _load_case(snapshot: ReadSnapshot, viewer: Viewer, digest: bytes) -> _CaseDetails:
+    case = require_held_payment(snapshot, viewer, digest)
+    return _CaseDetails(case, find_fraud_alert(snapshot, viewer, case.payment), snapshot.as_of)
+
+
+def _parse_digest_param(page_request: PageRequest) -> bytes:
+    try:
+        digest = bytes.fromhex(page_request.request.match_info["digest"])
+    except ValueError:
+        digest = b""
+    if len(digest) != 32:
+        raise Refused(RejectReason.NOT_FOUND, "No payment has this digest.")
+    return digest

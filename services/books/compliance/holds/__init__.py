@@ -1,0 +1,1 @@
+"""Payments that are held for manual review."""

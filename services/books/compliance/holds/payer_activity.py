@@ -1,0 +1,127 @@
+"""Summarizes what a payer has sent since one of their payments was held.
+
+A reviewer needs this to notice a payer who splits the held amount into payments below the limit.
+"""
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from sqlalchemy import select
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.services.books.database.cursor import last_position_in
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Asset, PayerActivity
+from tallystick.services.books.index.projection.writer_cache import NO_ASSET
+from tallystick.services.books.queries.index_ranges import (
+    entry_join_condition,
+    is_payer_entry,
+    list_held_assets,
+    settled_condition,
+)
+from tallystick.services.books.queries.name_lookup import assets_by_number
+from tallystick.services.books.queries.reserved_funds import review_condition
+from tallystick.services.books.queries.row_mapping import AnyRow
+
+SETTLED_MAX: Final = 1_000
+"""Maximum number of recent settled payments counted per payer and asset."""
+
+
+def summarize_activity_since_holds(
+    snapshot: ReadSnapshot, holds: Sequence[AnyRow]
+) -> dict[bytes, tuple[PayerActivity, ...]]:
+    """For each held payment, summarize by asset what its payer has sent since the hold began.
+
+    `holds` are rows of the `waits` table. The result is keyed by transaction digest.
+    """
+    by_payer: dict[int, list[AnyRow]] = defaultdict(list)
+    for hold in holds:
+        by_payer[hold.payer].append(hold)
+    activity_by_digest = {}
+    for payer, payer_holds in by_payer.items():
+        later_payments = _load_later_payments(
+            snapshot, payer, min(hold.position for hold in payer_holds)
+        )
+        for hold in payer_holds:
+            summaries = (
+                _summarize_activity(hold, asset, rows) for asset, rows in later_payments.items()
+            )
+            activity_by_digest[hold.digest] = tuple(
+                summary for summary in summaries if summary.payments or summary.held
+            )
+    return activity_by_digest
+
+
+def _load_later_payments(
+    snapshot: ReadSnapshot, payer: int, after: int
+) -> Mapping[Asset, Sequence[AnyRow]]:
+    """Return the payer's settled and still-held payments after a position, by asset, newest
+    first.
+    """
+    entries, payments, waits = (
+        snapshot.tables.entries.c,
+        snapshot.tables.payments.c,
+        snapshot.tables.waits.c,
+    )
+    end = last_position_in(snapshot.as_of.height)
+    columns = select(payments.position, payments.payee, payments.amount_minor, payments.status)
+    settled_query = columns.join_from(
+        snapshot.tables.entries, snapshot.tables.payments, entry_join_condition(snapshot)
+    ).where(
+        entries.account == payer,
+        is_payer_entry(snapshot),
+        entries.position.between(after + 1, end),
+        settled_condition(snapshot),
+    )
+    held_query = columns.add_columns(waits.asset).join_from(
+        snapshot.tables.waits,
+        snapshot.tables.payments,
+        (payments.position == waits.position) & (payments.leg == waits.leg),
+    )
+    open_holds = snapshot.connection.execute(
+        held_query.where(
+            waits.payer == payer,
+            review_condition(snapshot),
+            waits.position.between(after + 1, end),
+            waits.ended.is_(None) | (waits.ended > end),
+        )
+    ).all()
+    held_assets = assets_by_number(
+        snapshot,
+        [
+            asset_number
+            for asset_number in list_held_assets(snapshot, payer)
+            if asset_number != NO_ASSET
+        ],
+    )
+    rows_by_asset = {}
+    for number, asset in sorted(held_assets.items(), key=lambda pair: pair[1].code):
+        query = settled_query.where(entries.asset == number).order_by(entries.position.desc())
+        rows = snapshot.connection.execute(query.limit(SETTLED_MAX + 1)).all()
+        rows_by_asset[asset] = [*rows, *(hold for hold in open_holds if hold.asset == number)]
+    return rows_by_asset
+
+
+def _summarize_activity(hold: AnyRow, asset: Asset, rows: Sequence[AnyRow]) -> PayerActivity:
+    settled_payments, held_amounts = [], []
+    since, payee = hold.position, hold.payee
+    for position, row_payee, amount_minor, status, *_ in rows:
+        if position <= since:
+            continue
+        if status == Status.SETTLED:
+            settled_payments.append((row_payee, amount_minor))
+        else:
+            held_amounts.append(amount_minor)
+    counted = settled_payments[:SETTLED_MAX]
+    to_payee = [amount_minor for row_payee, amount_minor in counted if row_payee == payee]
+    return PayerActivity(
+        asset=asset,
+        payments=len(counted),
+        total_minor=sum(amount_minor for _, amount_minor in counted),
+        to_this_payee=len(to_payee),
+        to_this_payee_minor=sum(to_payee),
+        is_partial=len(settled_payments) > SETTLED_MAX,
+        held=len(held_amounts),
+        held_minor=sum(held_amounts),
+    )

@@ -1,0 +1,151 @@
+"""Compliance page: an officer's worklist of held payments, fraud alerts and blocked payments.
+
+Held and blocked payments are listed oldest first, each with a description of the rule's finding.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from aiohttp import web
+
+from tallystick.services.books.compliance.blocked_payments import (
+    REASONS,
+    BlockedPaymentFilters,
+    fetch_blocked_payments,
+    parse_blocked_filters,
+)
+from tallystick.services.books.compliance.controls.incoming_findings import (
+    IncomingPage,
+    list_incoming_findings,
+)
+from tallystick.services.books.compliance.fraud_alerts.pages import (
+    DayFraudAlerts,
+    can_record_disposition,
+    load_day_fraud_alerts,
+)
+from tallystick.services.books.compliance.fraud_alerts.queries import (
+    get_fraud_service_status,
+    load_fraud_alerts_at,
+)
+from tallystick.services.books.compliance.fraud_alerts.views import (
+    FraudAlertView,
+    FraudServiceStatus,
+)
+from tallystick.services.books.compliance.holds.queries import list_ended_holds, waiting
+from tallystick.services.books.database.cursor import Place, parse_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import (
+    CasePage,
+    KnownPayment,
+    Page,
+    RejectionCount,
+    Usage,
+)
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries import (
+    count_rejections,
+    find_accounts_near_limit,
+    find_height_at,
+)
+from tallystick.services.books.queries.versions import ControlQuery
+from tallystick.services.books.web.formatting import Day
+from tallystick.services.books.web.request_context import PageRequest
+
+CASES_PAGE_SIZE: Final = 100
+"""Page size of each list of cases."""
+NEAR_LIMIT_MAX: Final = 10
+"""Number of accounts shown in the list of accounts near their limit."""
+INCOMING_MAX: Final = 10
+"""Number of incoming payments whose findings are shown."""
+
+
+class Cursors(NamedTuple):
+    """The paging cursor of each list on the page. Field names match the query parameters."""
+
+    before: Place | None = None
+    """Cursor for fraud alerts; see `load_day_fraud_alerts`."""
+    held_after: Place | None = None
+    ended_after: Place | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Worklist:
+    """Data for the compliance page, read from one database snapshot."""
+
+    waiting: CasePage
+    decided: CasePage
+    """Holds that ended on this day."""
+    ruled: Page[KnownPayment]
+    """The day's first page of blocked payments, ignoring the filters. The heading counts these."""
+    listed: Page[KnownPayment]
+    """The blocked payments that match the filters."""
+    reasons: tuple[RejectionCount, ...]
+    near: tuple[Usage, ...]
+    noticed: DayFraudAlerts
+    notices: Mapping[Place, FraudAlertView]
+    """Fraud scores of the held payments, by position."""
+    scoring: FraudServiceStatus | None
+    """Status of the fraud service; None for a past day."""
+    incoming: IncomingPage
+    """The day's latest findings on incoming payments."""
+
+
+async def show_worklist_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render the compliance worklist for the selected day (today by default)."""
+    day = page_request.day
+    texts = map(page_request.field, Cursors._fields)
+    cursors = Cursors(*(parse_position(text) if text else None for text in texts))
+    genesis = page_request.pages.books.genesis
+    filters, errors = parse_blocked_filters(page_request.request.query, genesis)
+    as_of, worklist = await page_request.run_query_for_day(
+        day, load_worklist, day, page_request.now_ms, cursors, filters
+    )
+    return page_request.page(
+        "compliance.html",
+        as_of,
+        work=worklist,
+        day=day,
+        before=cursors.before,
+        cursors=cursors,
+        near_max=NEAR_LIMIT_MAX,
+        judges=can_record_disposition(page_request),
+        narrowed=filters,
+        faults=errors,
+        rules=REASONS,
+        banks=genesis.participants if page_request.viewer.everything else (),
+    )
+
+
+def load_worklist(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    day: Day,
+    now_ms: int,
+    cursors: Cursors,
+    filters: BlockedPaymentFilters,
+) -> Worklist:
+    """Load a day's worklist as of the end of that day, or as of now for today."""
+    blocked_page = fetch_blocked_payments(snapshot, viewer, day, BlockedPaymentFilters())
+    held_page = waiting(snapshot, viewer, CASES_PAGE_SIZE, cursors.held_after)
+    first_height, last_height = find_height_at(snapshot, day.from_ms - 1) + 1, snapshot.as_of.height
+    return Worklist(
+        waiting=held_page,
+        decided=list_ended_holds(
+            snapshot, viewer, first_height, last_height, CASES_PAGE_SIZE, cursors.ended_after
+        ),
+        ruled=blocked_page,
+        listed=blocked_page
+        if filters == BlockedPaymentFilters()
+        else fetch_blocked_payments(snapshot, viewer, day, filters),
+        reasons=count_rejections(snapshot, viewer, day.from_ms, day.to_ms),
+        near=find_accounts_near_limit(snapshot, viewer, limit=NEAR_LIMIT_MAX),
+        noticed=load_day_fraud_alerts(snapshot, viewer, day, cursors.before),
+        notices=load_fraud_alerts_at(
+            snapshot, viewer, (case.payment.place for case in held_page.cases)
+        ),
+        scoring=get_fraud_service_status(snapshot, viewer, now_ms) if now_ms < day.to_ms else None,
+        incoming=list_incoming_findings(
+            snapshot, viewer, ControlQuery(limit=INCOMING_MAX), first_height
+        ),
+    )

@@ -1,0 +1,1 @@
+"""Queries for restrictions, and for the customers that they apply to."""

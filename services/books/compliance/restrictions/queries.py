@@ -1,0 +1,165 @@
+"""Queries for the restrictions on accounts and customers: those in force, and their history.
+
+Only the restricted account's bank and the supervisor see them. For any other viewer every result
+is empty, whether or not a restriction exists.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Any, Final
+
+from sqlalchemy import ColumnElement, and_, func, or_, select
+
+from tallystick.network.wire.transactions import Restrict, Seize
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.services.books.compliance.restrictions.customers import (
+    find_customer,
+    list_linked_accounts,
+)
+from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Asset, Page, Party
+from tallystick.services.books.database.visibility import ControlDetail, Viewer
+from tallystick.services.books.queries.name_lookup import (
+    assets_by_code,
+    bank_name,
+    parties_by_account,
+    require_readable_account,
+)
+from tallystick.services.books.queries.versions import (
+    ControlQuery,
+    fetch_versions_page,
+    in_force_condition,
+    visible_banks_condition,
+)
+
+_ACCOUNT_BYTES: Final = 20
+
+
+class RestrictionCause(StrEnum):
+    """What last changed a restriction."""
+
+    RESTRICT = "restrict"
+    SCREENING_HIT = "screening_hit"
+    SEIZURE = "seizure"
+
+
+_CAUSES: Final = {
+    NUMBER_BY_KIND[Restrict]: RestrictionCause.RESTRICT,
+    NUMBER_BY_KIND[Seize]: RestrictionCause.SEIZURE,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class KnownRestriction:
+    """A restriction after one change. It has no flags if that change lifted it."""
+
+    place: Place
+    time_ms: int
+    cause: RestrictionCause
+    actor: Party | None
+    """The account that signed the change, or None for a screening hit."""
+    participant: int
+    bank: str
+    customer: bytes | None
+    """The customer's pseudonym, if the restriction is on a whole customer."""
+    accounts: tuple[bytes, ...]
+    """The accounts that it applies to."""
+    by_authority: bool
+    reference: bytes
+    flags: RestrictionFlag
+    flags_before: RestrictionFlag
+    asset: Asset | None
+    amount_minor: int
+    """With `asset`, the blocked amount."""
+    payee: Party | None
+    """For a screening hit, the payee of the rejected payment."""
+
+
+def list_active_restrictions(
+    snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery
+) -> Page[KnownRestriction]:
+    """Return one page of the restrictions in force, most recently changed first.
+
+    Raises:
+        Refused: FOREIGN_ACCOUNT if the query names an account that the viewer may not read.
+    """
+    table = snapshot.tables.controls.restrictions
+    return _fetch_restriction_page(
+        snapshot, viewer, query, [in_force_condition(snapshot, table), table.c.flags != 0]
+    )
+
+
+def list_restriction_history(
+    snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery
+) -> Page[KnownRestriction]:
+    """Return one page of the changes to restrictions, newest first."""
+    return _fetch_restriction_page(snapshot, viewer, query, [])
+
+
+def count_restrictions_by_bank(snapshot: ReadSnapshot, viewer: Viewer) -> dict[int, int]:
+    """Return the number of restrictions in force at each visible bank that has any."""
+    table = snapshot.tables.controls.restrictions
+    is_visible = visible_banks_condition(viewer, ControlDetail.RESTRICTIONS, table)
+    count_query = select(table.c.bank, func.count()).group_by(table.c.bank)
+    rows = snapshot.connection.execute(
+        count_query.where(is_visible, in_force_condition(snapshot, table), table.c.flags != 0)
+    )
+    return dict(rows.all())
+
+
+def _fetch_restriction_page(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    query: ControlQuery,
+    conditions: list[ColumnElement[bool]],
+) -> Page[KnownRestriction]:
+    table = snapshot.tables.controls.restrictions
+    conditions.append(visible_banks_condition(viewer, ControlDetail.RESTRICTIONS, table))
+    if query.bank is not None:
+        conditions.append(table.c.bank == query.bank)
+    if query.account is not None:
+        require_readable_account(snapshot, viewer, query.account)
+        subjects = [table.c.subject == query.account]
+        if (customer := find_customer(snapshot, viewer, query.account)) is not None:
+            subjects.append(
+                and_(table.c.subject == customer.pseudonym, table.c.bank == customer.bank)
+            )
+        conditions.append(or_(*subjects))
+    rows, next_cursor = fetch_versions_page(snapshot, table, conditions, query)
+    return Page(_build_restrictions(snapshot, viewer, rows), snapshot.as_of, next_cursor)
+
+
+def _build_restrictions(
+    snapshot: ReadSnapshot, viewer: Viewer, rows: Sequence[Any]
+) -> tuple[KnownRestriction, ...]:
+    parties = parties_by_account(
+        snapshot, (account for row in rows for account in (row.actor, row.creditor))
+    )
+    assets, restrictions = assets_by_code(snapshot, (row.asset for row in rows)), []
+    for row in rows:
+        customer = None if len(row.subject) == _ACCOUNT_BYTES else row.subject
+        restrictions.append(
+            KnownRestriction(
+                place=decode_position(row.position),
+                time_ms=row.time_ms,
+                cause=_CAUSES.get(row.kind, RestrictionCause.SCREENING_HIT),
+                actor=parties[row.actor] if row.kind in _CAUSES else None,
+                participant=row.bank,
+                bank=bank_name(snapshot, row.bank),
+                customer=customer,
+                accounts=list_linked_accounts(snapshot, viewer, row.bank, customer)
+                if customer
+                else (row.subject,),
+                by_authority=row.by_authority,
+                reference=row.reference,
+                flags=RestrictionFlag(row.flags),
+                flags_before=RestrictionFlag(row.flags_before),
+                asset=assets.get(row.asset),
+                amount_minor=row.amount_minor,
+                payee=parties.get(row.creditor),
+            )
+        )
+    return tuple(restrictions)

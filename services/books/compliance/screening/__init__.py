@@ -1,0 +1,1 @@
+"""Stored sanctions lists, screening requests and hits."""

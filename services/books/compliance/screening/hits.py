@@ -1,0 +1,230 @@
+"""Stores sanctions screening hits and the reviewer's decisions on them.
+
+A hit is one party's name with the list entries that it matched. A decision covers exactly that
+party, that name and those versions of the entries. Anything else is a new hit.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
+from os import urandom
+from typing import Final, Literal, NamedTuple
+
+import msgspec
+from msgspec import Struct
+from sqlalchemy import ColumnElement, Connection, func, insert, select, update
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS
+from tallystick.services.personal_data.identifiers import fold_text, name_mark
+from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.personal_data.vault import PersonId, Vault
+
+HitState = Literal["open", "cleared", "confirmed"]
+NextStep = Literal["review", "release", "seize"]
+ID_BYTES: Final = 16
+
+
+class ScreenedParty(Struct, frozen=True):
+    """A person, organization or bank as the bank knows it."""
+
+    name: str
+    """Empty if only an identifier is known. `mark` is then set."""
+    role: str
+    """Where the name appears, such as `customer`, `payee` or `ultimate creditor`."""
+    mark: str = ""
+    """The identifier that tells namesakes apart (`personal_data.identifiers`), if there is one."""
+    identifiers: tuple[str, ...] = ()
+    """BICs, LEIs and IBANs."""
+    birth_date: str = ""
+    account: bytes | None = None
+    """The party's own ledger account. None if it shares a bank's account."""
+
+    @property
+    def marks(self) -> tuple[str, ...]:
+        """The identifiers of the data subject."""
+        return tuple(filter(None, (self.name and name_mark(self.name), self.mark)))
+
+    @property
+    def identity(self) -> tuple[str, str, str]:
+        """What must be equal for a decision on one party to apply to another."""
+        return fold_text(self.name), self.mark, self.birth_date
+
+
+class ListMatch(Struct, frozen=True):
+    """A list entry as it was when it matched, and why it matched."""
+
+    list_name: str
+    entry_id: str
+    fingerprint: bytes
+    listed_name: str
+    score: int
+    """From 0 to 100."""
+    reasons: tuple[str, ...]
+    details: tuple[tuple[str, str], ...]
+    """Labelled facts about the entry, such as its dates of birth."""
+
+    @property
+    def key(self) -> tuple[str, bytes]:
+        """Identifies this version of the entry."""
+        return self.list_name, self.fingerprint
+
+
+class Hit(NamedTuple):
+    """A stored hit."""
+
+    id: bytes
+    person: PersonId
+    state: HitState
+    found_ms: int
+    party: ScreenedParty
+    matches: tuple[ListMatch, ...]
+
+
+class BlockedPayment(NamedTuple):
+    """A payment for which a hit was attested."""
+
+    digest: bytes
+    payer: bytes
+    payment: bytes
+    """The payment's id."""
+    asset: str
+    amount_minor: int
+    attested_ms: int
+
+
+_CONTENT: Final = msgspec.msgpack.Decoder(tuple[ScreenedParty, tuple[ListMatch, ...]])
+
+
+def clear_hit(connection: Connection, bank: int, hit: str, now_ms: int) -> None:
+    """Record that a hit is a false positive, so that it stops no further payment.
+
+    Amounts that are already blocked stay blocked until they are released on the ledger. Raises
+    `Refused` (NOT_FOUND) if the bank has no such hit.
+    """
+    _set_hit_state(connection, bank, hit, "cleared", now_ms)
+
+
+def confirm_hit(connection: Connection, bank: int, hit: str, now_ms: int) -> None:
+    """Record that a hit is a true match, so that it stops payments for as long as it is listed.
+
+    Raises `Refused` (NOT_FOUND) if the bank has no such hit.
+    """
+    _set_hit_state(connection, bank, hit, "confirmed", now_ms)
+
+
+def load_hits(connection: Connection, vault: Vault, bank: int, ids: Collection[bytes]) -> list[Hit]:
+    """Return a bank's hits with these ids, omitting erased ones."""
+    return _read_hits(connection, vault, (HITS.c.id.in_(batch) for batch in batched(ids)), bank)
+
+
+def load_hits_for_people(
+    connection: Connection, vault: Vault, bank: int | None, people: Collection[PersonId]
+) -> list[Hit]:
+    """Return the hits on these people, at one bank or at all."""
+    return _read_hits(
+        connection, vault, (HITS.c.person.in_(batch) for batch in batched(people)), bank
+    )
+
+
+def list_uncleared_hits(
+    connection: Connection, vault: Vault, bank: int, accounts: Collection[bytes] | None = None
+) -> list[Hit]:
+    """Return a bank's open and confirmed hits, optionally only those on these ledger accounts."""
+    is_uncleared = HITS.c.state != "cleared"
+    if accounts is None:
+        return _read_hits(connection, vault, [is_uncleared], bank)
+    conditions = (is_uncleared & HITS.c.account.in_(batch) for batch in batched(accounts))
+    return _read_hits(connection, vault, conditions, bank)
+
+
+def count_hits(connection: Connection, bank: int) -> dict[str, int]:
+    """Return the number of a bank's hits in each state."""
+    query = select(HITS.c.state, func.count()).filter_by(bank=bank).group_by(HITS.c.state)
+    counts_by_state = {state: count for state, count in connection.execute(query)}  # noqa: C416  # rows are not pairs to mypy
+    return {state: counts_by_state.get(state, 0) for state in ("open", "cleared", "confirmed")}
+
+
+def add_hit(
+    connection: Connection,
+    vault: Vault,
+    bank: int,
+    party: ScreenedParty,
+    matches: Sequence[ListMatch],
+    now_ms: int,
+) -> Hit:
+    """Store a new, open hit."""
+    hit = Hit(urandom(ID_BYTES), vault.person(*party.marks), "open", now_ms, party, (*matches,))
+    row = {"id": hit.id, "bank": bank, "account": party.account, "found_ms": now_ms}
+    connection.execute(insert(HITS), row | {"state": hit.state} | _encrypt_hit(vault, hit))
+    return hit
+
+
+def move_hit(connection: Connection, vault: Vault, hit: Hit, person: PersonId) -> None:
+    """Re-encrypt a hit under another data subject's key."""
+    values = _encrypt_hit(vault, hit._replace(person=person))
+    connection.execute(update(HITS).filter_by(id=hit.id).values(values))
+
+
+def link_account(connection: Connection, vault: Vault, hit: Hit, account: bytes) -> None:
+    """Record the ledger account of a party that was first seen without one."""
+    linked_hit = hit._replace(party=msgspec.structs.replace(hit.party, account=account))
+    values = _encrypt_hit(vault, linked_hit) | {"account": account}
+    connection.execute(update(HITS).filter_by(id=hit.id).values(values))
+
+
+def add_blocked_payment(connection: Connection, hit: bytes, payment: BlockedPayment) -> None:
+    """Record that a hit was attested for a payment, unless that is already recorded."""
+    query = select(BLOCKED.c.hit).filter_by(hit=hit, digest=payment.digest)
+    if connection.scalar(query) is None:
+        connection.execute(insert(BLOCKED), payment._asdict() | {"hit": hit})
+
+
+def choose_next_step(states: Collection[HitState]) -> NextStep:
+    """Return what to do with an amount that hits in these states have blocked.
+
+    One confirmed hit is a reason to seize the amount, but all hits must be cleared to release it.
+    """
+    if "confirmed" in states:
+        return "seize"
+    return "release" if set(states) == {"cleared"} else "review"
+
+
+def _set_hit_state(
+    connection: Connection, bank: int, hit: str, state: HitState, now_ms: int
+) -> None:
+    try:
+        hit_id = bytes.fromhex(hit)
+    except ValueError:
+        hit_id = b""
+    statement = update(HITS).filter_by(id=hit_id, bank=bank)
+    if not connection.execute(statement.values(state=state, decided_ms=now_ms)).rowcount:
+        raise Refused(RejectReason.NOT_FOUND, "Your bank has no screening hit with this id.")
+
+
+def _encrypt_hit(vault: Vault, hit: Hit) -> dict[str, bytes]:
+    content = msgspec.msgpack.encode((hit.party, hit.matches))
+    return {"person": hit.person, "sealed": vault.seal([hit.person], content, _hit_purpose(hit.id))}
+
+
+def _read_hits(
+    connection: Connection,
+    vault: Vault,
+    conditions: Iterable[ColumnElement[bool]],
+    bank: int | None,
+) -> list[Hit]:
+    """Return the decrypted hits that meet any of the conditions, oldest first."""
+    statement = select(HITS) if bank is None else select(HITS).filter_by(bank=bank)
+    rows = [
+        row for condition in conditions for row in connection.execute(statement.where(condition))
+    ]
+    rows.sort(key=lambda row: (row.found_ms, row.id))
+    contents = vault.decrypt_many(([row.person], row.sealed, _hit_purpose(row.id)) for row in rows)
+    return [
+        Hit(row.id, row.person, row.state, row.found_ms, *_CONTENT.decode(content))
+        for row, content in zip(rows, contents, strict=True)
+        if content is not None
+    ]
+
+
+def _hit_purpose(hit_id: bytes) -> str:
+    return f"screening hit {hit_id.hex()}"

@@ -1,0 +1,123 @@
+"""Stores the versions of each bank's sanctions lists, and the progress of screening against them.
+
+The fraud service (`services.fraud.screening`) parses the lists and defines their content.
+"""
+
+from collections.abc import Iterable
+from hashlib import sha256
+from typing import Final, NamedTuple
+
+import msgspec
+from sqlalchemy import Connection, delete, func, insert, select, update
+
+from tallystick.services.books.compliance.screening.tables import LISTS, PROGRESS
+
+REPORT_INTERVAL_MS: Final = 5_000
+SILENT_MS: Final = 30_000
+"""The fraud service is considered down if it has not reported for this long."""
+
+
+class ListVersion(NamedTuple):
+    """One version of a bank's list. See `compliance.screening.tables.LISTS`."""
+
+    bank: int
+    name: str
+    version: int
+    digest: bytes
+    entries: int
+    names: int
+    published: str
+    imported_ms: int
+    checked_ms: int
+    ended_ms: int | None = None
+
+    @property
+    def needs_import(self) -> bool:
+        """Whether the list was restored from a backup, and has not been imported since."""
+        return self.ended_ms is None and self.checked_ms == 0
+
+
+class Progress(NamedTuple):
+    """A row of `compliance.screening.tables.PROGRESS`."""
+
+    bank: int
+    reported_ms: int
+    lists: bytes
+    screened: int
+    completed_ms: int | None
+
+
+def list_versions(
+    connection: Connection, bank: int | None = None, *, ended: bool = False
+) -> list[ListVersion]:
+    """Return the lists in force, of one bank or of all. `ended` adds the earlier versions."""
+    statement = select(*(LISTS.c[name] for name in ListVersion._fields))
+    if bank is not None:
+        statement = statement.where(LISTS.c.bank == bank)
+    if not ended:
+        statement = statement.where(LISTS.c.ended_ms.is_(None))
+    return sorted(ListVersion(*row) for row in connection.execute(statement))
+
+
+def list_set_digest(versions: Iterable[ListVersion]) -> bytes:
+    """Return a digest that identifies a set of lists."""
+    return sha256(
+        msgspec.msgpack.encode(sorted((version.name, version.digest) for version in versions))
+    ).digest()
+
+
+def load_list_content(connection: Connection, version: ListVersion) -> bytes | None:
+    """Return the content of a version, or None if it is no longer in force."""
+    content: bytes | None = connection.scalar(
+        select(LISTS.c.content).filter_by(
+            bank=version.bank, name=version.name, version=version.version
+        )
+    )
+    return content
+
+
+def put_list(connection: Connection, list_version: ListVersion, content: bytes) -> ListVersion:
+    """Put a list in force and return its stored version. Unchanged content keeps its version."""
+    same_list = LISTS.c.bank == list_version.bank, LISTS.c.name == list_version.name
+    # The content is rewritten even if it is unchanged, which repairs a corrupt copy.
+    is_unchanged = connection.execute(
+        update(LISTS)
+        .where(*same_list, LISTS.c.ended_ms.is_(None), LISTS.c.digest == list_version.digest)
+        .values(
+            checked_ms=list_version.checked_ms, published=list_version.published, content=content
+        )
+    ).rowcount
+    if not is_unchanged:
+        end_list(connection, list_version.bank, list_version.name, list_version.imported_ms)
+        version = (connection.scalar(select(func.max(LISTS.c.version)).where(*same_list)) or 0) + 1
+        connection.execute(
+            insert(LISTS), list_version._asdict() | {"version": version, "content": content}
+        )
+    return next(
+        stored
+        for stored in list_versions(connection, list_version.bank)
+        if stored.name == list_version.name
+    )
+
+
+def end_list(connection: Connection, bank: int, name: str, now_ms: int) -> bool:
+    """Take a list out of force. Return whether it was in force."""
+    statement = update(LISTS).filter_by(bank=bank, name=name, ended_ms=None)
+    return bool(connection.execute(statement.values(ended_ms=now_ms, content=None)).rowcount)
+
+
+def require_imports(connection: Connection) -> None:
+    """Mark every list in force as possibly outdated, until its next import."""
+    connection.execute(update(LISTS).filter_by(ended_ms=None).values(checked_ms=0))
+
+
+def report_progress(connection: Connection, progress: Progress) -> None:
+    """Replace a bank's progress report."""
+    connection.execute(delete(PROGRESS).filter_by(bank=progress.bank))
+    connection.execute(insert(PROGRESS), progress._asdict())
+
+
+def load_progress(connection: Connection, bank: int) -> Progress | None:
+    """Return a bank's latest progress report, or None if no service has screened for it."""
+    row = connection.execute(select(PROGRESS).filter_by(bank=bank)).first()
+    return None if row is None else Progress(*row)

@@ -1,0 +1,165 @@
+"""Passes the parties that ISO 20022 payments name from the gateway to the fraud service.
+
+The names cannot travel with the payment, because they must never reach a node.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from sqlalchemy import Connection, Select, delete, func, insert, select, update
+
+from tallystick.services.books.compliance.screening.hits import ScreenedParty
+from tallystick.services.books.compliance.screening.tables import REQUESTS
+from tallystick.services.personal_data.person_keys import ID_BYTES, batched
+from tallystick.services.personal_data.tables import link_records, unlink_records
+from tallystick.services.personal_data.vault import PersonId, Vault
+
+KIND: Final = "screening request"
+DELETED_MAX: Final = 5_000
+"""Maximum number of expired requests that one transaction deletes."""
+_PARTIES: Final = msgspec.msgpack.Decoder(tuple[ScreenedParty, ...])
+
+
+class ScreeningRequest(NamedTuple):
+    """The parties of one payment. See `compliance.screening.tables.REQUESTS`."""
+
+    key: bytes
+    bank: int
+    account: bytes
+    position: int | None
+    until_ms: int
+    people: tuple[PersonId, ...]
+    """The data subjects of the payment's message."""
+    parties: tuple[ScreenedParty, ...]
+
+
+def outgoing_key(payer: bytes, payment_id: bytes) -> bytes:
+    """Return the key of the request for a payment that is about to be submitted."""
+    return payer + payment_id
+
+
+def incoming_key(position: int) -> bytes:
+    """Return the key of the request for a payment that the bank has received."""
+    return position.to_bytes(8)
+
+
+def add_requests(
+    connection: Connection, vault: Vault, requests: Sequence[ScreeningRequest]
+) -> None:
+    """Store requests, replacing any with the same keys. Those of erased people are dropped."""
+    living_people = vault.filter_not_erased(
+        person for request in requests for person in request.people
+    )
+    requests = list(
+        {
+            request.key: request for request in requests if living_people.issuperset(request.people)
+        }.values()
+    )
+    if not requests:
+        return
+    delete_requests(connection, [request.key for request in requests])
+    ciphertexts = vault.encrypt_many(
+        (request.people, msgspec.msgpack.encode(request.parties), _request_purpose(request.key))
+        for request in requests
+    )
+    rows = [
+        {
+            name: getattr(request, name)
+            for name in ("key", "bank", "account", "position", "until_ms")
+        }
+        | {"people": b"".join(request.people), "sealed": data, "is_screened": False}
+        for request, data in zip(requests, ciphertexts, strict=True)
+    ]
+    connection.execute(insert(REQUESTS), rows)
+    link_records(
+        connection,
+        KIND,
+        ((person, request.key) for request in requests for person in request.people),
+    )
+
+
+def load_requests(
+    connection: Connection, vault: Vault, keys: Iterable[bytes]
+) -> list[ScreeningRequest]:
+    """Return the stored requests that have these keys."""
+    statements = (select(REQUESTS).where(REQUESTS.c.key.in_(batch)) for batch in batched(keys))
+    return [
+        request
+        for statement in statements
+        for request in _read_requests(connection, vault, statement)
+    ]
+
+
+def list_unscreened_requests(
+    connection: Connection,
+    vault: Vault,
+    banks: Collection[int],
+    incoming_banks: Collection[int],
+    limit: int,
+) -> list[ScreeningRequest]:
+    """Return requests of `banks` that await screening, outgoing payments first. Incoming payments
+    are included only for `incoming_banks`.
+    """
+    statement = select(REQUESTS).filter_by(is_screened=False).where(REQUESTS.c.bank.in_(banks))
+    statement = statement.where(REQUESTS.c.position.is_(None) | REQUESTS.c.bank.in_(incoming_banks))
+    return _read_requests(
+        connection, vault, statement.order_by(REQUESTS.c.until_ms.desc()).limit(limit)
+    )
+
+
+def count_unscreened(connection: Connection, keys: Iterable[bytes]) -> int:
+    """Return how many of these requests still await screening."""
+    query = select(func.count()).select_from(REQUESTS).filter_by(is_screened=False)
+    return sum(
+        connection.scalar(query.where(REQUESTS.c.key.in_(batch))) or 0 for batch in batched(keys)
+    )
+
+
+def mark_screened(connection: Connection, keys: Iterable[bytes]) -> None:
+    """Record that these requests have been screened."""
+    for batch in batched(keys):
+        connection.execute(update(REQUESTS).where(REQUESTS.c.key.in_(batch)), {"is_screened": True})
+
+
+def delete_expired_requests(connection: Connection, now_ms: int) -> None:
+    """Delete screened requests whose payments can no longer be ordered."""
+    screened = select(REQUESTS.c.key).filter_by(is_screened=True)
+    expired = screened.where(REQUESTS.c.until_ms < now_ms).limit(DELETED_MAX)
+    delete_requests(connection, connection.scalars(expired).all())
+
+
+def delete_requests(connection: Connection, keys: Sequence[bytes]) -> None:
+    """Delete requests and their links to data subjects."""
+    for batch in batched(keys):
+        connection.execute(delete(REQUESTS).where(REQUESTS.c.key.in_(batch)))
+    unlink_records(connection, KIND, keys)
+
+
+def _read_requests(
+    connection: Connection, vault: Vault, statement: Select[Any]
+) -> list[ScreeningRequest]:
+    """Decrypt requests. A request has no parties if one of its data subjects was erased."""
+    rows = connection.execute(statement).all()
+    people = [
+        tuple(
+            PersonId(row.people[offset : offset + ID_BYTES])
+            for offset in range(0, len(row.people), ID_BYTES)
+        )
+        for row in rows
+    ]
+    contents = vault.decrypt_many(
+        (subject_ids, row.sealed, _request_purpose(row.key))
+        for row, subject_ids in zip(rows, people, strict=True)
+    )
+    parties = [() if content is None else _PARTIES.decode(content) for content in contents]
+    return [
+        ScreeningRequest(
+            row.key, row.bank, row.account, row.position, row.until_ms, subject_ids, row_parties
+        )
+        for row, subject_ids, row_parties in zip(rows, people, parties, strict=True)
+    ]
+
+
+def _request_purpose(key: bytes) -> str:
+    return f"{KIND} {key.hex()}"

@@ -1,0 +1,202 @@
+"""Consistent read snapshots of the books database: a connection, the current tables and a height.
+
+    page = await books.ask(history, viewer, account, wanted)
+
+Here `history(look, …)` is a plain function whose first argument is the snapshot (`ReadSnapshot`).
+Each response is built from one snapshot, so its height and balances are always consistent.
+"""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar
+
+from sqlalchemy import Connection, Select, Table, bindparam, select
+
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import Genesis
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.database.cache.local_cache import QueryCache
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.payment_messages import MessageSource
+from tallystick.services.books.database.shard import Shard, load_shard
+from tallystick.services.books.database.tables import (
+    FORMAT,
+    GENERATIONS,
+    Tables,
+    define_generation_tables,
+)
+from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.personal_data.vault import Vault
+from tallystick.wallet.transport.network_file import NetworkFile
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+POLL_S: Final = 0.02
+"""Polling interval while waiting for a block to be indexed."""
+WAIT_S: Final = 5.0
+"""Maximum wait for a block to be indexed, for example by a client that has just made a payment."""
+
+_tables = lru_cache(maxsize=4)(define_generation_tables)
+_CURRENT: Final = select(GENERATIONS.c.number, GENERATIONS.c.height, GENERATIONS.c.format).where(
+    GENERATIONS.c.state == "current"
+)
+"""Every query starts with this statement and the next one, so both are built only once."""
+
+
+@lru_cache(maxsize=4)
+def _select_block_time(blocks: Table) -> Select[Any]:
+    return select(blocks.c.time_ms).where(blocks.c.height == bindparam("at"))
+
+
+@dataclass(frozen=True, slots=True)
+class ReadSnapshot:
+    """A consistent, read-only snapshot of the books database at one block height."""
+
+    connection: Connection
+    tables: Tables
+    as_of: AsOf
+    genesis: Genesis
+    memory: QueryCache | None = None
+    """The query cache, or None if caching is disabled."""
+    is_past: bool = False
+    """Whether this is a point-in-time snapshot that ignores later blocks (see `as_of`)."""
+    vault: Vault | None = None
+    """Decrypts personal data. If None, results include no personal data."""
+    includes_payee_names: bool = False
+    """Whether results include payee names from the bank's directory."""
+    shard: Shard = None
+    """The banks that the database is limited to, or None if it has all."""
+    network: NetworkFile | None = None
+    """The network file, from which a shard names the instance that has another bank."""
+    messages: MessageSource | None = None
+    """Reads the ISO 20022 gateway's messages. If None, results include none."""
+
+
+class Books:
+    """Runs queries against one network's books database."""
+
+    def __init__(
+        self,
+        database: Database,
+        genesis: Genesis,
+        cache: QueryCache | None = None,
+        vault: Vault | None = None,
+        network: NetworkFile | None = None,
+        messages: MessageSource | None = None,
+    ) -> None:
+        self.messages = messages
+        self.network = network
+        self._shard: tuple[int, Shard] | None = None
+        """The last generation that was read and its banks, once it has a block."""
+        self.database = database
+        self.genesis = genesis
+        self.memory = cache
+        self.vault = vault
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the database is known to have every bank. False until the first block is read."""
+        return self._shard is not None and self._shard[1] is None
+
+    @property
+    def keys(self) -> Vault:
+        """The vault that encrypts personal data. Raises `OperationalError` if none was opened."""
+        if self.vault is None:
+            raise OperationalError("the key database for personal data is not open in this process")
+        return self.vault
+
+    async def ask(
+        self,
+        work: Callable[Concatenate[ReadSnapshot, P], T],
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> T:
+        """Run a query function on a consistent snapshot of the latest indexed state, and return its
+        result.
+
+        `work` receives the snapshot as its first argument. Raises `Refused(NOT_READY)` if nothing
+        has been indexed yet.
+        """
+
+        def run(connection: Connection) -> T:
+            return work(self._open_snapshot(connection), *args, **kwargs)
+
+        return await self.database.read(run)
+
+    async def run_query_any_format(self, work: Callable[[ReadSnapshot], T]) -> T:
+        """Run a query function on a database snapshot, even if the tables still have an earlier
+        release's schema.
+
+        `work` may read only what all formats share: blocks, names and the bytes of governance
+        changes.
+        """
+        return await self.database.read(
+            lambda connection: work(self._open_snapshot(connection, allow_older_format=True))
+        )
+
+    async def wait_for(self, height: int) -> None:
+        """Wait until block `height` is indexed. Raises `Refused(NOT_READY)` after `WAIT_S`."""
+        try:
+            async with asyncio.timeout(WAIT_S):
+                while (await self.ask(_read_height)) < height:  # noqa: ASYNC110  # the writer is another process
+                    await asyncio.sleep(POLL_S)
+        except TimeoutError:
+            raise Refused(
+                RejectReason.NOT_READY, f"Block {height} has not been indexed yet."
+            ) from None
+
+    def _open_snapshot(
+        self, connection: Connection, *, allow_older_format: bool = False
+    ) -> ReadSnapshot:
+        generation = connection.execute(_CURRENT).one_or_none()
+        if generation is None:
+            raise Refused(
+                RejectReason.NOT_READY, "The books service has not indexed any blocks yet."
+            )
+        if generation.format != FORMAT and not (allow_older_format and generation.format < FORMAT):
+            message = (
+                "The database is in the format of a different release. Try again when the upgrade "
+                "of the books service is complete."
+            )
+            raise Refused(RejectReason.NOT_READY, message)
+        tables = _tables(generation.number)
+        time_ms = connection.execute(
+            _select_block_time(tables.blocks), {"at": generation.height}
+        ).scalar()
+        as_of = AsOf(generation.height, time_ms or 0)
+        shard = (
+            self._get_shard(connection, generation.number, generation.height)
+            if generation.format == FORMAT
+            else None
+        )
+        return ReadSnapshot(
+            connection,
+            tables,
+            as_of,
+            self.genesis,
+            self.memory,
+            vault=self.vault,
+            shard=shard,
+            network=self.network,
+            messages=self.messages,
+        )
+
+    def _get_shard(self, connection: Connection, generation: int, height: int) -> Shard:
+        """Return a generation's banks. They must not change while this process runs."""
+        cached = self._shard
+        if cached is not None and cached[0] == generation:
+            return cached[1]
+        shard = load_shard(connection, generation)
+        if cached is not None and cached[1] != shard:
+            message = "The books database was rebuilt for other banks. Restart this service."
+            raise Refused(RejectReason.NOT_READY, message)
+        if height:  # until then, the books service may still apply its setting
+            self._shard = generation, shard
+        return shard
+
+
+def _read_height(snapshot: ReadSnapshot) -> int:
+    return snapshot.as_of.height

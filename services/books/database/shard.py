@@ -1,0 +1,88 @@
+"""The set of banks that a books database is limited to: its setting and its stored record."""
+
+from collections.abc import Sequence
+from typing import Final, TypeAlias
+
+from sqlalchemy import Column, Connection, Index, Integer, Table, delete, insert, select
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import Genesis
+from tallystick.services.books.database.tables import (
+    GENERATIONS,
+    PERMANENT_METADATA,
+    Number,
+    define_generation_tables,
+)
+from tallystick.wallet.transport.network_file import resolve_bank_numbers
+
+Shard: TypeAlias = frozenset[int] | None
+"""The numbers of a shard's banks, or None for full books."""
+
+SHARD_BANKS: Final = Table(
+    "shard_banks",
+    PERMANENT_METADATA,
+    Column("generation", Integer, primary_key=True, autoincrement=False),
+    Column("bank", Number, primary_key=True, autoincrement=False),
+)
+"""The banks of each table generation. A generation without rows has every bank."""
+
+
+def resolve_configured_shard(banks: Sequence[str], genesis: Genesis) -> Shard:
+    """Resolve the setting `banks`. Raises `OperationalError` for an unknown bank."""
+    try:
+        return frozenset(resolve_bank_numbers(banks, genesis)) or None
+    except ValueError as error:
+        raise OperationalError(f"banks: {error}") from None
+
+
+def load_shard(connection: Connection, generation: int) -> Shard:
+    """Return the banks that a table generation is limited to."""
+    query = select(SHARD_BANKS.c.bank).where(SHARD_BANKS.c.generation == generation)
+    return frozenset(connection.scalars(query)) or None
+
+
+def record_shard(connection: Connection, generation: int, shard: Shard) -> None:
+    """Limit a generation that has no blocks yet to some banks, or to none."""
+    connection.execute(delete(SHARD_BANKS).where(SHARD_BANKS.c.generation == generation))
+    if shard is not None:
+        rows = [{"generation": generation, "bank": bank} for bank in sorted(shard)]
+        connection.execute(insert(SHARD_BANKS), rows)
+        # Other banks' accounts have no entries, so a search by counterparty needs its own index.
+        entries = define_generation_tables(generation).entries.c
+        index = Index(f"entries_other_{generation}", entries.other, entries.position)
+        index.create(connection, checkfirst=True)
+
+
+def adopt_shard(connection: Connection, genesis: Genesis, banks: Sequence[str]) -> None:
+    """Record the setting `banks` in a database without blocks, or check it against the record.
+
+    Raises:
+        OperationalError: The database was filled for other banks.
+    """
+    configured, columns = resolve_configured_shard(banks, genesis), GENERATIONS.c
+    query = select(columns.number, columns.height).where(columns.state == "current")
+    generation, height = connection.execute(query.with_for_update()).one()
+    recorded = load_shard(connection, generation)
+    if recorded == configured:
+        return
+    if height:
+        raise OperationalError(
+            f"this database holds {describe_shard(recorded, genesis)}, but the setting `banks` selects "
+            f"{describe_shard(configured, genesis)}. Restore the setting, or run `tallystick books rebuild` "
+            "to apply it"
+        )
+    record_shard(connection, generation, configured)
+
+
+def describe_shard(shard: Shard, genesis: Genesis) -> str:
+    """Return the names of a shard's banks, for use in a message."""
+    if shard is None:
+        return "all banks"
+    return ", ".join(
+        participant.name for participant in genesis.participants if participant.id in shard
+    )
+
+
+def covers(shard: Shard, other: Shard) -> bool:
+    """Return whether `shard` stores everything that `other` does."""
+    return shard is None or (other is not None and other <= shard)

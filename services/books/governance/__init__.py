@@ -1,0 +1,1 @@
+"""Routes and pages for the network's limits, roles and governance changes."""

@@ -1,0 +1,83 @@
+"""HTTP handler for the history of governance changes to limits, tiers, assets and roles."""
+
+from typing import Final
+
+from aiohttp import web
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books import queries
+from tallystick.services.books.api import schemas, serializers
+from tallystick.services.books.api.dependencies import get_viewer, run_query
+from tallystick.services.books.api.etag_responses import etag_response
+from tallystick.services.books.api.query_parameters import (
+    MIN_HEIGHT,
+    parse_account_param,
+    parse_int_param,
+    read_query_params,
+)
+from tallystick.services.books.database.cursor import parse_position
+from tallystick.services.books.database.view_models import ChangeKind, Decision, Party, SignedChange
+
+_QUERY_PARAMS: Final = frozenset({"kind", "asset", "account", "before", "limit", MIN_HEIGHT})
+
+
+async def list_governance_changes(request: web.Request) -> web.Response:
+    """Return one page of governance changes that match the query's filters."""
+    query = read_query_params(request, _QUERY_PARAMS)
+    kind = query.get("kind")
+    if kind is not None and kind not in set(ChangeKind):
+        raise Refused(RejectReason.BAD_REQUEST, f"kind must be one of {', '.join(ChangeKind)}.")
+    change_query = queries.ChangeQuery(
+        kind=None if kind is None else ChangeKind(kind),
+        asset=query["asset"].upper() if "asset" in query else None,
+        account=parse_account_param(query["account"]) if "account" in query else None,
+        before=parse_position(query["before"]) if "before" in query else None,
+        limit=parse_int_param(query.get("limit", "50"), "limit"),
+    )
+    page = await run_query(
+        request, queries.list_governance_changes, get_viewer(request), change_query
+    )
+    model = schemas.Changes.model_construct(
+        changes=[_serialize_change(change) for change in page.lines],
+        next=serializers.format_position(page.next),
+    )
+    return etag_response(request, model, page.as_of)
+
+
+def _serialize_change(change: SignedChange) -> schemas.SignedChange:
+    party = change.account
+    return schemas.SignedChange(
+        place=str(change.place),
+        time_ms=change.time_ms,
+        account=schemas.Party(
+            account=party.account.hex(), participant=party.participant, bank=party.bank
+        ),
+        keys=[key.hex() for key in change.keys],
+        id=change.id.hex(),
+        decisions=[_serialize_decision(decision) for decision in change.decisions],
+    )
+
+
+def _serialize_decision(decision: Decision) -> schemas.Decision:
+    is_limit, asset = decision.kind is ChangeKind.LIMIT, decision.asset
+    return schemas.Decision(
+        kind=decision.kind.value,
+        from_height=decision.since_height,
+        asset=None if asset is None else asset.code,
+        exponent=None if asset is None else asset.exponent,
+        rule=f"R{decision.rule:02}" if is_limit else None,
+        tier=decision.tier if is_limit else None,
+        account=None if decision.account is None else decision.account.account.hex(),
+        role=decision.role or None,
+        before=_format_decision_value(decision, decision.before, decision.holder_before),
+        after=_format_decision_value(decision, decision.after, decision.holder) or "",
+    )
+
+
+def _format_decision_value(
+    decision: Decision, number: int | None, holder: Party | None
+) -> str | None:
+    if decision.kind is ChangeKind.ROLE:
+        return None if holder is None else holder.account.hex()
+    return None if number is None else str(number)

@@ -1,0 +1,1 @@
+"""Payment history: lists of payments and accounts, search, receipts and downloads."""

@@ -1,0 +1,164 @@
+"""Account history and statement pages. A statement covers a day, a month or a year."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from datetime import date, timedelta
+from typing import Final
+
+from aiohttp import web
+
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.proofs.receipts import Cause, Status
+from tallystick.network.wire.date_periods import parse_period
+from tallystick.services.books import queries
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Line, Page, Party, Totals
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.name_lookup import (
+    parties_by_number,
+    require_readable_account,
+)
+from tallystick.services.books.queries.turnover import Turnover
+from tallystick.services.books.statements.periods import (
+    StatementPeriod,
+    fetch_period_lines,
+    fetch_period_totals,
+    fetch_period_turnovers,
+    resolve_statement_period,
+)
+from tallystick.services.books.statements.routes import send_statement
+from tallystick.services.books.web.formatting import Zone
+from tallystick.services.books.web.list_filters import Filters, parse_list_filters
+from tallystick.services.books.web.request_context import PageRequest
+
+PAGE_SIZE: Final = 100
+
+
+@dataclass(frozen=True, slots=True)
+class Statement:
+    """Data for the statement page: the totals per asset and one page of entries."""
+
+    holder: Party
+    blocks: StatementPeriod
+    totals: tuple[Totals, ...]
+    page: Page[Line]
+    turnovers: Mapping[str, Turnover]
+    """Turnover by asset code."""
+
+    @property
+    def has_holds(self) -> bool:
+        """Whether funds were reserved for held payments, or returned from them, during the period.
+        The statement's list of settled payments does not show those movements.
+        """
+        pairs = (
+            (asset_totals, self.turnovers[asset_totals.asset.code]) for asset_totals in self.totals
+        )
+        return any(
+            (totals.in_minor, totals.out_minor) != (settled.received_minor, settled.paid_minor)
+            for totals, settled in pairs
+        )
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the period has ended, so that no new block can fall within it."""
+        return self.blocks.has_ended
+
+    @property
+    def has_netted(self) -> bool:
+        """Whether several of the listed payments settled from queues in one block."""
+        heights = [line.place.height for line in self.page.lines if line.cause == Cause.FUNDED]
+        return len(set(heights)) < len(heights)
+
+
+async def show_history_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render an account's history with the requested filters, newest first."""
+    account = parse_account(page_request.request.match_info["account"])
+    genesis = page_request.pages.books.genesis
+    assets = await page_request.ask(queries.list_asset_codes)
+    filters = parse_list_filters(
+        page_request.request.query, genesis, page_request.pages.zone, assets
+    )
+    page = await page_request.ask(queries.history, account, filters.wanted)
+    path = f"/accounts/{account.hex()}"
+    return page_request.page(
+        "history.html",
+        page.as_of,
+        page=page,
+        filters=filters,
+        account=account,
+        path=path,
+        genesis=genesis,
+    )
+
+
+async def download_statement(page_request: PageRequest) -> web.StreamResponse:
+    """Send the full statement as a download, using the same export as the API."""
+    return await send_statement(page_request.request, page_request.viewer, for_people=True)
+
+
+async def show_statement_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render the statement for a day, month or year, in ledger order. Defaults to yesterday."""
+    account = parse_account(page_request.request.match_info["account"])
+    zone = page_request.pages.zone
+    today = zone.day_containing(page_request.now_ms).date
+    period = page_request.field("period") or (today - timedelta(days=1)).isoformat()
+    assets = await page_request.ask(queries.list_asset_codes)
+    filters = parse_list_filters(
+        page_request.request.query, page_request.pages.books.genesis, zone, assets
+    )
+    statement = await page_request.ask(load_statement, account, period, zone, filters)
+    begin, end = parse_period(period)
+    return page_request.page(
+        "statement.html",
+        statement.page.as_of,
+        statement=statement,
+        account=account,
+        path=f"/accounts/{account.hex()}",
+        text=period,
+        begin=begin,
+        end=end - timedelta(days=1),
+        earlier=adjacent_period(period, -1),
+        later=adjacent_period(period, 1) if end <= today or statement.is_over else None,
+        months=(f"{today:%Y-%m}", f"{today.replace(day=1) - timedelta(days=1):%Y-%m}"),
+        today=today,
+        filters=filters,
+    )
+
+
+def load_statement(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    account: bytes,
+    period: str,
+    zone: Zone,
+    filters: Filters,
+) -> Statement:
+    """Load the statement for a period such as `2026-12-22`, `2026-12` or `2026`."""
+    blocks = resolve_statement_period(snapshot, account, period, zone.info)
+    query = replace(
+        filters.wanted, from_ms=None, to_ms=None, status=Status.SETTLED, limit=PAGE_SIZE
+    )
+    totals = fetch_period_totals(snapshot, viewer, account, blocks)
+    number = require_readable_account(snapshot, viewer, account)
+    holder = parties_by_number(snapshot, [number])[number]
+    turnovers = fetch_period_turnovers(snapshot, account, blocks, totals)
+    page = fetch_period_lines(snapshot, viewer, account, blocks, query)
+    return Statement(holder, blocks, totals, page, turnovers)
+
+
+def adjacent_period(period: str, direction: int) -> str:
+    """Return the day, month or year before or after the given one.
+
+    `direction` is -1 for the previous period and 1 for the next.
+    """
+    begin, end = parse_period(period)
+    adjacent_day = end if direction > 0 else begin - timedelta(days=1)
+    return _format_period(adjacent_day, len(period))
+
+
+def _format_period(day: date, length: int) -> str:
+    """Format a date as a year (`2026`), a month (`2026-12`) or a day (`2026-12-22`).
+
+    `length` is the number of characters in the result.
+    """
+    return day.isoformat()[:length]

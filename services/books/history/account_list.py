@@ -1,0 +1,99 @@
+"""Accounts page: each bank's total balances, followed by a list of accounts.
+
+The list can be shown for any day and filtered by bank. With an asset filter, the highest balances
+come first.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from aiohttp import web
+
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.money import asset_decimals, parse_amount
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Position
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries import (
+    AccountQuery,
+    AccountWithBalances,
+    list_accounts_with_balances,
+    list_asset_codes,
+    list_bank_positions,
+)
+from tallystick.services.books.web.amount_input import normalize_typed_amount
+from tallystick.services.books.web.request_context import PageRequest
+
+PAGE_SIZE: Final = 100
+
+
+@dataclass(frozen=True, slots=True)
+class AccountsPageData:
+    """Data for the accounts page, read from one database snapshot."""
+
+    codes: Sequence[str]
+    positions: tuple[Position, ...]
+    accounts: tuple[AccountWithBalances, ...]
+
+
+async def show_accounts_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render one page of accounts for the selected day and filters."""
+    day, (query, fields, error_message) = page_request.day, parse_account_filters(page_request)
+    as_of, page_data = await page_request.run_query_for_day(day, load_accounts_page, query)
+    return page_request.page(
+        "accounts.html",
+        as_of,
+        found=page_data,
+        day=day,
+        fields=fields,
+        fault=error_message,
+        banks=page_request.pages.books.genesis.participants,
+        more=len(page_data.accounts) == PAGE_SIZE,
+    )
+
+
+def load_accounts_page(
+    snapshot: ReadSnapshot, viewer: Viewer, wanted: AccountQuery
+) -> AccountsPageData:
+    """Load the data for the accounts page. Filtering by an asset that did not exist on that day
+    matches no accounts.
+    """
+    codes = list_asset_codes(snapshot)
+    asset_exists = wanted.asset is None or wanted.asset in codes
+    return AccountsPageData(
+        codes=codes,
+        positions=list_bank_positions(snapshot, viewer, wanted.bank),
+        accounts=list_accounts_with_balances(snapshot, viewer, wanted) if asset_exists else (),
+    )
+
+
+def parse_account_filters(page_request: PageRequest) -> tuple[AccountQuery, dict[str, str], str]:
+    """Parse the account filters. Return the query, the form's field values and an error message
+    (empty if the filters are valid).
+    """
+    fields = {name: page_request.field(name) for name in ("bank", "asset", "least")}
+    fields["asset"] = asset = fields["asset"].upper()
+    genesis = page_request.pages.books.genesis
+    banks = {str(bank.id): int(bank.id) for bank in genesis.participants}
+    min_balance_minor, error_message, after = 1, "", page_request.field("after")
+    if fields["least"] and not asset:
+        error_message = "Select an asset to filter by minimum balance."
+    elif fields["least"]:
+        exponents = {entry.code: entry.exponent for entry in genesis.assets}
+        decimals = exponents.get(asset, asset_decimals(asset))
+        try:
+            min_balance_minor = parse_amount(
+                normalize_typed_amount(fields["least"], asset, decimals), decimals
+            )
+        except Refused as error:
+            error_message = error.detail
+    query = AccountQuery(
+        bank=banks.get(fields["bank"]),
+        asset=asset or None,
+        balance_min_minor=min_balance_minor,
+        after=parse_account(after) if after else None,
+        limit=PAGE_SIZE,
+    )
+    return query, fields, error_message

@@ -1,0 +1,73 @@
+"""Finds the resubmission of a failed payment, so that a user who sees "rejected" does not pay a
+second time.
+
+The wallet (`iter_retry_ids`) and the ISO 20022 gateway (`list_attempt_ids`) derive the ids of later
+attempts.
+"""
+
+from collections.abc import Iterable
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.proofs.uetr_ids import list_attempt_ids
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import KnownPayment, Line
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries import get_payment
+from tallystick.wallet.core.retry_ids import iter_retry_ids
+
+_FAILED_STATUSES = (Status.REJECTED, Status.EXPIRED)
+
+
+def find_resubmission(
+    snapshot: ReadSnapshot, viewer: Viewer, payer: bytes, failed: Line | KnownPayment
+) -> KnownPayment | None:
+    """Find the payment that took the place of a failed one, or return None if the user can see no
+    such payment.
+
+    It is either the latest retry from a payment file or the gateway, or the earlier payment that
+    had already used the same id.
+    """
+    if failed.status not in _FAILED_STATUSES:
+        return None
+    id_owner = _find_payment_by_id(snapshot, viewer, payer, failed.id)
+    if id_owner is None:
+        return None
+    if id_owner.place != failed.place:  # a different payment holds this id
+        is_original = failed.reason is RejectReason.ID_TAKEN and id_owner.place < failed.place
+        return id_owner if is_original else None
+    attempts = list_attempt_ids(failed.id)
+    gateway_ids = attempts[attempts.index(PaymentId(failed.id)) + 1 :]
+    file_ids = iter_retry_ids(failed.reference or failed.id.hex(), PaymentId(failed.id))
+    last_attempt = _find_last_attempt(snapshot, viewer, payer, failed, gateway_ids)
+    return last_attempt or _find_last_attempt(snapshot, viewer, payer, failed, file_ids)
+
+
+def _find_last_attempt(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    payer: bytes,
+    failed: Line | KnownPayment,
+    ids: Iterable[bytes],
+) -> KnownPayment | None:
+    last_attempt = None
+    for payment_id in ids:
+        attempt = _find_payment_by_id(snapshot, viewer, payer, payment_id)
+        if attempt is None or attempt.place < failed.place:
+            break
+        last_attempt = attempt
+        if attempt.status not in _FAILED_STATUSES:
+            break
+    return last_attempt
+
+
+def _find_payment_by_id(
+    snapshot: ReadSnapshot, viewer: Viewer, payer: bytes, payment_id: bytes
+) -> KnownPayment | None:
+    try:
+        known_payment = get_payment(snapshot, viewer, (payer, payment_id))
+    except Refused:
+        return None
+    return known_payment if known_payment.place.height <= snapshot.as_of.height else None

@@ -1,0 +1,250 @@
+"""Global search: tries every interpretation of the search text, and redirects if there is exactly
+one certain match.
+
+A user who sees "no results" may pay again, so the page says that only after a complete search. The
+text is interpreted, in order, as a position, an account, an id or reference, an amount, a bank, a
+date, and finally a partial match. The lookups are in `queries` and `partial_search`; amounts are
+parsed in `amount_input`.
+"""
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Final
+
+from aiohttp import hdrs, web
+
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.money import asset_decimals
+from tallystick.services.books.database.cursor import Place, parse_position
+from tallystick.services.books.database.markers import MarkerFilter
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import AsOf, KnownPayment
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.history.partial_search import search_partial_matches
+from tallystick.services.books.queries import PaymentQuery, list_asset_codes, payments
+from tallystick.services.books.queries.payee_names import find_payee_accounts
+from tallystick.services.books.queries.periods import get_block_time_ms
+from tallystick.services.books.web.amount_input import parse_possible_amounts
+from tallystick.services.books.web.formatting import Day, format_long_date
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.wallet.core.reformatted_ids import iter_former_spellings
+
+GROUP_SIZE_MAX: Final = 20
+"""Maximum number of results per group."""
+SCAN_ROUNDS_MAX: Final = 20
+"""How many times a search continues automatically while it lacks results. Covers about 130,000
+payments.
+"""
+
+_QUOTED: Final = re.compile(r"[\"“„«]\s*([^\"“”„«»]+?)\s*[\"“”»]")
+
+
+@dataclass(frozen=True, slots=True)
+class SearchResultGroup:
+    """The payments that match one interpretation of the search text."""
+
+    title: str
+    payments: tuple[KnownPayment, ...]
+    more: bool
+
+
+@dataclass(frozen=True, slots=True)
+class SearchResults:
+    """The results for all interpretations of a search text."""
+
+    as_of: AsOf
+    finds: tuple[SearchResultGroup, ...]
+    searched_to: Place | None
+    """Position before which payments were not searched; None if the search was complete."""
+    reached_ms: int = 0
+    """Block time at `searched_to`."""
+    fragments: tuple[KnownPayment, ...] = ()
+    """Partial matches. They are searched only if nothing else matches."""
+    fragments_to: Place | None = None
+    """Position before which payments were not scanned for partial matches; None if all were."""
+    fragments_ms: int = 0
+
+
+async def show_search_page(page_request: PageRequest) -> web.StreamResponse:
+    """Redirect to the only match for the search text, or render all matches."""
+    text = " ".join(page_request.field("q").split())
+    text = quoted[1] if (quoted := _QUOTED.fullmatch(text)) else text
+    if not text:
+        return _redirect("/payments")
+    if (path := _find_direct_link(text)) is not None:
+        return _redirect(path)
+    before, parts_before = (
+        parse_position(cursor_text) if (cursor_text := page_request.field(name)) else None
+        for name in ("before", "parts_before")
+    )
+    day = page_request.pages.zone.parse_day(text) if not text.isalnum() else None
+    results = await page_request.ask(search_payments, text, before, day)
+    if not results.finds:
+        results = await page_request.ask(_add_partial_matches, results, text, parts_before)
+    groups = results.finds
+    if len(groups) == 1 and len(groups[0].payments) == 1 and results.searched_to is None:
+        return _redirect(f"/payments/{groups[0].payments[0].place}")
+    return page_request.page("search.html", results.as_of, sought=text, found=results)
+
+
+def _redirect(path: str) -> web.Response:
+    return web.Response(status=303, headers={hdrs.LOCATION: path})
+
+
+def _find_direct_link(text: str) -> str | None:
+    """Return the page URL if `text` is a position such as 48210-17 or an account id, otherwise
+    None.
+    """
+    try:
+        return f"/payments/{parse_position(text)}"
+    except Refused:
+        pass
+    try:
+        return f"/accounts/{parse_account(text).hex()}"
+    except Refused:
+        return None
+
+
+def search_payments(
+    snapshot: ReadSnapshot, viewer: Viewer, text: str, before: Place | None, day: Day | None
+) -> SearchResults:
+    """Return the payments that match a search text, grouped by how the text was interpreted, such
+    as an id, an amount or a date.
+
+    `before` is an optional paging cursor. `day` is the text parsed as a date, if it is one.
+    """
+    groups: dict[str, SearchResultGroup] = {}
+    stop_positions: list[Place] = []
+    for title, query, exponent in (
+        *_iter_payee_queries(snapshot, viewer, text),
+        *_iter_interpretations(snapshot, text, day),
+    ):
+        try:
+            matches, has_more, searched_to = _run_search_query(
+                snapshot,
+                viewer,
+                replace(query, before=before, markers=MarkerFilter.REJECTIONS),
+                exponent,
+            )
+        except Refused:
+            continue  # the text is not valid in this interpretation
+        group = groups.get(title, SearchResultGroup(title, (), more=False))
+        groups[title] = SearchResultGroup(title, group.payments + matches, group.more or has_more)
+        stop_positions += [] if searched_to is None else [searched_to]
+    position = max(stop_positions, default=None)
+    time_ms = 0 if position is None else get_block_time_ms(snapshot, position.height)
+    return SearchResults(
+        snapshot.as_of,
+        tuple(result_group for result_group in groups.values() if result_group.payments),
+        position,
+        time_ms,
+    )
+
+
+def _add_partial_matches(
+    snapshot: ReadSnapshot, viewer: Viewer, results: SearchResults, text: str, before: Place | None
+) -> SearchResults:
+    """Extend the search results with payments that match the search text only partially."""
+    matches, position = search_partial_matches(snapshot, viewer, text, before, GROUP_SIZE_MAX)
+    time_ms = 0 if position is None else get_block_time_ms(snapshot, position.height)
+    return replace(results, fragments=matches, fragments_to=position, fragments_ms=time_ms)
+
+
+def _run_search_query(
+    snapshot: ReadSnapshot, viewer: Viewer, query: PaymentQuery, exponent: int | None
+) -> tuple[tuple[KnownPayment, ...], bool, Place | None]:
+    """Run one query. Return its matches, whether there are more, and the position at which it
+    stopped if it was incomplete.
+    """
+    matches: list[KnownPayment] = []
+    for _ in range(SCAN_ROUNDS_MAX):
+        page = payments(snapshot, viewer, query)
+        matches += [
+            known_payment for known_payment in page.lines if _has_exponent(known_payment, exponent)
+        ]
+        if page.searched_to is None or len(matches) >= GROUP_SIZE_MAX:
+            return tuple(matches[:GROUP_SIZE_MAX]), page.next is not None, None
+        query = replace(query, before=page.searched_to)
+    return tuple(matches), False, query.before
+
+
+def _has_exponent(payment: KnownPayment, exponent: int | None) -> bool:
+    return exponent is None or (payment.asset is not None and payment.asset.exponent == exponent)
+
+
+def _iter_payee_queries(
+    snapshot: ReadSnapshot, viewer: Viewer, text: str
+) -> Iterator[tuple[str, PaymentQuery, None]]:
+    """Yield a query for each payee in the bank's directory that has this name, IBAN or account
+    number.
+    """
+    for account, name in find_payee_accounts(snapshot, viewer, text).items():
+        yield f"To or from {name}", PaymentQuery(other=account, limit=GROUP_SIZE_MAX), None
+
+
+def _iter_interpretations(
+    snapshot: ReadSnapshot, text: str, day: Day | None
+) -> Iterator[tuple[str, PaymentQuery, int | None]]:
+    """Yield a payment query for each possible meaning of the search text: an id or reference, a
+    date, an amount or a bank name.
+
+    Each item is (title, query, decimal places of the amount).
+    """
+    yield "Matching ID or reference", PaymentQuery(id=text, limit=GROUP_SIZE_MAX), None
+    if text.isdigit():  # spreadsheets display 0001 as 1
+        for spelling in iter_former_spellings(text):
+            yield (
+                "Matching number, ignoring leading zeros",
+                PaymentQuery(id=spelling, limit=GROUP_SIZE_MAX),
+                None,
+            )
+    if day is not None:
+        query = PaymentQuery(from_ms=day.from_ms, to_ms=day.to_ms, limit=GROUP_SIZE_MAX)
+        yield f"On {format_long_date(day.date)}", query, None
+    genesis_exponents = {asset.code: asset.exponent for asset in snapshot.genesis.assets}
+    exponents = {
+        code: genesis_exponents.get(code, asset_decimals(code))
+        for code in list_asset_codes(snapshot)
+    }
+    amounts_by_asset = {
+        code: parse_possible_amounts(text, code, decimals) for code, decimals in exponents.items()
+    }
+    if any(
+        character.isalpha() or character in "€£$¥" for character in text
+    ):  # the text includes a currency
+        for code, amounts in amounts_by_asset.items():
+            for amount_minor in amounts:
+                query = PaymentQuery(
+                    amount_min=amount_minor,
+                    amount_max=amount_minor,
+                    asset=code,
+                    limit=GROUP_SIZE_MAX,
+                )
+                yield f"Matching amount in {code}", query, exponents[code]
+    else:
+        for exponent, amount_minor in sorted(
+            {
+                (exponents[code], amount_minor)
+                for code, asset_amounts in amounts_by_asset.items()
+                for amount_minor in asset_amounts
+            },
+            reverse=True,
+        ):
+            query = PaymentQuery(
+                amount_min=amount_minor, amount_max=amount_minor, limit=GROUP_SIZE_MAX
+            )
+            yield "Matching amount", query, exponent
+    for bank in snapshot.genesis.participants:
+        if len(_normalize_name(text)) > 2 and _normalize_name(text) in _normalize_name(bank.name):
+            yield (
+                f"To or from {bank.name}",
+                PaymentQuery(other=int(bank.id), limit=GROUP_SIZE_MAX),
+                None,
+            )
+
+
+def _normalize_name(text: str) -> str:
+    """Reduce `text` to lowercase letters and digits, so that `Bank B` matches `bank-b`."""
+    return "".join(filter(str.isalnum, text.casefold()))

@@ -1,0 +1,92 @@
+"""Stores historical state proofs for the accounts that have opted in.
+
+A node can prove only the latest state, and consecutive proofs in a statement must be at most 24
+hours apart. The follower therefore fetches a proof every `PROOF_INTERVAL_MS`. Fetching proofs and
+building statements are in other modules.
+"""
+
+import zlib
+from typing import Final
+
+from sqlalchemy import Column, Connection, LargeBinary, Table, func, insert, select
+
+from tallystick.network.proofs.state_records import ProvenRecord
+from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX
+from tallystick.network.wire import bounds
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.database.tables import PERMANENT_METADATA, Number
+
+PROOF_INTERVAL_MS: Final = 12 * 3_600_000
+"""Half of the maximum gap between two proofs, so that one can be missed."""
+DUE_ACCOUNTS_MAX: Final = 100
+"""Maximum number of accounts that `find_accounts_due_for_proof` returns per call."""
+PROOF_ACCOUNTS_MAX: Final = 10_000
+"""Maximum number of accounts for which proofs are stored. Each takes about 4 MB a year."""
+ACCOUNT_PROOFS: Final = Table(
+    "account_proofs",
+    PERMANENT_METADATA,
+    Column("account", LargeBinary, primary_key=True),
+    Column("height", Number, primary_key=True, autoincrement=False),
+    Column("time_ms", Number, nullable=False),
+    Column("data", LargeBinary),
+)
+"""Compressed account proofs (`ProvenRecord`). A row at height 0 has no proof and marks the
+opt-in.
+"""
+
+PROVEN_RECORD: Final = Codec(ProvenRecord, bounds.RECEIPT_BYTES_MAX)
+
+
+def enable_proofs(connection: Connection, account: bytes, now_ms: int) -> None:
+    """Start collecting proofs for this account.
+
+    Raises `Refused(QUOTA_SPENT)` if the maximum number of accounts has been reached.
+    """
+    table = ACCOUNT_PROOFS.c
+    opted_in = list(connection.scalars(select(table.account).where(table.height == 0)))
+    if account in opted_in:
+        return
+    if len(opted_in) >= PROOF_ACCOUNTS_MAX:
+        raise Refused(
+            RejectReason.QUOTA_SPENT,
+            "Cannot enable proofs for this account: proofs are already collected for the "
+            f"maximum of {PROOF_ACCOUNTS_MAX} accounts.",
+        )
+    connection.execute(insert(ACCOUNT_PROOFS).values(account=account, height=0, time_ms=now_ms))
+
+
+def find_accounts_due_for_proof(connection: Connection, now_ms: int) -> list[bytes]:
+    """Return the opted-in accounts whose latest proof is at least `PROOF_INTERVAL_MS` old, oldest
+    first.
+    """
+    proofs = ACCOUNT_PROOFS.c
+    opted_in = select(proofs.account).where(proofs.height == 0).subquery()
+    stored_proofs = ACCOUNT_PROOFS.alias()
+    latest_proof_ms = (
+        select(func.max(stored_proofs.c.time_ms))
+        .where(stored_proofs.c.account == opted_in.c.account, stored_proofs.c.height > 0)
+        .scalar_subquery()
+    )
+    last_proof_ms = func.coalesce(latest_proof_ms, 0)
+    rows = connection.scalars(
+        select(opted_in.c.account)
+        .where(last_proof_ms <= now_ms - PROOF_INTERVAL_MS)
+        .order_by(last_proof_ms, opted_in.c.account)
+        .limit(DUE_ACCOUNTS_MAX)
+    )
+    return list(rows)
+
+
+def store_proof(connection: Connection, record: ProvenRecord) -> None:
+    """Store a verified account proof. Do nothing if one already exists for this account and
+    height.
+    """
+    account, header = record.key.removeprefix(ACCOUNT_KEY_PREFIX), record.block.header
+    table = ACCOUNT_PROOFS.c
+    conditions = table.account == account, table.height == header.height
+    if connection.execute(select(table.height).where(*conditions)).first() is None:
+        data = zlib.compress(PROVEN_RECORD.encode(record))
+        row = {"account": account, "height": header.height, "time_ms": header.time_ms, "data": data}
+        connection.execute(insert(ACCOUNT_PROOFS).values(row))

@@ -1,0 +1,140 @@
+"""The two encodings of a stored block range: whole, or pruned to a shard's transactions.
+
+A whole range is a zlib stream of the `BlockRun` as a node sent it. A pruned range keeps the headers
+and the certificate. Once decoded, it has empty bytes in place of each omitted transaction, outcome
+and finding.
+"""
+
+import zlib
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+import msgspec
+
+from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun, RunBlock
+from tallystick.network.proofs.quorum_certificates import Certificate
+from tallystick.network.wire.blocks import Header, Result
+from tallystick.network.wire.errors import require_present
+from tallystick.network.wire.membership import EpochMembers
+from tallystick.services.books.index.block_store.pruned_tree import PrunedTree, gap_roots
+from tallystick.services.books.index.certified_block import Block, blocks_from_range
+
+try:
+    from isal.isal_zlib import compress  # zlib format, six times as fast
+except ImportError:
+    from zlib import compress
+
+_COMPRESSION_LEVEL: Final = 2
+"""Signatures and hashes do not compress. The highest level saves 5% more but takes three times as
+long.
+"""
+_PRUNED_MARKER: Final = b"\x00"
+"""The first byte of a pruned range. No zlib stream starts with it."""
+
+
+class StoredRange(msgspec.Struct, frozen=True):
+    """A block range from the block store."""
+
+    run: BlockRun
+    gaps: tuple[tuple[bytes, bytes], ...] | None = None
+    """For each block, the `gap_roots` of its transactions and outcomes. None for a whole range."""
+
+    @property
+    def first(self) -> int:
+        """The height of the first block."""
+        return self.run.blocks[0].header.height
+
+    def blocks(self) -> tuple[Block, ...]:
+        """Return the blocks. Those of a pruned range have `kept` set."""
+        blocks = blocks_from_range(self.run)
+        if self.gaps is None:
+            return blocks
+        return tuple(
+            replace(block, kept=tuple(_index_stored_leaves(block.outcomes))) for block in blocks
+        )
+
+    def build_pruned_trees(self, offset: int) -> tuple[PrunedTree, PrunedTree]:
+        """Return the trees of the transactions and outcomes of a pruned range's block."""
+        block, roots = (
+            self.run.blocks[offset],
+            require_present(self.gaps, "the range is whole")[offset],
+        )
+        return (
+            PrunedTree(len(block.bodies), _index_stored_leaves(block.bodies), roots[0]),
+            PrunedTree(len(block.outcomes), _index_stored_leaves(block.outcomes), roots[1]),
+        )
+
+
+class _PrunedBlock(msgspec.Struct, array_like=True, frozen=True):
+    header: Header
+    result: Result
+    sizes: list[int]
+    """The whole block's numbers of transactions, outcomes and findings."""
+    rows: list[tuple[int, list[bytes]]]
+    """Each kept index with its transaction, outcome and findings. They are adjacent so that
+    compression removes the account and the id that an outcome repeats.
+    """
+    gaps: tuple[bytes, bytes]
+
+    def to_padded_block(self) -> RunBlock:
+        """Return the block with empty bytes in place of everything that was omitted."""
+        leaf_lists = [[b""] * size for size in self.sizes]
+        for index, row in self.rows:
+            for leaves, leaf in zip(leaf_lists, row, strict=True):
+                if leaf:
+                    leaves[index] = leaf
+        return RunBlock(self.header, self.result, *map(tuple, leaf_lists))
+
+
+class _PrunedRange(msgspec.Struct, array_like=True, frozen=True):
+    blocks: tuple[_PrunedBlock, ...]
+    certificate: Certificate
+    peaks: bytes
+    opens: EpochMembers | None
+
+
+_decode_pruned: Final = msgspec.msgpack.Decoder(_PrunedRange).decode
+
+
+def decode_range(data: bytes) -> StoredRange:
+    """Decode a row of `RECORDS`."""
+    if data.startswith(_PRUNED_MARKER):
+        pruned_range = _decode_pruned(zlib.decompress(data[1:]))
+        blocks = tuple(block.to_padded_block() for block in pruned_range.blocks)
+        run = BlockRun(1, blocks, pruned_range.certificate, pruned_range.peaks, pruned_range.opens)
+        return StoredRange(run, tuple(block.gaps for block in pruned_range.blocks))
+    return StoredRange(BLOCK_RUN.decode_trusted(zlib.decompress(data)))
+
+
+def encode_full_range(encoded_range: bytes) -> bytes:
+    """Return the stored form of an encoded `BlockRun`."""
+    return compress(encoded_range, _COMPRESSION_LEVEL)
+
+
+def encode_pruned_range(source: StoredRange, blocks: Sequence[Block]) -> bytes:
+    """Return the stored form of a range with only the outcomes that its `blocks` have in `kept`."""
+    pruned_blocks = []
+    for offset, block in enumerate(blocks):
+        ordered_indexes = block.ordered_indexes
+        kept_indexes = (*ordered_indexes, *block.deferred_indexes)
+        if source.gaps is None:
+            gaps = gap_roots(block.bodies, ordered_indexes), gap_roots(block.outcomes, kept_indexes)
+        else:
+            bodies, outcomes = source.build_pruned_trees(offset)
+            gaps = bodies.gap_roots(ordered_indexes), outcomes.gap_roots(kept_indexes)
+        leaf_lists = block.bodies, block.outcomes, block.findings
+        rows = [
+            (index, [leaves[index] if index < len(leaves) else b"" for leaves in leaf_lists])
+            for index in kept_indexes
+        ]
+        pruned_blocks.append(
+            _PrunedBlock(block.header, block.result, [*map(len, leaf_lists)], rows, gaps)
+        )
+    run = source.run
+    pruned_range = _PrunedRange(tuple(pruned_blocks), run.certificate, run.peaks, run.opens)
+    return _PRUNED_MARKER + compress(msgspec.msgpack.encode(pruned_range), _COMPRESSION_LEVEL)
+
+
+def _index_stored_leaves(leaves: Sequence[bytes]) -> dict[int, bytes]:
+    return {index: leaf for index, leaf in enumerate(leaves) if leaf}

@@ -1,0 +1,120 @@
+"""Stores the verified log of findings on incoming payments, and tracks what is still missing.
+
+The log is linked from the newest batch to the oldest, so it is verified and stored in that order.
+A gap records where to continue. `sync.incoming_collector` fetches the batches, and
+`compliance.controls.incoming_findings` reads the findings.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from msgspec.structs import astuple
+from sqlalchemy import Connection, delete, func, insert, select, update
+
+from tallystick.network.proofs.incoming_findings import IncomingBatch, IncomingHead
+from tallystick.services.books.database.cursor import first_position_in
+from tallystick.services.books.database.shard import Shard, covers, load_shard
+from tallystick.services.books.database.tables import GENERATIONS, INCOMING
+from tallystick.services.books.index.projection.bulk_insert import insert_rows
+
+GAP_ALERT: Final = "findings on incoming payments"
+"""The subject of the alert for a gap that no node can fill."""
+
+
+class Gap(NamedTuple):
+    """Batches that are not stored yet: that of block `height`, and all others above `after`."""
+
+    height: int
+    hash: bytes
+    after: int
+    proven: int
+    """The last block at which the head was proven before the gap appeared. Unlike `after`, it does
+    not reveal a block with findings, so any bank may see it.
+    """
+
+
+def record_head(connection: Connection, head: IncomingHead | None, proven_height: int) -> list[Gap]:
+    """Record the log's head as proven at `proven_height`, and return all gaps, newest first."""
+    progress, gaps = INCOMING.progress, INCOMING.gaps
+    latest_height, previous_proven = _adopt_shard(connection)
+    if head is not None and head.height > latest_height:
+        gap = Gap(head.height, head.batch_hash, latest_height, previous_proven)
+        connection.execute(insert(gaps).values(gap._asdict()))
+        latest_height = head.height
+    connection.execute(
+        update(progress).values(latest=latest_height, proven=max(previous_proven, proven_height))
+    )
+    return [Gap(*row) for row in connection.execute(select(gaps).order_by(gaps.c.height.desc()))]
+
+
+def store_batches(connection: Connection, gap: Gap, batches: Sequence[IncomingBatch]) -> Gap | None:
+    """Store the newest verified batches of a gap, and return what remains of it, if anything."""
+    table, gaps = INCOMING.findings, INCOMING.gaps
+    if not connection.execute(delete(gaps).filter_by(**gap._asdict())).rowcount:
+        return None  # another follower has stored them
+    shard, oldest_batch = _read_current_shard(connection), batches[-1]
+    position_range = first_position_in(oldest_batch.height), first_position_in(gap.height + 1) - 1
+    connection.execute(delete(table).where(table.c.position.between(*position_range)))
+    rows = [row for batch in batches for row in _iter_finding_rows(batch, shard)]
+    insert_rows(connection, table, rows)
+    if oldest_batch.previous_height <= gap.after:
+        return None
+    remaining_gap = gap._replace(
+        height=oldest_batch.previous_height, hash=oldest_batch.previous_hash
+    )
+    connection.execute(insert(gaps).values(remaining_gap._asdict()))
+    return remaining_gap
+
+
+def _iter_finding_rows(batch: IncomingBatch, shard: Shard) -> Iterator[tuple[object, ...]]:
+    """Yield a batch's rows. Each bank's are numbered separately, or a paging cursor would show how
+    many findings other banks have.
+    """
+    counts = Counter[int]()
+    for credit in batch.credits:
+        if shard is None or credit.bank in shard:
+            position = first_position_in(batch.height) + counts[credit.bank]
+            counts[credit.bank] += 1
+            payment_fields = credit.account, credit.payment, credit.asset, credit.amount_minor
+            for step, result in enumerate(credit.results):
+                yield position, credit.bank, step, *payment_fields, *astuple(result)
+
+
+def find_complete_height(connection: Connection, shard: Shard) -> int:
+    """Return the highest block up to which every finding for these banks is known to be stored."""
+    row = connection.execute(select(INCOMING.progress)).first()
+    if row is None or not covers(_parse_shard(row.banks), shard):
+        return 0
+    lowest_proven = connection.scalar(select(func.min(INCOMING.gaps.c.proven)))
+    return int(row.proven if lowest_proven is None else lowest_proven)
+
+
+def _adopt_shard(connection: Connection) -> tuple[int, int]:
+    """Follow a change of the shard's banks, and return the latest known batch and proven block.
+
+    The findings of removed banks are deleted. For added banks, the whole log is fetched again.
+    """
+    progress, table, shard = INCOMING.progress, INCOMING.findings, _read_current_shard(connection)
+    banks_text = " ".join(map(str, sorted(shard or ())))
+    row = connection.execute(select(progress).with_for_update()).first()
+    if row is None:
+        connection.execute(insert(progress).values(number=1, latest=0, proven=0, banks=banks_text))
+        return 0, 0
+    if row.banks != banks_text:
+        connection.execute(update(progress).values(banks=banks_text))
+        if shard is not None:
+            connection.execute(delete(table).where(table.c.bank.not_in(sorted(shard))))
+        if not covers(_parse_shard(row.banks), shard):
+            connection.execute(delete(INCOMING.gaps))
+            return 0, 0
+    return row.latest, row.proven
+
+
+def _read_current_shard(connection: Connection) -> Shard:
+    generation_query = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
+    return load_shard(connection, connection.execute(generation_query).scalar_one())
+
+
+def _parse_shard(banks: str) -> Shard:
+    return frozenset(map(int, banks.split())) or None

@@ -1,0 +1,148 @@
+"""Maintains each bank's totals sent and received per 15-minute interval as blocks are written.
+
+These intervals align with midnight in every time zone, and a year of them is still fast to read.
+Each leg counts as one payment. Issuances and redemptions are not interbank payments. Rejected
+transactions of every kind, except markers, are counted under their reason.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from sqlalchemy import Connection, and_, bindparam, insert, select, update
+
+from tallystick.services.books.database.shard import Shard
+from tallystick.services.books.database.tables import Tables
+
+QUARTER_MS: Final = 900_000
+NO_BANK: Final = -1
+"""The bank id used for a payer that does not exist."""
+SETTLED: Final = 0
+"""The `reason` value of settled payments."""
+
+INTRADAY_MS: Final = 23 * 3_600_000
+"""A deadline is intraday if it is less than this long after the payment became due. The 24 hours
+for which the gateway and the SDK queue a payment by default are an expiry, not a deadline.
+"""
+
+_SUM_COLUMNS: Final = ("payments", "out_minor", "in_minor", "lowest_minor", "timed", "timed_minor")
+
+
+Move: TypeAlias = tuple[int, int | None, int | None, int, int, int, bool]
+"""The fields of a settled transfer or a rejected transaction that the totals need.
+
+They are: interval, payer's bank, payee's bank, asset (0: none), amount in minor units, reason (0:
+settled), and whether it is a time-specific obligation.
+"""
+FlowKey: TypeAlias = tuple[int, int, int, int]
+"""Primary key of a `flows` row: (interval, bank, asset, reason)."""
+FlowSums: TypeAlias = dict[FlowKey, list[int]]
+"""The value columns of each row, in the order of `_SUM_COLUMNS`."""
+
+
+NetChanges: TypeAlias = dict[tuple[int, int, int], int]
+"""Maps (interval, bank, asset) to the amount received minus the amount sent."""
+
+
+class NettingPass(NamedTuple):
+    """Queued payments that settled as one step, so that only their net amounts used liquidity."""
+
+    quarter: int
+    moves: list[Move]
+
+
+def add_flows(
+    connection: Connection, tables: Tables, moves: Sequence[Move | NettingPass], shard: Shard = None
+) -> NetChanges:
+    """Add payment outcomes to each bank's sent and received totals per 15-minute interval. Return
+    the net balance changes that the settled payments caused.
+
+    `moves` must be in ledger order. A shard stores only its own banks' totals.
+    """
+    if not moves:
+        return {}
+    flows = tables.flows
+    stored_sums = _read_flows(connection, tables, {move[0] for move in moves})
+    sums: FlowSums = defaultdict(
+        lambda: [0] * len(_SUM_COLUMNS), {key: [*row] for key, row in stored_sums.items()}
+    )
+    for move in moves:
+        if isinstance(move, NettingPass):
+            _add_netting_pass(sums, move)
+        else:
+            _add_move(sums, move)
+    if shard is not None:
+        sums = {key: row for key, row in sums.items() if key[1] in shard}
+    key_columns = ("quarter", "bank", "asset", "reason")
+    updated_rows = [
+        dict(zip((f"its_{name}" for name in key_columns), key, strict=True))
+        | dict(zip(_SUM_COLUMNS, row, strict=True))
+        for key, row in sums.items()
+        if key in stored_sums and row != stored_sums[key]
+    ]
+    new_rows = [
+        dict(zip((*key_columns, *_SUM_COLUMNS), (*key, *row), strict=True))
+        for key, row in sums.items()
+        if key not in stored_sums
+    ]
+    if updated_rows:
+        condition = and_(*(flows.c[name] == bindparam(f"its_{name}") for name in key_columns))
+        values: dict[str, Any] = {name: bindparam(name) for name in _SUM_COLUMNS}
+        connection.execute(update(flows).where(condition).values(values), updated_rows)
+    if new_rows:
+        connection.execute(insert(flows), new_rows)
+    return {
+        key[:3]: row[2] - row[1] - _net_amount(stored_sums.get(key))
+        for key, row in sums.items()
+        if key[3] == SETTLED
+    }
+
+
+def _net_amount(row: list[int] | None) -> int:
+    return 0 if row is None else row[2] - row[1]
+
+
+def _read_flows(connection: Connection, tables: Tables, quarters: Iterable[int]) -> FlowSums:
+    flows = tables.flows
+    rows: Iterable[Any] = connection.execute(
+        select(flows).where(flows.c.quarter.in_(sorted(quarters)))
+    )
+    return {
+        (row.quarter, row.bank, row.asset, row.reason): [
+            getattr(row, name) for name in _SUM_COLUMNS
+        ]
+        for row in rows
+    }
+
+
+def _add_netting_pass(sums: FlowSums, netting_pass: NettingPass) -> None:
+    keys = {(netting_pass.quarter, move[1] or 0, move[3], SETTLED) for move in netting_pass.moves}
+    lowest_before = {key: sums[key][3] for key in keys}
+    for move in netting_pass.moves:
+        _add_move(sums, move)
+    for key, previous_low in lowest_before.items():
+        sums[key][3] = min(previous_low, _net_amount(sums[key]))
+
+
+def _add_move(sums: FlowSums, move: Move) -> None:
+    quarter, payer_bank, payee_bank, asset, amount_minor, reason, has_deadline = move
+    payer_sums = sums[quarter, NO_BANK if payer_bank is None else payer_bank, asset, reason]
+    payer_sums[0] += 1
+    payer_sums[1] += amount_minor
+    if has_deadline:
+        payer_sums[4] += 1
+        payer_sums[5] += amount_minor
+    if reason:
+        return
+    payee_sums = sums[quarter, NO_BANK if payee_bank is None else payee_bank, asset, SETTLED]
+    payee_sums[2] += amount_minor
+    # Update the low point after both sides, because a payment within one bank uses no liquidity.
+    payer_sums[3] = min(payer_sums[3], payer_sums[2] - payer_sums[1])
+
+
+def has_intraday_deadline(settle_by_ms: int, due_ms: int) -> bool:
+    """Return whether an interbank payment is a time-specific obligation (BCBS 248).
+
+    `due_ms` is the time of its first outcome, or its earliest time if that is later.
+    """
+    return settle_by_ms != 0 and settle_by_ms - due_ms < INTRADAY_MS

@@ -1,0 +1,66 @@
+"""Maintains each bank's total balance per asset for every 15-minute interval in which it changed.
+
+A bank's position at any time is then one index lookup, however many customers it has. The sum over
+all banks equals the amount issued, less the amount redeemed.
+"""
+
+from sqlalchemy import Connection, select, update
+
+from tallystick.services.books.database.tables import Tables
+from tallystick.services.books.index.projection.bank_flows import NetChanges
+from tallystick.services.books.index.projection.bulk_insert import insert_rows
+
+Holdings = dict[tuple[int, int], tuple[int, int]]
+"""Maps (bank, asset) to the last interval in which its total changed, and that total."""
+
+
+def read_latest_holdings(connection: Connection, tables: Tables) -> Holdings:
+    """Return the latest total for every bank and asset."""
+    holdings, banks, assets = tables.holdings.c, tables.banks.c, tables.assets.c
+    quarter = (
+        select(holdings.quarter)
+        .where(holdings.bank == banks.number, holdings.asset == assets.number)
+        .order_by(holdings.quarter.desc())
+        .limit(1)
+        .scalar_subquery()
+    )
+    latest_quarters = (
+        select(banks.number.label("bank"), assets.number.label("asset"), quarter.label("quarter"))
+        .join_from(tables.banks, tables.assets, assets.exponent.is_not(None))
+        .subquery()
+    )
+    rows = connection.execute(
+        select(holdings.bank, holdings.asset, holdings.quarter, holdings.balance_minor).join_from(
+            latest_quarters,
+            tables.holdings,
+            (holdings.bank == latest_quarters.c.bank)
+            & (holdings.asset == latest_quarters.c.asset)
+            & (holdings.quarter == latest_quarters.c.quarter),
+        )
+    )
+    return {(row.bank, row.asset): (row.quarter, row.balance_minor) for row in rows}
+
+
+def add_holdings(connection: Connection, tables: Tables, last: Holdings, net: NetChanges) -> None:
+    """Apply net balance changes to each bank's total holdings, both in the database and in the
+    in-memory cache of the latest totals (`last`).
+    """
+    new_rows: list[tuple[int, ...]] = []
+    updated_rows: list[tuple[int, ...]] = []
+    for (quarter, bank, asset), moved_minor in sorted(net.items()):
+        if moved_minor:
+            previous_quarter, balance_minor = last.get((bank, asset), (-1, 0))
+            balance_minor += moved_minor
+            last[bank, asset] = quarter, balance_minor
+            (updated_rows if quarter == previous_quarter else new_rows).append(
+                (bank, asset, quarter, balance_minor)
+            )
+    insert_rows(connection, tables.holdings, new_rows)
+    holdings = tables.holdings
+    for bank, asset, quarter, balance_minor in updated_rows:
+        conditions = (
+            holdings.c.bank == bank,
+            holdings.c.asset == asset,
+            holdings.c.quarter == quarter,
+        )
+        connection.execute(update(holdings).where(*conditions).values(balance_minor=balance_minor))

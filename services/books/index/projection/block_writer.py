@@ -1,0 +1,220 @@
+"""Writes certified blocks to the tables, in the same transaction as the new height.
+
+    writer = BlockWriter()
+    await database.write(writer.write, blocks)
+
+After a crash, writing resumes without gaps or duplicates. Writing several blocks per transaction is
+much cheaper than writing them one at a time.
+"""
+
+import gc
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+
+from sqlalchemy import Connection, select, update
+
+from tallystick.network.wire.bounds import LEGS_MAX
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.money import asset_decimals
+from tallystick.services.books.database.tables import (
+    CHUNK_ENTRIES,
+    FORMAT,
+    GENERATIONS,
+    Tables,
+    define_generation_tables,
+)
+from tallystick.services.books.index.certified_block import Block
+from tallystick.services.books.index.projection.address_index import (
+    assign_addresses,
+    replace_spenders,
+)
+from tallystick.services.books.index.projection.bank_flows import add_flows
+from tallystick.services.books.index.projection.bank_holdings import add_holdings
+from tallystick.services.books.index.projection.bulk_insert import insert_rows
+from tallystick.services.books.index.projection.calendars import write_calendars
+from tallystick.services.books.index.projection.controls import write_controls
+from tallystick.services.books.index.projection.pending import write_pending_rows
+from tallystick.services.books.index.projection.queues import write_queues
+from tallystick.services.books.index.projection.row_batch import RowBatch
+from tallystick.services.books.index.projection.row_builder import build_row_batch
+from tallystick.services.books.index.projection.shard_selection import (
+    drop_foreign_rows,
+    select_transactions,
+)
+from tallystick.services.books.index.projection.table_generations import (
+    NEWER_FORMAT_MESSAGE,
+    OLDER_FORMAT_MESSAGE,
+    read_generation_state,
+)
+from tallystick.services.books.index.projection.writer_cache import WriterCache
+
+
+class ConcurrentWriter(OperationalError):
+    """The database is not at the expected height because another process writes to it. Nothing was
+    written.
+    """
+
+    def __init__(self, height: int) -> None:
+        self.height = height
+        """The database's actual height."""
+        super().__init__(
+            f"another process is writing to the books database, which is now at block {height}"
+        )
+
+
+class BlockWriter:
+    """Indexes blocks by writing their payments and balance changes to the SQL tables.
+
+    It writes to the current tables, or to the table generation `number` during a rebuild. It caches
+    balances between calls, and discards the cache if it no longer matches the database.
+    """
+
+    def __init__(self, generation: int | None = None) -> None:
+        self._generation = generation
+        self._cache: WriterCache | None = None
+
+    def write(self, connection: Connection, blocks: Sequence[Block]) -> Sequence[Block]:
+        """Write consecutive blocks and return them, in a shard with `kept` set.
+
+        Raises `ConcurrentWriter` if they do not follow the last block written.
+        """
+        if not blocks:
+            return blocks
+        state = read_generation_state(connection, self._generation)
+        if state is None:
+            raise OperationalError("the books database has no tables yet")
+        if state.format != FORMAT:
+            raise OperationalError(
+                NEWER_FORMAT_MESSAGE if state.format > FORMAT else OLDER_FORMAT_MESSAGE
+            )
+        first_header, last_block = blocks[0].header, blocks[-1]
+        if first_header.height != state.height + 1 or first_header.parent_link != state.link:
+            raise ConcurrentWriter(state.height)
+        cache = self._cache
+        self._cache = None  # so that a failed write leaves no stale cache
+        if cache is None or (cache.tables.generation, cache.link) != (
+            state.number,
+            state.link,
+        ):
+            cache = WriterCache(define_generation_tables(state.number))
+            cache.begin(connection)
+        with _gc_disabled():
+            if cache.shard is not None:
+                blocks = select_transactions(connection, cache, cache.shard, blocks)
+            _write_blocks(connection, cache, blocks)
+        connection.execute(
+            update(GENERATIONS)
+            .where(GENERATIONS.c.number == state.number)
+            .values(height=last_block.header.height, link=last_block.link)
+        )
+        cache.link = last_block.link
+        self._cache = cache
+        return blocks
+
+
+@contextmanager
+def _gc_disabled() -> Iterator[None]:
+    """Disable garbage collection temporarily. Rows have no cycles, and collection would take 10% of
+    the time.
+    """
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
+def _write_blocks(connection: Connection, cache: WriterCache, blocks: Sequence[Block]) -> None:
+    tables, batch = cache.tables, build_row_batch(connection, cache, blocks)
+    if cache.shard is not None:
+        drop_foreign_rows(batch, cache, cache.shard)
+    insert_rows(connection, tables.blocks, batch.blocks)
+    _write_accounts(connection, tables, batch)
+    insert_rows(connection, tables.assets, batch.assets)
+    insert_rows(connection, tables.changes, batch.changes)
+    _write_tiers_and_assets(connection, tables, batch)
+    insert_rows(connection, tables.payments, batch.payments)
+    insert_rows(connection, tables.entries, batch.entries)
+    write_pending_rows(connection, tables, batch.pending)
+    write_controls(connection, tables, batch.controls)
+    insert_rows(connection, tables.controls.attestations, batch.attestations)
+    write_calendars(connection, tables.queues, batch.calendars)
+    heights = range(blocks[0].header.height, blocks[-1].header.height + 1)
+    write_queues(connection, tables, batch.queues, heights)
+    insert_rows(
+        connection,
+        tables.stretches,
+        [_build_chunk_summary(connection, tables, *chunk_end) for chunk_end in batch.chunk_ends],
+    )
+    net = add_flows(connection, tables, batch.moves, cache.shard)
+    for key, issued_minor in batch.issued.items():
+        net[key] = net.get(key, 0) + issued_minor
+    add_holdings(connection, tables, cache.holdings, net)
+
+
+def _write_accounts(connection: Connection, tables: Tables, batch: RowBatch) -> None:
+    addresses = assign_addresses(connection, tables, batch.addresses) if batch.addresses else {}
+    new_rows = [(*row, addresses.get(account)) for account, row in batch.accounts.items()]
+    insert_rows(connection, tables.accounts, new_rows)
+    for account, (number, _, participant, serial, tier, opened) in batch.opened.items():
+        connection.execute(
+            update(tables.accounts)
+            .where(tables.accounts.c.number == number)
+            .values(
+                participant=participant,
+                serial=serial,
+                tier=tier,
+                opened=opened,
+                address=addresses[account],
+            )
+        )
+    replace_spenders(connection, tables, batch.spenders)
+
+
+def _write_tiers_and_assets(connection: Connection, tables: Tables, batch: RowBatch) -> None:
+    """Write the changes to accounts' limit tiers, and the decimal places and issuer of each new
+    asset.
+
+    An asset's row may predate the asset, if an earlier transaction mentioned its code.
+    """
+    accounts, assets = tables.accounts, tables.assets
+    for position, account, tier in batch.tiers:
+        condition = accounts.c.account == account
+        number, previous_tier = connection.execute(
+            select(accounts.c.number, accounts.c.tier).where(condition)
+        ).one()
+        insert_rows(connection, tables.tiers, [(number, position, previous_tier)])
+        connection.execute(update(accounts).where(condition).values(tier=tier))
+    for code, asset in batch.new_assets.items():
+        values = {"exponent": asset_decimals(code), "issuer": asset.issuer}
+        connection.execute(update(assets).where(assets.c.code == code).values(values))
+
+
+def _build_chunk_summary(
+    connection: Connection, tables: Tables, account: int, asset: int, position: int, number: int
+) -> tuple[int, ...]:
+    """Return a summary row with the lowest balance in a fixed-size chunk of an account's history.
+
+    The row is for the `stretches` table, and covers the `CHUNK_ENTRIES` entries that end with
+    entry `number`, and any further legs at its `position`.
+    """
+    entries = tables.entries
+    recent_entries = (
+        select(entries.c.balance_minor, entries.c.position, entries.c.number)
+        .where(
+            entries.c.account == account, entries.c.asset == asset, entries.c.position <= position
+        )
+        .order_by(entries.c.position.desc(), entries.c.side.desc())
+        .limit(CHUNK_ENTRIES + LEGS_MAX)
+        .subquery()
+    )
+    chunk = select(recent_entries.c.balance_minor, recent_entries.c.position).where(
+        recent_entries.c.number > number - CHUNK_ENTRIES
+    )
+    lowest_query = chunk.order_by(recent_entries.c.balance_minor, recent_entries.c.position).limit(
+        1
+    )
+    lowest_minor, lowest_position = connection.execute(lowest_query).one()
+    return account, asset, position, lowest_minor, lowest_position

@@ -1,0 +1,91 @@
+"""Follows each asset's calendar with the ledger's own functions, and keeps its past days."""
+
+from collections.abc import Iterable
+from datetime import timedelta
+from typing import NamedTuple
+
+from msgspec.structs import astuple, replace
+from sqlalchemy import Connection, Table, delete, select
+
+from tallystick.network.proofs.business_calendar import (
+    CALENDAR_RECORD,
+    NO_CALENDAR,
+    CalendarRecord,
+    apply_calendar_days,
+    apply_day_extension,
+)
+from tallystick.network.wire.errors import require_present
+from tallystick.network.wire.transactions.queues import (
+    ExtendDay,
+    SetCalendar,
+    date_from_number,
+    date_to_number,
+)
+from tallystick.services.books.database.cursor import decode_position
+from tallystick.services.books.database.queue_tables import QueueTables
+from tallystick.services.books.index.projection.bulk_insert import insert_rows
+
+
+class CalendarChange(NamedTuple):
+    """A settled transaction that changed a calendar."""
+
+    position: int
+    time_ms: int
+    transaction: SetCalendar | ExtendDay
+
+
+def load_calendar(
+    connection: Connection, tables: QueueTables, asset: str, position: int
+) -> CalendarRecord:
+    """Return an asset's calendar as the ledger had it after `position`, or `NO_CALENDAR`."""
+    versions = tables.calendars.c
+    record = connection.scalar(
+        select(versions.record)
+        .where(versions.asset == asset, versions.position <= position)
+        .order_by(versions.position.desc())
+        .limit(1)
+    )
+    return NO_CALENDAR if record is None else CALENDAR_RECORD.decode_trusted(record)
+
+
+def write_calendars(
+    connection: Connection, tables: QueueTables, changes: Iterable[CalendarChange]
+) -> None:
+    """Apply calendar changes, which must be in ledger order."""
+    for position, time_ms, change in changes:
+        before = load_calendar(connection, tables, change.asset, position)
+        if isinstance(change, SetCalendar):
+            changed = apply_calendar_days(before, change.days, time_ms)
+        else:
+            changed = apply_day_extension(before, change, time_ms)
+        after = replace(
+            require_present(changed, "a settled change conflicts with the indexed calendar"),
+            height=decode_position(position).height,
+            account=change.account,
+            id=change.id,
+        )
+        version = change.asset, position, CALENDAR_RECORD.encode(after)
+        insert_rows(connection, tables.calendars, [version])
+        _replace_days(connection, tables.days, change.asset, after, time_ms)
+
+
+def _replace_days(
+    connection: Connection, table: Table, asset: str, calendar: CalendarRecord, time_ms: int
+) -> None:
+    """Replace the days that have not closed.
+
+    A change never applies retroactively, so that a statement whose period has ended stays the same.
+    """
+    open_conditions = table.c.asset == asset, table.c.until_ms > time_ms
+    current_query = select(table.c.from_ms).where(*open_conditions, table.c.from_ms <= time_ms)
+    current_ms = connection.scalar(current_query)
+    connection.execute(delete(table).where(*open_conditions))
+    from_ms = max(calendar.from_ms, time_ms) if current_ms is None else current_ms
+    rows: list[tuple[object, ...]] = []
+    for day in calendar.days[calendar.closed_by(time_ms) :]:
+        rows.append((asset, from_ms, *astuple(day)))
+        from_ms = day.close_ms
+    if not rows and from_ms < time_ms:
+        next_date = date_to_number(date_from_number(calendar.days[-1].date) + timedelta(days=1))
+        rows.append((asset, from_ms, next_date, None, None, None, time_ms))
+    insert_rows(connection, table, rows)

@@ -1,0 +1,342 @@
+"""Writes limit rows, bank roles, customers and restrictions.
+
+These changes are rare, so each is applied in ledger order directly to the tables. No transaction
+announces the restriction that a screening hit creates. It is derived from the payment's findings,
+with the ledger's own functions.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+from sqlalchemy import ColumnElement, Connection, func, insert, or_, select, update
+
+from tallystick.contracts.aml.control_state import ControlState
+from tallystick.contracts.aml.measures import MEASURES, Source, decode_rule_number
+from tallystick.contracts.aml.measures.definition import Attempt
+from tallystick.contracts.aml.profile import MISSING
+from tallystick.contracts.aml.restriction_changes import (
+    RestrictionChange,
+    covers_seizure,
+    plan_restriction_changes,
+    plan_screening_block,
+    plan_seizure_deduction,
+)
+from tallystick.contracts.aml.rule_outcome import REJECT
+from tallystick.contracts.attestations import decode_assessment
+from tallystick.contracts.authorization import ROOT_SERIAL
+from tallystick.contracts.protocol_levels import LEVELS
+from tallystick.network.proofs.control_records import Restriction
+from tallystick.network.proofs.governance_records import SCORE_MAX, SETTLEMENT_ACCOUNT
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    Attest,
+    ChangePolicy,
+    LinkCustomer,
+    RaiseLevel,
+    Restrict,
+    Seize,
+    Transaction,
+)
+from tallystick.network.wire.transactions.codec import kind_number
+from tallystick.network.wire.transactions.controls import NOT_ASSESSED, LimitRow
+from tallystick.services.books.database.cursor import INDEX_BITS
+from tallystick.services.books.database.tables import Tables, id_suffixes
+from tallystick.services.books.index.projection.bulk_insert import insert_rows
+from tallystick.services.books.index.projection.decoded_transactions import RawFinding
+
+decode_rows: Final = msgspec.msgpack.Decoder(tuple[LimitRow, ...]).decode
+"""Decodes the columns `limit_rows` and `rows_before`."""
+NO_ROWS: Final = msgspec.msgpack.encode(())
+
+
+class ScreeningHit(NamedTuple):
+    """What a payment with a screening hit would have paid in one asset."""
+
+    kind: int
+    asset: str
+    attempt: Attempt
+    balance_minor: int
+    sources: frozenset[int]
+    """The `Source` of each limit row that rejected the payment because of the hit."""
+
+
+class ControlEvent(NamedTuple):
+    """A settled transaction that changes controls, or a rejected payment with screening hits."""
+
+    position: int
+    transaction: Transaction
+    hits: tuple[ScreeningHit, ...] = ()
+
+
+def find_screening_sources(findings: Iterable[RawFinding]) -> frozenset[int]:
+    """Return the `Source` of each finding that blocks the payment's amount."""
+    rejections = (
+        finding
+        for finding in findings
+        if finding.outcome == REJECT and finding.observed_minor != MISSING
+    )
+    rules = filter(None, (decode_rule_number(finding.rule) for finding in rejections))
+    return frozenset(rule.source for rule in rules if rule.measure.blocks_amount)
+
+
+def build_attestation_rows(position: int, attest: Attest) -> list[tuple[object, ...]]:
+    """Return the row of a settled attestation, or no row if no limit row can read it."""
+    assessment = decode_assessment(attest.subject, attest.value)
+    if assessment == NOT_ASSESSED:
+        return []
+    score = None if assessment.score is None else min(assessment.score, SCORE_MAX)
+    return [
+        (
+            position,
+            *id_suffixes([attest.id]),
+            attest.account,
+            attest.valid_until_ms,
+            score,
+            *assessment[1:],
+        )
+    ]
+
+
+def find_binding_orders_position(connection: Connection, tables: Tables) -> int | None:
+    """Return the position after which `Level.binding_orders` applies, if it has been reached."""
+    upgrades = tables.controls.upgrades.c
+    levels = [level.number for level in LEVELS.values() if level.binding_orders]
+    query = select(func.min(upgrades.position)).where(upgrades.level.in_(levels))
+    position: int | None = connection.scalar(query)
+    return position
+
+
+def write_controls(connection: Connection, tables: Tables, events: Sequence[ControlEvent]) -> None:
+    """Apply the events of one batch. Its accounts and tier changes must already be written."""
+    for position, transaction, hits in events:
+        writer = _ControlWriter(connection, tables, position, transaction.account)
+        if isinstance(transaction, ChangePolicy):
+            writer.apply_policy_change(transaction)
+        elif isinstance(transaction, RaiseLevel):
+            insert_rows(connection, tables.controls.upgrades, [(position, transaction.level)])
+        elif isinstance(transaction, LinkCustomer):
+            writer.link(transaction)
+        elif isinstance(transaction, Restrict | Seize):
+            writer.restrict(transaction)
+        else:
+            writer.block(hits)
+
+
+class _ControlWriter:
+    """Writes the changes of the transaction that `sender` sent at position `at`."""
+
+    def __init__(
+        self, connection: Connection, tables: Tables, position: int, sender: bytes
+    ) -> None:
+        self._connection, self._tables, self._position, self._sender = (
+            connection,
+            tables,
+            position,
+            sender,
+        )
+        self._controls = tables.controls
+
+    def apply_policy_change(self, change: ChangePolicy) -> None:
+        bank = self._lookup_bank(self._sender) if change.for_bank else None
+        table, columns = self._controls.limit_sets, self._controls.limit_sets.c
+        for step, limit_set in enumerate(change.limit_sets):
+            account = None if limit_set.holder == NO_ACCOUNT else limit_set.holder
+            same_owner = (
+                columns.bank == bank,
+                columns.account == account,
+                columns.asset == limit_set.asset,
+            )
+            close_current = update(table).where(
+                *same_owner, columns.tier == limit_set.tier, columns.ended.is_(None)
+            )
+            previous_rows = self._connection.scalar(
+                close_current.values(ended=self._position).returning(columns.limit_rows)
+            )
+            rows = msgspec.msgpack.encode(limit_set.rows), previous_rows or NO_ROWS
+            row = (
+                self._position,
+                step,
+                bank,
+                account,
+                limit_set.asset,
+                limit_set.tier,
+                *rows,
+                self._sender,
+                None,
+            )
+            insert_rows(self._connection, table, [row])
+        roles = [
+            (bank, self._position, role.role, None if role.holder == NO_ACCOUNT else role.holder)
+            for role in change.roles
+            if change.for_bank
+        ]
+        insert_rows(self._connection, self._controls.bank_roles, roles)
+
+    def link(self, link: LinkCustomer) -> None:
+        table, bank = self._controls.customers, self._lookup_bank(self._sender)
+        linked_query = select(table.c.account).where(table.c.account.in_(link.holders))
+        new_accounts = set(link.holders).difference(self._connection.scalars(linked_query))
+        rows = [(account, bank, link.customer, self._position) for account in sorted(new_accounts)]
+        insert_rows(self._connection, table, rows)
+
+    def restrict(self, change: Restrict | Seize) -> None:
+        bank, subject = self._lookup_bank(change.holder), bytes(change.holder)
+        if isinstance(change, Restrict) and change.whole_customer:
+            links = self._controls.customers.c
+            customer_query = select(links.customer).where(links.account == change.holder)
+            subject = self._connection.execute(customer_query).scalar_one()
+        state = self._load_restrictions(bank, subject)
+        if isinstance(change, Restrict):
+            height = self._position >> INDEX_BITS
+            updates = plan_restriction_changes(
+                state, change, height, per_asset=self._supports_per_asset_blocks()
+            )
+        else:
+            reduction = (
+                plan_seizure_deduction(state, change) if covers_seizure(state, change) else None
+            )
+            updates = [] if reduction is None else [reduction]
+        for step, entry in enumerate(updates):
+            self._write_restriction_version(
+                (bank, subject), state, entry, kind_number(change), step
+            )
+
+    def block(self, hits: Sequence[ScreeningHit]) -> None:
+        bank = self._lookup_bank(self._sender)
+        state = self._load_restrictions(bank, self._sender)
+        is_pooled, per_asset = self._is_bank_owned_account(bank), self._supports_per_asset_blocks()
+        for step, hit in enumerate(hits):
+            if len(hits) > 1 and not self._is_hit_caused_by_asset(bank, hit):
+                continue
+            blocked_minor = sum(
+                restriction.amount_minor
+                for restriction in state.restrictions
+                if restriction.asset == hit.asset
+            )
+            free_minor, height = hit.balance_minor - blocked_minor, self._position >> INDEX_BITS
+            change = plan_screening_block(
+                state,
+                hit.asset,
+                hit.attempt,
+                free_minor,
+                height,
+                is_pooled=is_pooled,
+                per_asset=per_asset,
+            )
+            if change is not None:
+                self._write_restriction_version((bank, self._sender), state, change, hit.kind, step)
+
+    def _supports_per_asset_blocks(self) -> bool:
+        """Return whether a reference can block several assets at this position."""
+        return find_binding_orders_position(self._connection, self._tables) is not None
+
+    def _is_hit_caused_by_asset(self, bank: int, hit: ScreeningHit) -> bool:
+        """Return whether a row for this asset caused the hit. Findings do not name their asset."""
+        accounts, tiers = self._tables.accounts.c, self._tables.tiers.c
+        number, tier = self._connection.execute(
+            select(accounts.number, accounts.tier).where(accounts.account == self._sender)
+        ).one()
+        later_changes = select(tiers.before).where(
+            tiers.account == number, tiers.position > self._position
+        )
+        tier_at_position = self._connection.scalar(later_changes.order_by(tiers.position).limit(1))
+        limit_sets = self._controls.limit_sets.c
+        matches_tier = limit_sets.account.is_(None) & (
+            limit_sets.tier == (tier if tier_at_position is None else tier_at_position)
+        )
+        owner_filters: dict[int, ColumnElement[bool]] = {
+            Source.NETWORK: matches_tier & limit_sets.bank.is_(None),
+            Source.BANK: matches_tier & (limit_sets.bank == bank),
+            Source.ACCOUNT: limit_sets.account == self._sender,
+        }
+        encoded_sets = self._connection.scalars(
+            select(limit_sets.limit_rows).where(
+                or_(*(owner_filters[source] for source in sorted(hit.sources))),
+                limit_sets.asset == hit.asset,
+                limit_sets.ended.is_(None),
+            )
+        )
+        rows = [row for encoded in encoded_sets for row in decode_rows(encoded)]
+        return any(row.action == REJECT and MEASURES[row.measure].blocks_amount for row in rows)
+
+    def _is_bank_owned_account(self, bank: int) -> bool:
+        """Return whether the sender is its bank's root account or settlement account."""
+        accounts, roles = self._tables.accounts.c, self._controls.bank_roles.c
+        serial_query = select(accounts.serial).where(accounts.account == self._sender)
+        holder_query = select(roles.holder).where(
+            roles.bank == bank, roles.role == SETTLEMENT_ACCOUNT
+        )
+        current_holder = self._connection.scalar(
+            holder_query.order_by(roles.position.desc()).limit(1)
+        )
+        return bool(
+            self._connection.scalar(serial_query) == ROOT_SERIAL or current_holder == self._sender
+        )
+
+    def _lookup_bank(self, account: bytes) -> int:
+        accounts = self._tables.accounts.c
+        query = select(accounts.participant).where(accounts.account == account)
+        return int(self._connection.execute(query).scalar_one())
+
+    def _load_restrictions(self, bank: int, subject: bytes) -> ControlState:
+        """Return the restrictions in force on an account or customer, in the ledger's order."""
+        table, state = self._controls.restrictions, ControlState()
+        columns = table.c
+        rows = self._connection.execute(
+            select(table)
+            .where(columns.subject == subject, columns.ended.is_(None), columns.bank == bank)
+            .where(columns.flags != 0)
+            .order_by(columns.position, columns.step)
+        )
+        state.restrictions = tuple(
+            Restriction(
+                row.by_authority,
+                row.reference,
+                row.flags,
+                row.asset,
+                row.amount_minor,
+                0,
+                b"",
+                row.creditor,
+            )
+            for row in rows
+        )
+        return state
+
+    def _write_restriction_version(
+        self,
+        owner: tuple[int, bytes],
+        state: ControlState,
+        change: RestrictionChange,
+        kind: int,
+        step: int,
+    ) -> None:
+        """Replace the current version of a restriction with the changed one."""
+        table, (before, after) = self._controls.restrictions, change
+        key = {
+            "bank": owner[0],
+            "subject": owner[1],
+            "by_authority": after.by_authority,
+            "reference": after.reference,
+        }
+        is_replaced = table.c.flags == 0
+        if before is not None:
+            is_replaced |= table.c.asset == before.asset
+        close_current = update(table).filter_by(**key).where(table.c.ended.is_(None), is_replaced)
+        self._connection.execute(close_current.values(ended=self._position))
+        self._connection.execute(
+            insert(table).values(
+                **key,
+                position=self._position,
+                step=step,
+                flags=after.flags,
+                flags_before=0 if before is None else before.flags,
+                asset=after.asset,
+                amount_minor=after.amount_minor,
+                creditor=after.creditor,
+                kind=kind,
+                actor=self._sender,
+            )
+        )
+        state.replace_restriction(before, after)

@@ -1,0 +1,335 @@
+"""Builds the rows of every outcome other than a settled plain payment, one leg at a time.
+
+`decode_payment_event` defines what an outcome does with each leg. The payer has an entry for every
+outcome of a leg, even one that moves nothing. The payee has an entry only when the leg pays.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+from itertools import groupby
+from typing import Any, Final, NamedTuple
+
+from tallystick.contracts.aml.measures.definition import Attempt
+from tallystick.network.proofs.payment_events import (
+    LegEffect,
+    PaymentEvent,
+    decode_legs,
+    decode_payment_event,
+)
+from tallystick.network.proofs.payment_refs import get_payment_reference
+from tallystick.network.proofs.receipts import INTERIM_STATUSES, OUTCOME, Status
+from tallystick.network.wire.errors import require_present
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import (
+    Attest,
+    Change,
+    ChangePolicy,
+    Decide,
+    Instruction,
+    LinkCustomer,
+    RaiseLevel,
+    ReplaceKeys,
+    Resolve,
+    Restrict,
+    Seize,
+)
+from tallystick.network.wire.transactions.queues import ExtendDay, ManageQueue, SetCalendar
+from tallystick.services.books.database.cursor import INDEX_BITS, INDEX_MAX
+from tallystick.services.books.database.markers import is_marker_row
+from tallystick.services.books.database.tables import id_suffixes
+from tallystick.services.books.index.certified_block import Block
+from tallystick.services.books.index.projection.bank_flows import (
+    QUARTER_MS,
+    Move,
+    NettingPass,
+    has_intraday_deadline,
+)
+from tallystick.services.books.index.projection.calendars import CalendarChange
+from tallystick.services.books.index.projection.controls import (
+    ControlEvent,
+    ScreeningHit,
+    build_attestation_rows,
+    find_screening_sources,
+)
+from tallystick.services.books.index.projection.decoded_transactions import (
+    ISSUE,
+    REDEEM,
+    TRANSFER,
+    RawOutcome,
+    RawTransfer,
+    encode_notable_findings,
+)
+from tallystick.services.books.index.projection.row_batch import RowBatch, append_entry
+from tallystick.services.books.index.projection.writer_cache import NO_ASSET, WriterCache
+
+_SETTLED: Final = int(Status.SETTLED)
+
+
+def build_leg_rows(transaction: Any, status: int) -> Sequence[LegEffect]:
+    """Return the legs that get a row, without their effects.
+
+    A rejected seizure has none, because its row in the holder's history would tip off the holder.
+    """
+    if isinstance(transaction, RawTransfer):
+        payer, payee = AccountId(transaction.account), AccountId(transaction.creditor)
+        return (LegEffect(0, payer, payee, transaction.asset, transaction.amount_minor),)
+    if isinstance(transaction, Seize) and status != _SETTLED:
+        return ()
+    return decode_legs(transaction)
+
+
+class _FinalOutcome(NamedTuple):
+    """The final outcome of a pending payment."""
+
+    at: int
+    transaction: Any
+    ended: RawOutcome
+    legs: Sequence[LegEffect]
+    is_netted: bool
+
+
+class BlockRows:
+    """Adds the rows of one block's outcomes to a batch. Call it in ledger order."""
+
+    def __init__(self, batch: RowBatch, cache: WriterCache, block: Block) -> None:
+        self.sheet, self.cache, self.block = batch, cache, block
+        self._quarter = block.header.time_ms // QUARTER_MS
+        self._netting_advances: Counter[tuple[int, int]] = Counter()
+        """The credits of the current netting pass that have no entry yet, by account and asset."""
+
+    def add_transaction(self, position: int, transaction: Any, outcome: RawOutcome) -> None:
+        """Add the rows for a transaction of this block."""
+        legs = build_leg_rows(transaction, outcome.status)
+        # A transfer gets here only if it did not settle, and then it has no effect.
+        if legs and outcome.kind != TRANSFER and outcome.status != Status.REJECTED:
+            legs = self._decode_event(position, transaction).legs
+        self.sheet.moves += self._add_leg_rows(position, transaction, outcome, legs)
+        if not legs or isinstance(transaction, Seize):
+            self._add_sender_row(position, len(legs), transaction, outcome)
+        if outcome.status == _SETTLED:
+            self._record_settled_effects(position, transaction)
+        elif outcome.status in INTERIM_STATUSES:
+            self._add_pending_rows(position, transaction, outcome, legs)
+        elif outcome.reason == RejectReason.TERMS_DIFFER.number:
+            self.sheet.pending.add_mismatch(
+                position, transaction, self.block.bodies[position & INDEX_MAX]
+            )
+        elif sources := find_screening_sources(outcome.findings):
+            self._record_screening_hits(position, transaction, outcome, legs, sources)
+
+    def add_deferred_outcomes(self, outcomes: Sequence[RawOutcome]) -> None:
+        """Add the rows for the pending payments that ended in this block.
+
+        A netting pass settles as one step. The balance in each of its entries therefore includes
+        all of the account's credits in the pass, and the debits up to that entry.
+        """
+        first_position = self.block.header.height << INDEX_BITS
+        indexed = zip(self.block.deferred_indexes, outcomes, strict=True)
+        final_outcomes = [
+            self._build_final_outcome(first_position + index, outcome) for index, outcome in indexed
+        ]
+        accounts, asset_numbers = self.cache.accounts, self.cache.existing_assets
+        for is_netted, group in groupby(
+            final_outcomes, key=lambda final_outcome: final_outcome.is_netted
+        ):
+            step = list(group)
+            for leg in (leg for final_outcome in step for leg in final_outcome.legs if is_netted):
+                payee = accounts[require_present(leg.payee, "a queued payment has no payee")][0]
+                self._netting_advances[payee, asset_numbers[leg.asset]] += leg.moved_minor
+            moves = [
+                move for final_outcome in step for move in self._add_leg_rows(*final_outcome[:4])
+            ]
+            self.sheet.moves += [NettingPass(self._quarter, moves)] if is_netted else moves
+            self.sheet.pending.ends += [
+                (final_outcome.ended.digest, final_outcome.at) for final_outcome in step
+            ]
+            self._netting_advances.clear()
+
+    def _decode_event(self, position: int, transaction: Any) -> PaymentEvent:
+        outcome = OUTCOME.decode_trusted(self.block.outcomes[position & INDEX_MAX])
+        return decode_payment_event(transaction, outcome)
+
+    def _build_final_outcome(self, position: int, raw_outcome: RawOutcome) -> _FinalOutcome:
+        transaction = self.sheet.pending.transactions[raw_outcome.digest]
+        event = self._decode_event(position, transaction)
+        if event.was_queued:
+            self.sheet.queues.removed[raw_outcome.digest] = self.block.header.height
+        is_netted = event.was_queued and raw_outcome.status == _SETTLED
+        return _FinalOutcome(position, transaction, raw_outcome, event.legs, is_netted)
+
+    def _add_leg_rows(
+        self, position: int, transaction: Any, raw_outcome: RawOutcome, legs: Sequence[LegEffect]
+    ) -> list[Move]:
+        """Add a payment row and the entries for each leg. Return what counts as interbank flow."""
+        if not legs:
+            return []
+        batch, cache, kind, reason = self.sheet, self.cache, raw_outcome.kind, raw_outcome.reason
+        outcome_fields = (
+            raw_outcome.status,
+            reason,
+            raw_outcome.cause,
+            raw_outcome.id,
+            *id_suffixes([raw_outcome.id, raw_outcome.digest]),
+        )
+        findings, reference = (
+            encode_notable_findings(raw_outcome.findings),
+            get_payment_reference(transaction) or None,
+        )
+        is_settled, moves = raw_outcome.status == _SETTLED, list[Move]()
+        has_deadline = self._has_intraday_deadline(transaction, raw_outcome.digest)
+        for leg in legs:
+            payer, payer_bank = cache.accounts[leg.payer]
+            payee, payee_bank = (None, None) if leg.payee is None else cache.accounts[leg.payee]
+            asset_number, amount_minor = (
+                cache.existing_assets.get(leg.asset, NO_ASSET),
+                leg.amount_minor,
+            )
+            payer_minor = 0 if kind == ISSUE else -leg.debit_minor
+            if not (is_settled and kind == ISSUE):
+                self._add_entry((payer, asset_number, position, 2 * leg.number), payee, payer_minor)
+            if payee is not None and leg.moved_minor:
+                counterparty = None if kind == ISSUE else payer
+                self._add_entry(
+                    (payee, asset_number, position, 2 * leg.number + 1),
+                    counterparty,
+                    leg.moved_minor,
+                )
+            if is_settled and kind in (ISSUE, REDEEM):
+                bank = payee_bank if kind == ISSUE else payer_bank
+                key = (
+                    self._quarter,
+                    require_present(bank, "money moved in an account without a bank"),
+                    asset_number,
+                )
+                batch.issued[key] = batch.issued.get(key, 0) + (
+                    amount_minor if kind == ISSUE else -amount_minor
+                )
+            elif raw_outcome.status not in INTERIM_STATUSES and not is_marker_row(
+                kind, payer, payee, reference
+            ):
+                is_time_critical = has_deadline and payee_bank not in (None, payer_bank)
+                moves.append(
+                    (
+                        self._quarter,
+                        payer_bank,
+                        payee_bank,
+                        asset_number,
+                        amount_minor,
+                        reason,
+                        is_time_critical,
+                    )
+                )
+            payment_fields = payer, payee, cache.codes[leg.asset], amount_minor
+            batch.payments.append((position, leg.number, kind, *payment_fields, *outcome_fields, findings, reference, payer_minor))  # fmt: skip
+            findings = None
+        return moves
+
+    def _has_intraday_deadline(self, transaction: Any, digest: bytes) -> bool:
+        """Return whether the payer set an intraday deadline. An authorization only expires."""
+        due_ms = self.sheet.pending.began_ms.get(digest, self.block.header.time_ms)
+        if isinstance(transaction, Instruction):
+            if transaction.is_authorization:
+                return False
+            due_ms = max(due_ms, transaction.earliest_ms)
+        return has_intraday_deadline(getattr(transaction, "settle_by_ms", 0), due_ms)
+
+    def _add_entry(
+        self, entry_key: tuple[int, int, int, int], counterparty: int | None, amount_minor: int
+    ) -> None:
+        advance_minor = self._netting_advances.get(entry_key[:2], 0)
+        if advance_minor and amount_minor > 0:
+            advance_minor = self._netting_advances[entry_key[:2]] = advance_minor - amount_minor
+        append_entry(self.sheet, self.cache, entry_key, counterparty, amount_minor, advance_minor)
+
+    def _add_sender_row(
+        self, position: int, leg: int, transaction: Any, raw_outcome: RawOutcome
+    ) -> None:
+        """Add the row of a transaction that moves none of its sender's money."""
+        accounts = self.cache.accounts
+        sender, bank = accounts[raw_outcome.account]
+        subject_id = (
+            transaction.holder if isinstance(transaction, ReplaceKeys) else raw_outcome.opened
+        )
+        subject = accounts[subject_id][0] if subject_id else None
+        if raw_outcome.reason:
+            self.sheet.moves.append(
+                (self._quarter, bank, None, NO_ASSET, 0, raw_outcome.reason, False)
+            )
+        outcome_fields = (
+            raw_outcome.status,
+            raw_outcome.reason,
+            raw_outcome.cause,
+            raw_outcome.id,
+            *id_suffixes([raw_outcome.id, raw_outcome.digest]),
+        )
+        self.sheet.payments.append((position, leg, raw_outcome.kind, sender, subject, None, None, *outcome_fields, None, None, None))  # fmt: skip
+
+    def _record_settled_effects(self, position: int, transaction: Any) -> None:
+        """Record what a settled transaction changes apart from balances."""
+        if isinstance(transaction, Decide | Resolve):
+            self.sheet.pending.decisions.append((transaction.payment, position))
+        if isinstance(transaction, Change | ChangePolicy):
+            for new_asset in transaction.assets:
+                self.cache.existing_assets[new_asset.code] = self.cache.codes[new_asset.code]
+        if isinstance(transaction, ChangePolicy | LinkCustomer | Restrict | Seize | RaiseLevel):
+            self.sheet.controls.append(ControlEvent(position, transaction))
+        if isinstance(transaction, Attest):
+            self.sheet.attestations += build_attestation_rows(position, transaction)
+        if isinstance(transaction, ManageQueue):
+            self.sheet.queues.moves.append((position, transaction))
+        if isinstance(transaction, SetCalendar | ExtendDay):
+            self.sheet.calendars.append(
+                CalendarChange(position, self.block.header.time_ms, transaction)
+            )
+
+    def _add_pending_rows(
+        self, position: int, transaction: Any, outcome: RawOutcome, legs: Sequence[LegEffect]
+    ) -> None:
+        """Add the rows for a payment that becomes pending."""
+        accounts, pending = self.cache.accounts, self.sheet.pending
+        waiting_for = self._decode_event(position, transaction).waiting_for
+        state, reference = (
+            require_present(waiting_for, "the outcome is final"),
+            get_payment_reference(transaction) or None,
+        )
+        is_instruction = isinstance(transaction, Instruction)
+        until_ms = transaction.settle_by_ms if is_instruction else transaction.valid_until_ms
+        pending.begin(
+            position, outcome.digest, state, transaction, self.block.bodies[position & INDEX_MAX]
+        )
+        pending.began_ms[outcome.digest] = self.block.header.time_ms
+        if outcome.status == Status.QUEUED:
+            bank = accounts[outcome.account][1]
+            self.sheet.queues.add(
+                position, self.block.header.time_ms, outcome.digest, bank, transaction
+            )
+        for leg in legs:
+            payee = accounts[require_present(leg.payee, "a pending payment has no payee")][0]
+            payment_fields = (
+                accounts[leg.payer][0],
+                payee,
+                self.cache.existing_assets[leg.asset],
+                leg.amount_minor,
+            )
+            pending.waits.append((outcome.digest, leg.number, int(state), position, *payment_fields, until_ms, None, reference, None, None))  # fmt: skip
+
+    def _record_screening_hits(
+        self,
+        position: int,
+        transaction: Any,
+        outcome: RawOutcome,
+        legs: Sequence[LegEffect],
+        sources: frozenset[int],
+    ) -> None:
+        """Record a screening hit, which blocks the payment's amount in each screened asset."""
+        payer, hits = self.cache.accounts[outcome.account][0], []
+        for asset in sorted({leg.asset for leg in legs}):
+            asset_legs = [leg for leg in legs if leg.asset == asset]
+            total_minor = sum(leg.amount_minor for leg in asset_legs)
+            attempt = Attempt(
+                total_minor, len(asset_legs), asset_legs[0].payee or b"", outcome.digest
+            )
+            _, balance_minor, _ = self.cache.last[payer, self.cache.existing_assets[asset]]
+            hits.append(ScreeningHit(outcome.kind, asset, attempt, balance_minor, sources))
+        self.sheet.controls.append(ControlEvent(position, transaction, tuple(hits)))

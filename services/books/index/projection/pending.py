@@ -1,0 +1,119 @@
+"""Writes the rows of pending payments: review holds, authorizations, deals and queued payments.
+
+The signed bytes are stored, because the block in which a payment ends contains only its outcome.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+from sqlalchemy import Connection, bindparam, literal_column, select, update
+
+from tallystick.network.proofs.payment_refs import get_payment_reference
+from tallystick.network.proofs.pending_records import PendingState, deal_key
+from tallystick.network.wire.transactions import Instruction, Transaction, all_parties
+from tallystick.network.wire.transactions.codec import decode_canonical
+from tallystick.services.books.database.cursor import INDEX_BITS
+from tallystick.services.books.database.tables import Number, Tables
+from tallystick.services.books.index.projection.bulk_insert import insert_rows
+from tallystick.services.books.index.projection.writer_cache import LOOKUP_BATCH
+
+T = TypeVar("T")
+
+
+@dataclass(slots=True)
+class PendingRows:
+    """The changes to pending payments in one batch of blocks."""
+
+    transactions: dict[bytes, Transaction] = field(default_factory=dict)
+    """The payments that begin or end in the batch, by digest."""
+    began_ms: dict[bytes, int] = field(default_factory=dict)
+    """The block time at which each of them became pending."""
+    waits: list[tuple[Any, ...]] = field(default_factory=list)
+    bodies: list[tuple[bytes, bytes]] = field(default_factory=list)
+    parties: list[tuple[bytes, bytes, int, int, bytes | None]] = field(default_factory=list)
+    """(digest, account, position, state, request) of each party that may list a payment."""
+    mismatches: list[tuple[bytes, int, bytes]] = field(default_factory=list)
+    decisions: list[tuple[bytes, int]] = field(default_factory=list)
+    """(payment digest, position) of each settled `Decide` or `Resolve`."""
+    ends: list[tuple[bytes, int]] = field(default_factory=list)
+    """(digest, position of the final outcome) of each payment that ended."""
+
+    def begin(
+        self, at: int, digest: bytes, state: PendingState, transaction: Transaction, body: bytes
+    ) -> None:
+        """Record that a payment became pending. Only the payer's side may know of a queued one."""
+        self.transactions[digest] = transaction
+        self.bodies.append((digest, body))
+        if state is not PendingState.REVIEW:
+            parties = all_parties(transaction)[: 1 if state is PendingState.QUEUED else None]
+            request = get_payment_reference(transaction) or None
+            self.parties += [(digest, account, at, int(state), request) for account in parties]
+
+    def add_mismatch(self, position: int, side: Instruction, body: bytes) -> None:
+        """Record a side of a deal that was rejected because its terms differed."""
+        self.mismatches.append((deal_key(side), position, body))
+
+
+def load_pending_payments(
+    connection: Connection, tables: Tables, digests: Sequence[bytes]
+) -> dict[bytes, Transaction]:
+    """Return the stored pending payments with these digests. Unknown digests are omitted."""
+    bodies = tables.pending.bodies
+    return {
+        digest: decode_canonical(body)
+        for batch in _iter_batches(digests)
+        for digest, body in connection.execute(select(bodies).where(bodies.c.digest.in_(batch)))
+    }
+
+
+def load_start_times(
+    connection: Connection, tables: Tables, digests: Sequence[bytes]
+) -> dict[bytes, int]:
+    """Return the block time at which each of these stored payments became pending."""
+    waits, blocks = tables.waits.c, tables.blocks.c
+    matches_block = blocks.height == waits.position.bitwise_rshift(literal_column(str(INDEX_BITS)))
+    query = select(waits.digest, select(blocks.time_ms).where(matches_block).scalar_subquery())
+    return {
+        digest: time_ms
+        for batch in _iter_batches(digests)
+        for digest, time_ms in connection.execute(query.where(waits.digest.in_(batch)))
+    }
+
+
+def write_pending_rows(connection: Connection, tables: Tables, rows: PendingRows) -> None:
+    """Write one batch. A payment may begin, be decided and end in the same batch."""
+    accounts, banks = tables.accounts.c, dict[bytes, int]()
+    for batch in _iter_batches(sorted({row[1] for row in rows.parties})):
+        query = select(accounts.account, accounts.participant).where(accounts.account.in_(batch))
+        banks.update(connection.execute(query).all())
+    parties = [
+        (digest, account_id, banks[account_id], *rest, None)
+        for digest, account_id, *rest in rows.parties
+    ]
+    insert_rows(connection, tables.waits, rows.waits)
+    insert_rows(connection, tables.pending.bodies, rows.bodies)
+    insert_rows(connection, tables.pending.parties, parties)
+    insert_rows(connection, tables.pending.mismatches, rows.mismatches)
+    waits, position_param = tables.waits, bindparam("its_place", type_=Number)
+    for table, changes, values in (
+        (waits, rows.decisions, {"first_decision": waits.c.decision, "decision": position_param}),
+        (waits, rows.ends, {"ended": position_param}),
+        (tables.pending.parties, rows.ends, {"ended": position_param}),
+    ):
+        if changes:
+            statement = (
+                update(table).where(table.c.digest == bindparam("its_digest")).values(values)
+            )
+            connection.execute(
+                statement,
+                [
+                    {"its_digest": digest, "its_place": outcome_position}
+                    for digest, outcome_position in changes
+                ],
+            )
+
+
+def _iter_batches(values: Sequence[T]) -> Iterator[Sequence[T]]:
+    for start in range(0, len(values), LOOKUP_BATCH):
+        yield values[start : start + LOOKUP_BATCH]

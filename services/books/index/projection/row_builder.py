@@ -1,0 +1,313 @@
+"""Builds the table rows for a batch of certified blocks, which must already be verified.
+
+This module numbers accounts and assets, and writes settled plain payments. `leg_rows` writes every
+other outcome.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from sqlalchemy import Connection
+
+from tallystick.network.proofs.payment_refs import get_payment_reference
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.transactions import Change, ChangePolicy, ReplaceKeys, Restrict
+from tallystick.network.wire.transactions.codec import encode
+from tallystick.services.books.database.cursor import INDEX_BITS
+from tallystick.services.books.database.tables import CHUNK_ENTRIES, id_suffixes
+from tallystick.services.books.index.certified_block import Block
+from tallystick.services.books.index.projection.address_index import (
+    get_preferred_address,
+    get_spender_addresses,
+)
+from tallystick.services.books.index.projection.bank_flows import QUARTER_MS, has_intraday_deadline
+from tallystick.services.books.index.projection.decoded_transactions import (
+    ISSUE,
+    PAYMENT,
+    TRANSFER,
+    RawOutcome,
+    TransactionWithOutcome,
+    decode_deferred_outcomes,
+    decode_with_outcomes,
+    encode_notable_findings,
+)
+from tallystick.services.books.index.projection.leg_rows import BlockRows, build_leg_rows
+from tallystick.services.books.index.projection.pending import (
+    load_pending_payments,
+    load_start_times,
+)
+from tallystick.services.books.index.projection.row_batch import LOW_BITS_MASK, RowBatch
+from tallystick.services.books.index.projection.writer_cache import NO_ASSET, WriterCache
+
+SETTLED: Final = int(Status.SETTLED)
+_PAYMENT_KINDS: Final = (TRANSFER, ISSUE, PAYMENT)
+_PLAIN_PAYMENT_KINDS: Final = (TRANSFER, PAYMENT)
+
+
+@dataclass(frozen=True, slots=True)
+class _DecodedBlock:
+    """A decoded block: its transactions and outcomes, and the accounts and assets that they
+    mention.
+    """
+
+    pairs: list[TransactionWithOutcome]
+    sides: set[tuple[bytes, str]]
+    """(account, asset code) of every payer and payee."""
+    others: list[TransactionWithOutcome]
+    """The transactions that are not transfers, payments or issuances."""
+    later: list[RawOutcome]
+    """Outcomes of pending payments that ended in this block."""
+
+    @classmethod
+    def of(cls, block: Block) -> "_DecodedBlock":
+        pairs = decode_with_outcomes(block)
+        payments: list[Any] = [
+            transaction for transaction, outcome in pairs if outcome.kind in _PAYMENT_KINDS
+        ]
+        sides = {(payment.account, payment.asset) for payment in payments}
+        sides.update([(payment.creditor, payment.asset) for payment in payments])
+        other_pairs = (
+            []
+            if len(payments) == len(pairs)
+            else [pair for pair in pairs if pair[1].kind not in _PAYMENT_KINDS]
+        )
+        sides.update(
+            side
+            for transaction, outcome in other_pairs
+            for side in _list_account_assets(transaction, outcome.status)
+        )
+        return cls(pairs, sides, other_pairs, decode_deferred_outcomes(block))
+
+
+def build_row_batch(
+    connection: Connection, cache: WriterCache, blocks: Sequence[Block]
+) -> RowBatch:
+    """Build the database rows for a batch of blocks, and update the block writer's cache to include
+    them.
+    """
+    batch = RowBatch()
+    decoded_blocks = [_DecodedBlock.of(block) for block in blocks]
+    sides = set[tuple[bytes, str]]().union(*(decoded.sides for decoded in decoded_blocks))
+    ended_digests = [outcome.digest for decoded in decoded_blocks for outcome in decoded.later]
+    batch.pending.transactions = load_pending_payments(connection, cache.tables, ended_digests)
+    batch.pending.began_ms = load_start_times(connection, cache.tables, ended_digests)
+    sides.update(
+        side
+        for transaction in batch.pending.transactions.values()
+        for side in _list_account_assets(transaction)
+    )
+    other_pairs = [pair for decoded in decoded_blocks for pair in decoded.others]
+    mentioned = {account for account, _ in sides} | {
+        party for pair in other_pairs for party in _list_parties(pair)
+    }
+    batch.named = mentioned | {
+        transaction.holder for transaction, _ in other_pairs if isinstance(transaction, Restrict)
+    }
+    cache.load_accounts(connection, batch.named)
+    cache.load_codes(connection, {code for _, code in sides} | _new_asset_codes(other_pairs))
+    for block, decoded in zip(blocks, decoded_blocks, strict=True):
+        header = block.header
+        batch.blocks.append((header.height, header.time_ms, block.link, len(block.bodies)))
+        if decoded.others or not _have_numbers(cache, decoded.sides):
+            _assign_numbers(batch, cache, block, decoded.pairs)
+    cache.load_running_totals(connection, _to_internal_numbers(batch, cache, sides))
+    for block, decoded in zip(blocks, decoded_blocks, strict=True):
+        rows = BlockRows(batch, cache, block)
+        _add_transaction_rows(rows, decoded.pairs)
+        if decoded.later:
+            rows.add_deferred_outcomes(decoded.later)
+    return batch
+
+
+def _iter_positions(block: Block) -> Iterable[int]:
+    """Return the ledger position of each transaction that `decode_with_outcomes` returns."""
+    return map((block.header.height << INDEX_BITS).__add__, block.ordered_indexes)
+
+
+def _list_account_assets(transaction: Any, status: int = SETTLED) -> list[tuple[bytes, str]]:
+    """Return the (account, asset code) of each payer and payee that gets a row."""
+    legs = build_leg_rows(transaction, status)
+    return [
+        (account_id, leg.asset)
+        for leg in legs
+        for account_id in (leg.payer, leg.payee)
+        if account_id
+    ]
+
+
+def _list_parties(pair: TransactionWithOutcome) -> tuple[bytes, ...]:
+    """Return a transaction's signer and any account that it debits, pays, opens or rekeys."""
+    transaction, outcome = pair
+    if isinstance(transaction, ReplaceKeys):
+        return transaction.account, transaction.holder
+    if outcome.opened:
+        return transaction.account, outcome.opened
+    return transaction.account, *(
+        account_id for account_id, _ in _list_account_assets(transaction, outcome.status)
+    )
+
+
+def _new_asset_codes(pairs: Iterable[TransactionWithOutcome]) -> set[str]:
+    """Return the codes of the assets that these transactions attempt to add."""
+    changes = [
+        transaction for transaction, _ in pairs if isinstance(transaction, Change | ChangePolicy)
+    ]
+    return {asset.code for change in changes for asset in change.assets}
+
+
+def _have_numbers(cache: WriterCache, sides: Iterable[tuple[bytes, str]]) -> bool:
+    """Return whether all these accounts and asset codes already have internal numbers."""
+    accounts, codes = cache.accounts, cache.codes
+    return all(account in accounts and code in codes for account, code in sides)
+
+
+def _assign_numbers(
+    batch: RowBatch, cache: WriterCache, block: Block, pairs: Sequence[TransactionWithOutcome]
+) -> None:
+    """Assign internal numbers to the new accounts and asset codes in a block, and add their
+    rows.
+    """
+    accounts, codes = cache.accounts, cache.codes
+    for position, pair in zip(_iter_positions(block), pairs, strict=True):
+        transaction, outcome = pair
+        if outcome.kind in _PAYMENT_KINDS:
+            payment: Any = transaction
+            parties: Sequence[bytes] = payment.account, payment.creditor
+            asset_codes: Sequence[str] = (payment.asset,)
+        else:
+            parties, asset_codes = (
+                _list_parties(pair),
+                [code for _, code in _list_account_assets(transaction, outcome.status)],
+            )
+        for account in parties:
+            if account not in accounts:
+                number = cache.assign_account_number(account)
+                batch.accounts[account] = (number, account, None, None, None, None)
+        for code in asset_codes:
+            if code not in codes:
+                batch.assets.append((cache.assign_code_number(code), code, None, None))
+        if asset_codes:
+            continue
+        if outcome.opened:
+            _add_opened_account_rows(batch, cache, position, transaction, outcome.opened)
+        elif isinstance(transaction, Change | ChangePolicy) and outcome.status == SETTLED:
+            _add_governance_change_rows(batch, cache, position, transaction)
+        elif isinstance(transaction, ReplaceKeys) and outcome.status == SETTLED:
+            holder = accounts[transaction.holder][0]
+            batch.spenders[holder] = get_spender_addresses(transaction.keys, transaction.threshold)
+
+
+def _add_governance_change_rows(
+    batch: RowBatch, cache: WriterCache, position: int, change: Change | ChangePolicy
+) -> None:
+    """Add the rows for a settled change to the network's limits, tiers, assets or roles.
+
+    Limit rows and a bank's roles are confidential, so `controls` stores them separately.
+    """
+    if isinstance(change, ChangePolicy):
+        is_public = change.limits or change.tiers or change.assets or change.roles
+        if change.for_bank or (change.limit_sets and not is_public):
+            return
+    only_tiers = bool(change.tiers) and not (change.limits or change.assets or change.roles)
+    batch.changes.append((position, int(only_tiers), encode(change)))
+    batch.tiers += [
+        (position, tier_change.holder, tier_change.tier) for tier_change in change.tiers
+    ]
+    for asset in change.assets:
+        batch.new_assets[asset.code] = asset
+        if asset.code not in cache.codes:
+            batch.assets.append((cache.assign_code_number(asset.code), asset.code, None, None))
+
+
+def _add_opened_account_rows(
+    batch: RowBatch, cache: WriterCache, position: int, transaction: Any, account: bytes
+) -> None:
+    """Add the rows for a newly opened account."""
+    number, _ = cache.accounts[account]
+    bank = cache.accounts[transaction.account][1]
+    cache.accounts[account] = number, bank
+    row = (number, account, bank, cache.next_serial(bank), transaction.tier, position)
+    (batch.accounts if account in batch.accounts else batch.opened)[account] = row
+    batch.addresses[account] = get_preferred_address(account, transaction.keys)
+    batch.spenders[number] = get_spender_addresses(transaction.keys, transaction.threshold)
+
+
+def _to_internal_numbers(
+    batch: RowBatch, cache: WriterCache, sides: Iterable[tuple[bytes, str]]
+) -> set[tuple[int, int]]:
+    """Return every (account, asset) pair whose balance these blocks may affect, as internal
+    database numbers.
+    """
+    accounts, asset_numbers = cache.accounts, cache.existing_assets
+    numbered = {
+        (accounts[account][0], asset_numbers.get(code, NO_ASSET)) for account, code in sides
+    }
+    if batch.new_assets:  # an asset is added within this batch, so either number may be needed
+        new_assets = [cache.codes[code] for code in batch.new_assets]
+        numbered |= {(account, asset) for account, _ in numbered for asset in new_assets}
+    return numbered
+
+
+def _add_transaction_rows(rows: BlockRows, pairs: Sequence[TransactionWithOutcome]) -> None:
+    """Add the payment and entry rows for a block's transactions.
+
+    Nearly all are settled plain payments. They are handled inline, because a function call per
+    entry would be 50% slower.
+    """
+    batch, cache, block = rows.sheet, rows.cache, rows.block
+    accounts, asset_numbers, totals = cache.accounts, cache.existing_assets, cache.last
+    add_payment, add_entry, add_move = (
+        batch.payments.append,
+        batch.entries.append,
+        batch.moves.append,
+    )
+    quarter = block.header.time_ms // QUARTER_MS
+    ids = id_suffixes([outcome.id for _, outcome in pairs])
+    digests = id_suffixes([outcome.digest for _, outcome in pairs])
+    positions = _iter_positions(block)
+    transfer: Any
+    for position, (transfer, outcome), id_end, digest_end in zip(
+        positions, pairs, ids, digests, strict=False
+    ):
+        kind = outcome.kind
+        if kind not in _PLAIN_PAYMENT_KINDS or outcome.status != SETTLED:
+            rows.add_transaction(position, transfer, outcome)
+            continue
+        payer, payer_bank = accounts[outcome.account]
+        payee, payee_bank = accounts[transfer.creditor]
+        asset, amount_minor = asset_numbers[transfer.asset], transfer.amount_minor
+
+        number, balance_minor, out_minor = totals[payer, asset]
+        number += 1
+        balance_minor -= amount_minor
+        out_minor += amount_minor
+        totals[payer, asset] = number, balance_minor, out_minor
+        outflow_parts = out_minor & LOW_BITS_MASK, out_minor >> 63
+        add_entry(
+            (payer, asset, position, 0, payee, -amount_minor, balance_minor, number, *outflow_parts)
+        )
+        if not number % CHUNK_ENTRIES:
+            batch.chunk_ends.append((payer, asset, position, number))
+
+        number, balance_minor, out_minor = totals[payee, asset]
+        number += 1
+        balance_minor += amount_minor
+        totals[payee, asset] = number, balance_minor, out_minor
+        outflow_parts = out_minor & LOW_BITS_MASK, out_minor >> 63
+        add_entry(
+            (payee, asset, position, 1, payer, amount_minor, balance_minor, number, *outflow_parts)
+        )
+        if not number % CHUNK_ENTRIES:
+            batch.chunk_ends.append((payee, asset, position, number))
+
+        if kind == TRANSFER:
+            is_time_critical, reference = transfer.settle_by_ms != 0, transfer.payload_root
+            if is_time_critical:
+                is_intraday = has_intraday_deadline(transfer.settle_by_ms, block.header.time_ms)
+                is_time_critical = is_intraday and payer_bank != payee_bank
+        else:
+            is_time_critical, reference = False, get_payment_reference(transfer) or ZERO
+        add_move((quarter, payer_bank, payee_bank, asset, amount_minor, 0, is_time_critical))
+        add_payment((position, 0, kind, payer, payee, asset, amount_minor, SETTLED, 0, outcome.cause, outcome.id, id_end, digest_end, encode_notable_findings(outcome.findings), None if reference == ZERO else reference, None))  # fmt: skip

@@ -1,0 +1,161 @@
+"""Decides which transactions of a block a shard stores, and which of their rows.
+
+A shard stores every transaction that involves one of its banks, with all its legs and later
+outcomes. It also stores the settled transactions that all banks depend on: those that open
+accounts, replace keys, change the network's rules, calendars or protocol level, or change an
+asset's supply. Balances, totals and controls are stored only for its own banks, because it cannot
+know the others'.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from sqlalchemy import Connection
+
+from tallystick.network.proofs.receipts import INTERIM_STATUSES, Status
+from tallystick.network.wire.transactions import (
+    Change,
+    ChangePolicy,
+    Decide,
+    Issue,
+    OpenAccount,
+    RaiseLevel,
+    Redeem,
+    ReplaceKeys,
+    Resolve,
+    Restrict,
+    Seize,
+    all_parties,
+)
+from tallystick.network.wire.transactions.queues import ExtendDay, ManageQueue, SetCalendar
+from tallystick.services.books.index.certified_block import Block
+from tallystick.services.books.index.projection.controls import ControlEvent
+from tallystick.services.books.index.projection.decoded_transactions import (
+    RawOutcome,
+    RawTransfer,
+    decode_deferred_outcomes,
+    decode_with_outcomes,
+)
+from tallystick.services.books.index.projection.pending import load_pending_payments
+from tallystick.services.books.index.projection.row_batch import RowBatch
+from tallystick.services.books.index.projection.writer_cache import WriterCache
+
+_SHARED_KINDS: Final = (
+    OpenAccount,
+    ReplaceKeys,
+    Change,
+    SetCalendar,
+    ExtendDay,
+    Issue,
+    Redeem,
+    RaiseLevel,
+)
+_PENDING_ACTION_KINDS: Final = (Decide, Resolve, ManageQueue)
+
+
+def select_transactions(
+    connection: Connection, cache: WriterCache, banks: frozenset[int], blocks: Sequence[Block]
+) -> list[Block]:
+    """Return the blocks with `kept` set to the outcomes that a shard of these banks stores.
+
+    The blocks must follow the last indexed one. They may already be limited to a larger shard.
+    """
+    decoded = [(decode_with_outcomes(block), decode_deferred_outcomes(block)) for block in blocks]
+    transactions = [transaction for pairs, _ in decoded for transaction, _ in pairs]
+    mentioned = {
+        account for transaction in transactions for account in _involved_accounts(transaction)
+    }
+    cache.load_accounts(connection, mentioned)
+    digests = [outcome.digest for _, deferred in decoded for outcome in deferred]
+    digests += [
+        transaction.payment
+        for transaction in transactions
+        if isinstance(transaction, _PENDING_ACTION_KINDS)
+    ]
+    selector = _Selector(
+        banks,
+        {
+            account_id: cache.accounts[account_id][1]
+            for account_id in mentioned
+            if account_id in cache.accounts
+        },
+        set(load_pending_payments(connection, cache.tables, digests)),
+    )
+    selected = []
+    for block, (pairs, deferred) in zip(blocks, decoded, strict=True):
+        ordered = zip(block.ordered_indexes, pairs, strict=True)
+        kept_indexes = [index for index, pair in ordered if selector.select(*pair)]
+        deferred_pairs = zip(block.deferred_indexes, deferred, strict=True)
+        kept_indexes += [
+            index for index, outcome in deferred_pairs if outcome.digest in selector.pending
+        ]
+        selected.append(replace(block, kept=tuple(kept_indexes)))
+    return selected
+
+
+class _Selector:
+    """Selects transactions in ledger order."""
+
+    def __init__(
+        self, banks: frozenset[int], bank_by_account: dict[bytes, int | None], pending: set[bytes]
+    ) -> None:
+        self._banks, self._bank_by_account = banks, bank_by_account
+        self.pending = pending
+        """The digests of the stored payments that were ever pending."""
+
+    def select(self, transaction: Any, outcome: RawOutcome) -> bool:
+        """Return whether the shard stores a transaction, and note what later ones depend on."""
+        if outcome.opened:
+            self._bank_by_account[outcome.opened] = self._bank_by_account[transaction.account]
+        is_kept = self._is_needed(transaction, outcome)
+        if is_kept and outcome.status in INTERIM_STATUSES:
+            self.pending.add(outcome.digest)
+        return is_kept
+
+    def _is_needed(self, transaction: Any, outcome: RawOutcome) -> bool:
+        banks = [self._bank_by_account.get(account) for account in _involved_accounts(transaction)]
+        if None in banks or not self._banks.isdisjoint(banks):  # any bank may open an account later
+            return True
+        if outcome.status != Status.SETTLED:
+            return False
+        if isinstance(transaction, _PENDING_ACTION_KINDS):
+            return transaction.payment in self.pending
+        if isinstance(transaction, ChangePolicy):
+            return not transaction.for_bank
+        return isinstance(transaction, _SHARED_KINDS)
+
+
+def _involved_accounts(transaction: Any) -> tuple[bytes, ...]:
+    """Return the accounts whose banks store a transaction."""
+    if isinstance(transaction, RawTransfer):
+        return transaction.account, transaction.creditor
+    if isinstance(transaction, Restrict | ReplaceKeys):
+        return transaction.account, transaction.holder
+    return all_parties(transaction)
+
+
+def drop_foreign_rows(rows: RowBatch, cache: WriterCache, banks: frozenset[int]) -> None:
+    """Remove the rows that a shard would compute from an incomplete history of another bank."""
+    cached_accounts = (
+        cache.accounts[account] for account in rows.named if account in cache.accounts
+    )
+    stored_numbers = {number for number, bank in cached_accounts if bank is None or bank in banks}
+    rows.entries = [row for row in rows.entries if row[0] in stored_numbers]
+    rows.chunk_ends = [row for row in rows.chunk_ends if row[0] in stored_numbers]
+    rows.issued = {
+        key: amount_minor for key, amount_minor in rows.issued.items() if key[1] in banks
+    }
+    rows.controls = [
+        event for event in rows.controls if _applies_to_shard(event, cache.accounts, banks)
+    ]
+
+
+def _applies_to_shard(
+    event: ControlEvent, accounts: Mapping[bytes, tuple[int, int | None]], banks: frozenset[int]
+) -> bool:
+    change = event.transaction
+    if isinstance(change, RaiseLevel) or (isinstance(change, ChangePolicy) and not change.for_bank):
+        return True
+    subject = change.holder if isinstance(change, Restrict | Seize) else change.account
+    return accounts[subject][1] in banks

@@ -1,0 +1,148 @@
+"""Creates the tables that are derived from the ledger, and tracks which set of them is in use. Each
+complete set is called a generation.
+
+A new generation starts from the genesis document. The rebuild module fills it alongside the current
+one.
+"""
+
+from typing import Final, NamedTuple
+
+from sqlalchemy import Connection, func, insert, select
+
+from tallystick.contracts.authorization import ROOT_SERIAL, ROOT_TIER
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.storage.memory_store import MemoryStore
+from tallystick.services.books.database.network_check import check_network
+from tallystick.services.books.database.sql_views import create_views, grant_analyst_access
+from tallystick.services.books.database.tables import (
+    FORMAT,
+    GENERATIONS,
+    PERMANENT_METADATA,
+    Tables,
+    define_generation_tables,
+)
+from tallystick.services.books.index.projection.address_index import (
+    assign_addresses,
+    get_preferred_address,
+    get_spender_addresses,
+    replace_spenders,
+)
+from tallystick.services.books.index.projection.bulk_insert import insert_rows
+
+NEWER_FORMAT_MESSAGE: Final = (
+    "this database was written by a newer release of Tallystick. Run that release, or configure a "
+    "new, empty database; it will be filled from the nodes"
+)
+OLDER_FORMAT_MESSAGE: Final = (
+    "these tables were written by an older release of Tallystick; run `tallystick books rebuild`"
+)
+
+
+def initialize_books(connection: Connection, genesis: Genesis) -> None:
+    """Create the tables of the books database if they do not exist.
+
+    Raises `OperationalError` if the database belongs to another network or a newer release. Tables
+    from an older release stay readable until `renew` rebuilds them.
+    """
+    if connection.dialect.name == "postgresql":  # two processes may start concurrently
+        connection.execute(select(func.pg_advisory_xact_lock(_INITIALIZATION_LOCK)))
+    PERMANENT_METADATA.create_all(connection)
+    query = select(GENERATIONS.c.format, GENERATIONS.c.state)
+    newest = connection.execute(query.order_by(GENERATIONS.c.format.desc())).first()
+    if newest is None:
+        create_views(connection, create_generation(connection, genesis, 1, "current"))
+        return
+    check_network(connection, genesis)
+    if newest.format > FORMAT and newest.state == "current":
+        raise OperationalError(NEWER_FORMAT_MESSAGE)
+    grant_analyst_access(connection)
+
+
+def create_generation(connection: Connection, genesis: Genesis, number: int, state: str) -> Tables:
+    """Create a new set of ledger-derived tables (a generation). It starts at height 0, with each
+    bank's root account and the assets from the genesis document.
+    """
+    tables, network_hash = define_generation_tables(number), genesis_hash(genesis)
+    tables.metadata.create_all(connection)
+    link = Ledger(genesis, MemoryStore()).link
+    connection.execute(
+        insert(GENERATIONS).values(
+            number=number, state=state, format=FORMAT, genesis=network_hash, height=0, link=link
+        )
+    )
+    connection.execute(
+        insert(tables.blocks).values(
+            height=0, time_ms=genesis.created_ms, link=link, transactions=0
+        )
+    )
+    _write_root_accounts(connection, tables, genesis)
+    if genesis.assets:
+        assets = [
+            {
+                "number": asset_number,
+                "code": asset.code,
+                "exponent": asset.exponent,
+                "issuer": asset.issuer,
+            }
+            for asset_number, asset in enumerate(genesis.assets, start=1)
+        ]
+        connection.execute(insert(tables.assets), assets)
+    return tables
+
+
+def _write_root_accounts(connection: Connection, tables: Tables, genesis: Genesis) -> None:
+    """Write the banks and their root accounts, in the order of the genesis document."""
+    chain = chain_of(genesis_hash(genesis))
+    roots = {account_id(chain, bank.id, ROOT_SERIAL): bank for bank in genesis.participants}
+    addresses = assign_addresses(
+        connection,
+        tables,
+        {root: get_preferred_address(root, bank.keys) for root, bank in roots.items()},
+    )
+    rows = [
+        (number, root, bank.id, ROOT_SERIAL, ROOT_TIER, 0, addresses[root])
+        for number, (root, bank) in enumerate(roots.items(), start=1)
+    ]
+    insert_rows(connection, tables.accounts, rows)
+    names = [(bank.id, bank.name) for bank in genesis.participants]
+    insert_rows(connection, tables.banks, names)
+    banks = enumerate(genesis.participants, start=1)
+    replace_spenders(
+        connection,
+        tables,
+        {number: get_spender_addresses(bank.keys, bank.threshold) for number, bank in banks},
+    )
+
+
+_INITIALIZATION_LOCK: Final = int.from_bytes(b"books")
+"""Id of the PostgreSQL advisory lock that is held while the initial tables are created."""
+
+
+class GenerationState(NamedTuple):
+    """The number, schema version and last indexed block of one set of ledger-derived tables (a
+    generation).
+    """
+
+    number: int
+    format: int
+    height: int
+    link: bytes
+
+
+def read_generation_state(
+    connection: Connection, number: int | None = None
+) -> GenerationState | None:
+    """Return the schema version and last indexed block of a set of ledger-derived tables (a
+    generation), or None if it does not exist.
+
+    `number` defaults to the current generation. In a write transaction, the row stays locked until
+    the transaction ends.
+    """
+    condition = (
+        GENERATIONS.c.state == "current" if number is None else GENERATIONS.c.number == number
+    )
+    query = select(*(GENERATIONS.c[name] for name in GenerationState._fields))
+    row = connection.execute(query.where(condition).with_for_update()).one_or_none()
+    return None if row is None else GenerationState(*row)

@@ -1,0 +1,168 @@
+"""The block writer's cache of account numbers, asset numbers and each account's latest entry.
+
+It avoids most reads between blocks. Its size is limited, and evicted values are read again.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from sqlalchemy import Connection, Integer, bindparam, column, func, select, values
+
+from tallystick.services.books.database.shard import Shard, load_shard
+from tallystick.services.books.database.tables import Tables
+from tallystick.services.books.index.projection.bank_holdings import read_latest_holdings
+
+CACHED_MAX: Final = 100_000
+"""Maximum number of cached accounts (19 MB) and of cached latest entries (31 MB)."""
+LOOKUP_BATCH: Final = 500
+NO_ASSET: Final = 0
+"""The asset number used in `entries` for all invalid asset codes."""
+
+
+RunningTotals = tuple[int, int, int]
+"""Running totals of an account in one asset: (entry count, balance, cumulative outflow)."""
+
+ZERO_TOTALS: Final[RunningTotals] = (0, 0, 0)
+
+
+@dataclass(slots=True)
+class WriterCache:
+    """The account numbers, asset numbers and balances that the block writer caches between batches.
+
+    The cache is valid for one table generation, as of the block with hash `link`.
+    """
+
+    tables: Tables
+    link: bytes = b""
+    shard: Shard = None
+    accounts: dict[bytes, tuple[int, int | None]] = field(default_factory=dict)
+    """Maps an account to its internal number and its bank (None if it has not been opened)."""
+    next_account_number: int = 0
+    existing_assets: dict[str, int] = field(default_factory=dict)
+    """Maps the codes of existing assets to their internal numbers."""
+    codes: dict[str, int] = field(default_factory=dict)
+    """Like `existing_assets`, but also includes invalid codes that transactions have used."""
+    next_code_number: int = 0
+    serials: dict[int | None, int] = field(default_factory=dict)
+    """Maps a bank to the serial number of its newest account."""
+    last: dict[tuple[int, int], RunningTotals] = field(default_factory=dict)
+    """Maps (account, asset) to its latest running totals."""
+    holdings: dict[tuple[int, int], tuple[int, int]] = field(default_factory=dict)
+    """Maps (bank, asset) to the last 15-minute interval in which its total changed, and that
+    total.
+    """
+
+    def begin(self, connection: Connection) -> None:
+        """Initialize the cache with the data that is never loaded on demand: id counters, account
+        serial numbers, assets and each bank's total holdings.
+        """
+        accounts, assets = self.tables.accounts, self.tables.assets
+        highest_number = connection.execute(select(func.max(accounts.c.number))).scalar_one()
+        self.next_account_number = highest_number + 1
+        serials_query = select(accounts.c.participant, func.max(accounts.c.serial)).group_by(
+            accounts.c.participant
+        )
+        self.serials = {row[0]: row[1] for row in connection.execute(serials_query)}
+        self.next_code_number = (connection.scalar(select(func.max(assets.c.number))) or 0) + 1
+        assets_query = select(assets.c.code, assets.c.number).where(assets.c.exponent.is_not(None))
+        self.existing_assets = {row[0]: row[1] for row in connection.execute(assets_query)}
+        self.codes = dict(self.existing_assets)
+        self.shard = load_shard(connection, self.tables.generation)
+        self.holdings = read_latest_holdings(connection, self.tables)
+
+    def assign_account_number(self, account: bytes) -> int:
+        """Assign an internal number to a newly seen account. Its bank is unknown until it is
+        opened.
+        """
+        number, self.next_account_number = self.next_account_number, self.next_account_number + 1
+        self.accounts[account] = number, None
+        return number
+
+    def assign_code_number(self, code: str) -> int:
+        """Assign an internal number to a newly seen asset code."""
+        number, self.next_code_number = self.next_code_number, self.next_code_number + 1
+        self.codes[code] = number
+        return number
+
+    def next_serial(self, bank: int | None) -> int:
+        """Return the serial number for a bank's next new account. The numbering matches the
+        ledger's own counter.
+        """
+        self.serials[bank] += 1
+        return self.serials[bank]
+
+    def load_accounts(self, connection: Connection, account_ids: Iterable[bytes]) -> None:
+        """Load the internal number and bank of each given account that is not cached yet. Accounts
+        that are not in the database are skipped.
+        """
+        if len(self.accounts) > CACHED_MAX:
+            self.accounts.clear()
+        table = self.tables.accounts
+        statement = select(table.c.account, table.c.number, table.c.participant).where(
+            table.c.account.in_(bindparam("wanted", expanding=True))
+        )
+        for batch in _iter_batches(
+            [account_id for account_id in account_ids if account_id not in self.accounts]
+        ):
+            for account, number, participant in connection.execute(statement, {"wanted": batch}):
+                self.accounts[account] = number, participant
+
+    def load_codes(self, connection: Connection, asset_codes: Iterable[str]) -> None:
+        """Load the internal number of each given asset code that is not cached yet. Codes that are
+        not in the database are skipped.
+        """
+        if len(self.codes) > CACHED_MAX:
+            self.codes = dict(self.existing_assets)
+        table = self.tables.assets
+        statement = select(table.c.code, table.c.number).where(
+            table.c.code.in_(bindparam("wanted", expanding=True))
+        )
+        for batch in _iter_batches(
+            [asset_code for asset_code in asset_codes if asset_code not in self.codes]
+        ):
+            for code, number in connection.execute(statement, {"wanted": batch}):
+                self.codes[code] = number
+
+    def load_running_totals(self, connection: Connection, pairs: Iterable[tuple[int, int]]) -> None:
+        """Load the latest running totals for the (account, asset) pairs that are not cached."""
+        if len(self.last) > CACHED_MAX:
+            self.last.clear()
+        for batch in _iter_batches([pair for pair in pairs if pair not in self.last]):
+            for account, asset, number, balance_minor, *outflow_parts in connection.execute(
+                _select_last_entries(self.tables, batch)
+            ):
+                totals = (
+                    ZERO_TOTALS
+                    if number is None
+                    else (number, balance_minor, outflow_parts[0] + (outflow_parts[1] << 63))
+                )
+                self.last[account, asset] = totals
+
+
+def _iter_batches(items: list[Any]) -> Iterable[list[Any]]:
+    for start in range(0, len(items), LOOKUP_BATCH):
+        yield items[start : start + LOOKUP_BATCH]
+
+
+def _select_last_entries(tables: Tables, pairs: Sequence[tuple[int, int]]) -> Any:
+    """Build the query for the latest entry of each (account, asset) pair.
+
+    One subquery per column makes both databases use the index, whatever their table statistics say.
+    """
+    requested = (
+        values(column("account", Integer), column("asset", Integer), name="asked").data(pairs).cte()
+    )
+    entries = tables.entries
+
+    def select_last_value(name: str) -> Any:
+        return (
+            select(entries.c[name])
+            .where(entries.c.account == requested.c.account, entries.c.asset == requested.c.asset)
+            .order_by(entries.c.position.desc(), entries.c.side.desc())
+            .limit(1)
+            .scalar_subquery()
+        )
+
+    names = "number", "balance_minor", "out_minor", "out_turns"
+    return select(requested.c.account, requested.c.asset, *map(select_last_value, names))

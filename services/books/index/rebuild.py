@@ -1,0 +1,186 @@
+"""Rebuilds all ledger-derived tables from the stored blocks, without contacting a node.
+
+A new table generation is filled while the current one stays in use, and replaces it in one
+transaction. An interrupted rebuild resumes on the next call. User data in the store is not touched.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from sqlalchemy import Connection, MetaData, Table, delete, func, inspect, select, update
+from sqlalchemy.schema import DropTable
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import Genesis
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.network_check import check_network
+from tallystick.services.books.database.shard import SHARD_BANKS, Shard, load_shard, record_shard
+from tallystick.services.books.database.sql_views import create_views
+from tallystick.services.books.database.tables import FORMAT, GENERATIONS, define_generation_tables
+from tallystick.services.books.index.block_store.block_ranges import load_blocks_from
+from tallystick.services.books.index.certified_block import Block
+from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.books.index.projection.table_generations import (
+    create_generation,
+    read_generation_state,
+)
+
+PAYMENTS_PER_BATCH: Final = 20_000
+"""Approximate number of payments per transaction. Each blocks the follower for about half a
+second.
+"""
+PAUSE_S: Final = 0.1
+"""Pause between transactions, which lets the follower write while the next blocks are read."""
+READER_GRACE_S: Final = 10.0
+"""Time that readers of the old tables get to finish after the switch."""
+
+Progress = Callable[[int, int], None]
+"""Callback invoked with (height reached, target height) after each transaction."""
+
+
+async def rebuild_if_outdated(
+    database: Database, genesis: Genesis, progress: Progress, grace_s: float = READER_GRACE_S
+) -> None:
+    """Rebuild the tables if they are in an older release's format. Call this before writing to
+    them.
+    """
+    generation = await database.write(read_generation_state)
+    if generation is not None and generation.format < FORMAT:
+        await rebuild_tables(database, genesis, progress, grace_s)
+
+
+async def rebuild_tables(
+    database: Database, genesis: Genesis, progress: Progress, grace_s: float = READER_GRACE_S
+) -> None:
+    """Build a new set of ledger-derived tables from the stored blocks, switch to it, and drop the
+    old set.
+    """
+    # Use `keep` so that the reads in between go to the primary, since a replica may lag.
+    shard = await database.write_durably(read_current_shard, genesis)
+    generation = await database.write_durably(begin_generation, genesis, shard)
+    writer = BlockWriter(generation)
+    while not await database.write_durably(_switch_generation, writer, generation):
+        pause = asyncio.create_task(asyncio.sleep(PAUSE_S))
+        blocks = await database.read(_load_next_blocks, generation, PAYMENTS_PER_BATCH)
+        await pause
+        await database.write_durably(writer.write, blocks)
+        progress(blocks[-1].header.height, await database.read(_read_target_height))
+    height = await database.write_durably(
+        _read_target_height
+    )  # the switch itself writes the last blocks
+    progress(height, height)
+    await drop_replaced_generations(database, grace_s)
+
+
+async def drop_replaced_generations(database: Database, grace_s: float) -> None:
+    """Drop the generations that a rebuild has replaced, after their readers have had `grace_s`."""
+    await asyncio.sleep(grace_s)
+    for generation in await database.read(_list_old_generations):
+        await database.write(_drop_generation, generation)
+
+
+def read_current_shard(connection: Connection, genesis: Genesis) -> Shard:
+    """Return the banks of the current generation. Raises as `check_network` does."""
+    check_network(connection, genesis)
+    SHARD_BANKS.create(connection, checkfirst=True)  # an earlier release's database lacks it
+    query = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
+    return load_shard(connection, connection.execute(query).scalar_one())
+
+
+def begin_generation(connection: Connection, genesis: Genesis, shard: Shard) -> int:
+    """Create a new set of tables to rebuild into, or reuse the set from an interrupted rebuild.
+    Return its generation number.
+    """
+    numbers = select(GENERATIONS.c.number)
+    for unfinished in connection.scalars(numbers.where(GENERATIONS.c.state == "filling")).all():
+        state = read_generation_state(connection, unfinished)
+        if (
+            state is not None
+            and state.format == FORMAT
+            and load_shard(connection, unfinished) == shard
+        ):
+            return int(unfinished)
+        _drop_generation(connection, unfinished)
+    number = connection.execute(select(func.max(GENERATIONS.c.number))).scalar_one() + 1
+    create_generation(connection, genesis, number, "filling")
+    record_shard(connection, number, shard)
+    return int(number)
+
+
+def _load_next_blocks(
+    connection: Connection, generation: int, payments_min: int
+) -> Sequence[Block]:
+    """Return the next batch of stored blocks to index into the tables that are being rebuilt.
+
+    The batch grows until it contains `payments_min` payments or no stored blocks remain.
+    """
+    height_query = select(GENERATIONS.c.height).where(GENERATIONS.c.number == generation)
+    first = height = int(connection.execute(height_query).scalar_one()) + 1
+    blocks: list[Block] = []
+    payment_count = 0
+    while payment_count < payments_min and (next_blocks := load_blocks_from(connection, height)):
+        blocks += next_blocks
+        payment_count += sum(len(block.bodies) for block in next_blocks)
+        height = next_blocks[-1].header.height + 1
+    if not blocks:
+        raise OperationalError(
+            f"cannot rebuild the tables because block {first} is not stored. Configure a new, "
+            "empty database; it will be filled from the nodes"
+        )
+    return blocks
+
+
+def _read_target_height(connection: Connection) -> int:
+    query = select(GENERATIONS.c.height).where(GENERATIONS.c.state == "current")
+    return int(connection.execute(query).scalar_one())
+
+
+def _switch_generation(connection: Connection, writer: BlockWriter, generation: int) -> bool:
+    """Index the last remaining blocks into the rebuilt tables, and make them the current tables.
+    Return False, without switching, if too many blocks remain.
+
+    The follower is blocked during the switch and then continues in the new generation.
+    """
+    current, rebuilt = (
+        read_generation_state(connection),
+        read_generation_state(connection, generation),
+    )
+    if current is None or rebuilt is None:
+        raise OperationalError("another rebuild of this database ran at the same time")
+    if rebuilt.height < current.height:
+        blocks = _load_next_blocks(connection, generation, PAYMENTS_PER_BATCH // 4)
+        if blocks[-1].header.height < current.height:
+            return False
+        writer.write(connection, blocks)
+    activate_generation(connection, current.number, generation)
+    return True
+
+
+def activate_generation(connection: Connection, old_generation: int, new_generation: int) -> None:
+    """Replace generation `old_generation` with generation `new_generation`."""
+    for generation, state in ((old_generation, "old"), (new_generation, "current")):
+        connection.execute(
+            update(GENERATIONS).where(GENERATIONS.c.number == generation).values(state=state)
+        )
+    create_views(connection, define_generation_tables(new_generation))
+
+
+def _list_old_generations(connection: Connection) -> Sequence[int]:
+    """Return the generation numbers of the table sets that a rebuild has replaced."""
+    return connection.scalars(
+        select(GENERATIONS.c.number).where(GENERATIONS.c.state == "old")
+    ).all()
+
+
+def _drop_generation(connection: Connection, generation: int) -> None:
+    """Drop one set of ledger-derived tables (a generation).
+
+    The tables are found by their name suffix, because another release may have created different
+    ones.
+    """
+    for name in inspect(connection).get_table_names():
+        if name.endswith(f"_{generation}"):
+            connection.execute(DropTable(Table(name, MetaData())))
+    record_shard(connection, generation, None)
+    connection.execute(delete(GENERATIONS).where(GENERATIONS.c.number == generation))

@@ -1,0 +1,1 @@
+"""Making payments: the payment form, browser signing, requests, pending payments and returns."""

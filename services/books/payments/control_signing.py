@@ -1,0 +1,152 @@
+"""Signs restrictions, endorsements, seizures and queue actions in the browser, and submits them.
+
+`compliance.controls.pages`, `compliance.cases.blocked_amount_pages` and `treasury.queues.actions`
+build the transactions. The ledger enforces who may sign.
+"""
+
+import re
+from collections.abc import Sequence
+from typing import Final, TypeAlias
+
+import structlog
+from aiohttp import hdrs, web
+from msgspec import json
+
+from tallystick.network.wire.eip712 import Digester, Domain, build_typed_data
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
+from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Attest, ManageQueue, Resolve, Restrict, Seize
+from tallystick.network.wire.transactions.codec import decode, encode
+from tallystick.services.books.api.query_parameters import MIN_HEIGHT
+from tallystick.services.books.database.store.access_log import AccessAction
+from tallystick.services.books.payments.form import SUBMITTER
+from tallystick.services.books.web.browser_signatures import (
+    decode_signed_transaction,
+    json_safe_typed_data,
+    read_submit_form,
+)
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.wallet.core.outcomes import Rejected, Settled
+from tallystick.wallet.errors import WalletError
+
+Control: TypeAlias = Restrict | Attest | Seize | ManageQueue | Resolve
+
+VALID_MS: Final = 600_000
+_BACK_URL_PATTERN: Final = re.compile(
+    r"/accounts/[0-9a-f]{40}/controls|/cases/[0-9]{1,15}/blocked|/queue/[0-9a-f]{64}"
+)
+_UNKNOWN_OUTCOME_MESSAGE: Final = (
+    "The transaction may still take effect. Go back and check before you sign again."
+)
+
+log = structlog.get_logger("tallystick.books.pages")
+
+
+def can_sign(page_request: PageRequest) -> bool:
+    """Return whether the user can submit transactions for a bank."""
+    is_bank = page_request.viewer.bank is not None and not page_request.viewer.everything
+    return is_bank and bool(page_request.identity.token) and SUBMITTER in page_request.request.app
+
+
+async def list_signers(page_request: PageRequest) -> tuple[bytes, ...]:
+    """Return the bank's root account and reviewers, or nothing if the user cannot sign."""
+    bank = page_request.viewer.bank
+    if bank is None or not can_sign(page_request):
+        return ()
+    root = account_id(_signing_domain(page_request).chain, ParticipantId(bank), 0)
+    try:
+        reviewers = await page_request.request.app[SUBMITTER].reviewers(
+            bank, page_request.identity.token
+        )
+    except (WalletError, TimeoutError) as error:
+        log.warning("cannot read the appointed reviewers", error=str(error) or "timeout")
+        reviewers = ()
+    return (root, *(reviewer for reviewer in reviewers if reviewer != root))
+
+
+async def read_bank_form(page_request: PageRequest) -> dict[str, str]:
+    """Return a submitted form's fields. Raise `Refused` unless the user can sign for a bank."""
+    form = await read_submit_form(page_request)
+    if not can_sign(page_request):
+        raise Refused(RejectReason.FORBIDDEN, "Only a bank's own staff can sign this transaction.")
+    return form
+
+
+def render_sign_page(
+    page_request: PageRequest,
+    draft: Control,
+    title: str,
+    facts: Sequence[tuple[str, str]],
+    back: str,
+) -> web.Response:
+    """Render the page on which the user checks and signs `draft`, and then returns to `back`."""
+    domain, is_queue = _signing_domain(page_request), isinstance(draft, ManageQueue | Resolve)
+    return page_request.page(
+        "control_sign.html",
+        heading=title,
+        facts=facts,
+        back=back,
+        fault="",
+        draft=draft,
+        target=f"{back}/send" if is_queue else "/compliance/send",
+        command="tallystick queue" if is_queue else "tallystick controls",
+        transaction=encode(draft).hex(),
+        typed=json.encode(json_safe_typed_data(build_typed_data(domain, draft))).decode(),
+        chain=hex(domain.chain),
+    )
+
+
+async def submit_signed_control(page_request: PageRequest) -> web.StreamResponse:
+    """Submit a signed transaction, and return to the page that prepared it."""
+    form = await read_bank_form(page_request)
+    back_url = form.get("back", "")
+    try:
+        draft = decode(bytes.fromhex(form.get("transaction", "")))
+    except ValueError:
+        draft = None
+    if not isinstance(draft, Control) or not _BACK_URL_PATTERN.fullmatch(back_url):
+        raise Refused(RejectReason.BAD_FIELD, "The form has no transaction to sign. Start again.")
+    _, signed = decode_signed_transaction(
+        form, type(draft), Digester(_signing_domain(page_request))
+    )
+    subject = f"submitted {type(draft).__name__} {draft.id.hex()} from {back_url}"
+    await page_request.pages.recorder.try_record(
+        page_request.viewer, AccessAction.DECISION, subject, page_request.now_ms
+    )
+    try:
+        outcome = await page_request.request.app[SUBMITTER].send(
+            signed, page_request.identity.token
+        )
+    except WalletError as error:
+        return _render_failure_page(
+            page_request,
+            "Not confirmed",
+            f"{error.sentence} {_UNKNOWN_OUTCOME_MESSAGE}",
+            back_url,
+            202,
+        )
+    if isinstance(outcome, Rejected):
+        return _render_failure_page(
+            page_request, "Rejected by the ledger", outcome.reason.sentence, back_url, 409
+        )
+    if not isinstance(outcome, Settled):
+        return _render_failure_page(
+            page_request, "Not confirmed", f"{outcome}. {_UNKNOWN_OUTCOME_MESSAGE}", back_url, 202
+        )
+    location = f"{back_url}?{MIN_HEIGHT}={outcome.receipt.outcome.height}"
+    return web.Response(status=303, headers={hdrs.LOCATION: location})
+
+
+def _render_failure_page(
+    page_request: PageRequest, title: str, error_message: str, back_url: str, status: int
+) -> web.Response:
+    return page_request.page(
+        "control_sign.html", status=status, heading=title, fault=error_message, back=back_url
+    )
+
+
+def _signing_domain(page_request: PageRequest) -> Domain:
+    network_hash = genesis_hash(page_request.pages.books.genesis)
+    return Domain(chain_of(network_hash), network_hash)

@@ -1,0 +1,75 @@
+"""Duplicate check for payment forms, so that a reload, a double click or a second tab does not pay
+twice.
+
+It looks for an earlier payment with the form's idempotency key. The ledger rejects a reused key for
+about two days; the books service remembers keys permanently. The forms derive the keys themselves.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.api.query_parameters import MIN_HEIGHT
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import KnownPayment
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries import get_payment
+
+KEY_NOT_CONSUMED_REASONS: Final = frozenset(
+    {RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS, RejectReason.ID_TAKEN}
+)
+"""Rejection reasons for which a transaction does not consume its idempotency key."""
+
+BEFORE: Final = "before"
+"""Query parameter that makes the payment page say that this payment was already made and was not
+paid again.
+"""
+
+
+def find_payment_by_key(
+    snapshot: ReadSnapshot, viewer: Viewer, payer: AccountId, payment_id: PaymentId
+) -> KnownPayment | None:
+    """Return the payment that consumed the payer's idempotency key `payment_id`, whatever its
+    outcome, or None if the key is unused.
+    """
+    try:
+        existing = get_payment(snapshot, viewer, (payer, payment_id))
+    except Refused as error:
+        if error.reason is not RejectReason.NOT_FOUND:
+            raise
+        return None
+    return (
+        None if existing.reason in KEY_NOT_CONSUMED_REASONS else existing
+    )  # anyone can cause such a rejection
+
+
+def choose_attempt_key(
+    snapshot: ReadSnapshot, viewer: Viewer, payer: AccountId, ids: Iterable[PaymentId]
+) -> tuple[PaymentId, KnownPayment | None]:
+    """Choose the idempotency key for a payment attempt, skipping keys whose payments were rejected
+    or expired.
+
+    Return the first usable key in `ids`, and the settled or pending payment that already uses it,
+    if any.
+    """
+    for payment_id in ids:
+        existing = find_payment_by_key(snapshot, viewer, payer, payment_id)
+        if existing is None or existing.status not in (Status.REJECTED, Status.EXPIRED):
+            return payment_id, existing
+    raise Refused(
+        RejectReason.BAD_FIELD,
+        "Too many attempts to send this payment were rejected. Start a new payment.",
+    )
+
+
+def payment_page_url(place: Place, *, before: bool) -> str:
+    """Return the URL of a payment's page, for the user who just submitted it.
+
+    Set `before` if the submission was a duplicate, so that the page says so.
+    """
+    suffix = f"&{BEFORE}=yes" if before else ""
+    return f"/payments/{place}?{MIN_HEIGHT}={place.height}{suffix}"

@@ -1,0 +1,460 @@
+"""Payment form: the user enters a payment, reviews it and signs it with a browser wallet (EIP-712).
+
+The key never leaves the wallet, which displays the fields being signed. The payment is submitted
+with the user's sign-in token, so nodes know who submitted it. While the outcome is unknown, the
+page must never say that nothing was paid, because the user would pay again. The `wallet` package
+tracks the payment to its final outcome.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from secrets import token_bytes
+from typing import Final, Protocol
+
+import structlog
+from aiohttp import hdrs, web
+from msgspec import json, msgpack, structs
+
+from tallystick.network.card_numbers import card_number_error_message, holds_card_number
+from tallystick.network.proofs.payment_details import is_reference, parse_account, to_payment_id
+from tallystick.network.wire.digest import Tag
+from tallystick.network.wire.eip712 import Digester, Domain, build_typed_data
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import chain_of, genesis_hash
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Instruction, Priority, Transfer
+from tallystick.network.wire.transactions.codec import encode
+from tallystick.network.wire.transactions.instructions import InstructionOption
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.store import payment_references
+from tallystick.services.books.database.view_models import AsOf, KnownAccount, KnownPayment, Party
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.payments.duplicate_check import (
+    choose_attempt_key,
+    find_payment_by_key,
+    payment_page_url,
+)
+from tallystick.services.books.payments.instructions import list_issued_assets
+from tallystick.services.books.payments.queue_option import build_queued_payment
+from tallystick.services.books.people.payee_directory import resolve_payee
+from tallystick.services.books.queries import list_accounts, list_asset_codes
+from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.books.web.amount_input import normalize_typed_amount
+from tallystick.services.books.web.browser_signatures import (
+    decode_signed_transaction,
+    json_safe_typed_data,
+    read_submit_form,
+)
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.wallet.core import tx_builder
+from tallystick.wallet.core.outcomes import Expired, Outcome
+from tallystick.wallet.core.payee_credential import Badge
+from tallystick.wallet.core.payment_request import PaymentRequest2
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.errors import OutcomeUnknown, WalletError
+
+PAYER_OPTIONS_MAX: Final = 50
+"""Maximum number of accounts in the payer drop-down. With more accounts, the user types the id."""
+VALID_MS: Final = 600_000
+"""Validity period of a payment. Long enough to review it and find a hardware wallet."""
+ATTEMPTS_MAX: Final = 1_000
+"""Maximum attempts at one payment from one form. Each attempt looks up all earlier rejected
+ones.
+"""
+_FORM_TAG: Final = Tag(b"tallystick/payment-form")
+_KINDS: Final[tuple[type[Transfer | Instruction], ...]] = Transfer, Instruction
+
+log = structlog.get_logger("tallystick.books.pages")
+
+
+class TransactionSubmitter(Protocol):
+    """Interface through which the web pages submit transactions to the nodes and query them."""
+
+    async def send(self, signed: Signed, token: str) -> Outcome:
+        """Submit a signed transaction and return its verified outcome. Raises `WalletError` on
+        failure.
+        """
+        ...
+
+    async def verify_payee_credential(self, badge: Badge, token: str) -> None:
+        """Verify a payee credential against its bank's current keys. Raises `NotSent` if it is
+        invalid, or another `WalletError` if the keys cannot be fetched.
+        """
+        ...
+
+    async def verify_split(self, request: PaymentRequest2, token: str) -> None:
+        """Verify that a current key of the payee signed a split. Raises as
+        `verify_payee_credential` does.
+        """
+        ...
+
+    async def reviewers(self, bank: int, token: str) -> Sequence[bytes]:
+        """Return the bank's appointed reviewers. Raises `WalletError` or `TimeoutError`."""
+        ...
+
+
+SUBMITTER: Final[web.AppKey[TransactionSubmitter]] = web.AppKey("paying", TransactionSubmitter)
+
+
+@dataclass(frozen=True, slots=True)
+class PaymentFormInput:
+    """The values entered in the payment form."""
+
+    payer: str = ""
+    payee: str = ""
+    amount: str = ""
+    asset: str = ""
+    id: str = ""
+    occasion: str = ""
+    """Random identifier of this instance of the form, as 64 hex digits."""
+    priority: str = ""
+    """The priority with which the payment may be queued, or empty if it may not."""
+
+
+@dataclass(frozen=True, slots=True)
+class FormError:
+    """An error shown above the payment form."""
+
+    title: str
+    sentence: str
+
+
+NOT_PAID_TITLE: Final = "No payment was made by this attempt."
+"""Error title for a payment that was never submitted or has expired."""
+NOT_ACCEPTED_TITLE: Final = "The network did not accept this payment."
+"""Error title for a payment that was submitted. The form keeps its idempotency key, so a retry
+cannot pay twice.
+"""
+
+
+async def show_payment_form(page_request: PageRequest) -> web.StreamResponse:
+    """Render the payment form, filled in from the query string."""
+    names = ("payer", "payee", "amount", "asset", "priority")
+    values = PaymentFormInput(**{name: page_request.field(name) for name in names})
+    return await _render_payment_form(page_request, values, occasion=page_request.field("occasion"))
+
+
+async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
+    """Validate the payment form and render the signing page.
+
+    Redirect to the existing payment if this is a duplicate. Show the form again if a field is
+    invalid.
+    """
+    form_data = await read_submit_form(page_request)
+    form_input = PaymentFormInput(
+        *(form_data.get(name, "").strip() for name in PaymentFormInput.__slots__)
+    )
+    genesis = page_request.pages.books.genesis
+    terms = Terms.of(genesis).with_assets(await page_request.ask(list_asset_codes))
+    try:
+        payee = (
+            await page_request.ask(resolve_payee, form_input.payee) if form_input.payee else None
+        )
+        if payee is not None:
+            form_input = replace(form_input, payee=payee.account.hex())
+        transfer = _build_transfer(terms, form_input, page_request.now_ms)
+        payment_id, existing = await page_request.ask(_find_duplicate, transfer, form_input)
+        draft: Transfer | Instruction = structs.replace(transfer, id=payment_id)
+        if form_input.priority and existing is None:
+            draft = await page_request.ask(
+                build_queued_payment,
+                terms,
+                structs.replace(transfer, id=payment_id),
+                form_input.priority,
+                page_request.now_ms,
+            )
+    except Refused as refusal:
+        form_error = FormError(NOT_PAID_TITLE, refusal.detail)
+        return await _render_payment_form(
+            page_request, form_input, form_error, 400, form_input.occasion
+        )
+    if existing is not None:
+        return redirect_to_duplicate(existing.place)
+    if holds_card_number(form_input.id):
+        message = card_number_error_message(form_input.id, "a reference")
+        return await _render_payment_form(
+            page_request, replace(form_input, id=""), FormError(NOT_PAID_TITLE, message), 400
+        )
+    return render_signing_page(page_request, terms, form_input, draft, payee=payee)
+
+
+def redirect_to_duplicate(place: Place) -> web.Response:
+    """Redirect to an existing payment's page, which then shows a duplicate notice."""
+    return web.Response(status=303, headers={hdrs.LOCATION: payment_page_url(place, before=True)})
+
+
+def render_signing_page(
+    page_request: PageRequest,
+    terms: Terms,
+    form_input: PaymentFormInput,
+    transfer: Transfer | Instruction,
+    payment_request: object | None = None,
+    payee: Party | None = None,
+) -> web.Response:
+    """Render the page on which the user reviews and signs a payment.
+
+    `payment_request` is the payment request being paid, if any. `payee` holds what the user's bank
+    knows about the payee.
+    """
+    network_hash = genesis_hash(page_request.pages.books.genesis)
+    domain = Domain(chain_of(network_hash), network_hash)
+    signed_values = _to_form_input(terms, transfer)
+    return page_request.page(
+        "sign.html",
+        wish=form_input,
+        asked=payment_request,
+        payee=payee,
+        amount=signed_values.amount,
+        priority=signed_values.priority,
+        queued=transfer if signed_values.priority else None,
+        transaction=encode(transfer).hex(),
+        typed=json.encode(json_safe_typed_data(build_typed_data(domain, transfer))).decode(),
+        chain=hex(domain.chain),
+        until_ms=transfer.valid_until_ms,
+        id=transfer.id.hex(),
+    )
+
+
+async def submit_payment(page_request: PageRequest) -> web.StreamResponse:
+    """Submit the signed payment and redirect to its page once it has a receipt.
+
+    If the outcome is unknown, render a page from which the user can resubmit the same transaction.
+    """
+    form_data = await read_submit_form(page_request)
+    genesis = page_request.pages.books.genesis
+    domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
+    try:
+        transfer, signed = decode_signed_transaction(form_data, _KINDS, Digester(domain))
+    except Refused as refusal:
+        return await _render_retry(
+            page_request, PaymentFormInput(), form_data, FormError(NOT_PAID_TITLE, refusal.detail)
+        )
+    form_input = _to_form_input(Terms.of(genesis), transfer)
+    await _save_reference(page_request, transfer, form_data.get("reference", ""))
+    try:
+        outcome = await page_request.request.app[SUBMITTER].send(
+            signed, page_request.identity.token
+        )
+    except OutcomeUnknown as unknown_error:
+        return _render_outcome_unknown(
+            page_request, form_input, transfer, form_data, unknown_error.sentence
+        )
+    except WalletError as error:
+        if "again" in form_data:  # the first submission may have been accepted
+            return _render_outcome_unknown(
+                page_request, form_input, transfer, form_data, error.sentence
+            )
+        hint = "" if error.reference is None else error.hint
+        return await _render_retry(
+            page_request,
+            form_input,
+            form_data,
+            FormError(NOT_ACCEPTED_TITLE, f"{error.sentence} {hint}".strip()),
+        )
+    except Exception:  # the payment may have been sent despite the error
+        log.exception("unexpected error while submitting a payment")
+        return _render_outcome_unknown(
+            page_request,
+            form_input,
+            transfer,
+            form_data,
+            "An internal error occurred; see the books service's log.",
+        )
+    receipt = getattr(outcome, "receipt", None)
+    if receipt is None:
+        if isinstance(outcome, Expired):
+            return await _render_retry(
+                page_request, form_input, form_data, FormError(NOT_PAID_TITLE, _EXPIRED_MESSAGE)
+            )
+        return _render_outcome_unknown(page_request, form_input, transfer, form_data, str(outcome))
+    position = Place(receipt.outcome.height, receipt.outcome.index)
+    is_repeat = getattr(outcome, "settled_before", False) or getattr(
+        outcome, "rejected_before", False
+    )
+    # "Check again" is not a duplicate payment
+    page_url = payment_page_url(position, before=is_repeat and "again" not in form_data)
+    return web.Response(status=303, headers={hdrs.LOCATION: page_url})
+
+
+def _to_form_input(terms: Terms, payment: Transfer | Instruction) -> PaymentFormInput:
+    """Return the form values that describe a payment. A split has its total and no payee."""
+    priority = ""
+    if isinstance(payment, Transfer):
+        payee, asset, amount_minor = payment.creditor.hex(), payment.asset, payment.amount_minor
+    else:
+        first_leg = payment.legs[0]
+        payee = first_leg.creditor.hex() if len(payment.legs) == 1 else ""
+        asset, amount_minor = first_leg.asset, payment.totals_by_asset().get(first_leg.asset, 0)
+        if payment.options & InstructionOption.MAY_QUEUE:
+            priority = Priority(payment.priority).name.lower()
+    amount = terms.text(amount_minor, asset)
+    return PaymentFormInput(
+        payment.account.hex(), payee, amount, asset, payment.id.hex(), priority=priority
+    )
+
+
+async def _save_reference(
+    page_request: PageRequest, transfer: Transfer | Instruction, reference: str
+) -> None:
+    """Save the payment's reference so that lists can show it; the ledger stores only its hash. A
+    failure does not block the payment.
+    """
+    if not is_reference(reference) or to_payment_id(reference) != transfer.id:
+        return
+    try:
+        await page_request.ask(require_readable_account, transfer.account)
+        references = [((bytes(transfer.account), bytes(transfer.id)), reference)]
+        books = page_request.pages.books
+        await books.database.write_durably(
+            payment_references.store_references, books.keys, references, page_request.now_ms
+        )
+    except (Refused, OperationalError) as error:
+        log.warning("could not save the payment reference", why=str(error))
+
+
+_REFERENCE_IN_USE: Final = (
+    "This reference is already used by payment {}. Enter a different reference."
+)
+_EXPIRED_MESSAGE: Final = (
+    "The payment expired before the network accepted it and can no longer settle. You can safely "
+    "pay again."
+)
+
+
+def _render_outcome_unknown(
+    page_request: PageRequest,
+    form_input: PaymentFormInput,
+    transfer: Transfer | Instruction,
+    form_data: dict[str, str],
+    reason: str,
+) -> web.Response:
+    """Render the page for a payment whose outcome is unknown, with a button to check again."""
+    return page_request.page(
+        "pay_open.html",
+        status=202,
+        wish=form_input,
+        why=reason,
+        until_ms=transfer.valid_until_ms,
+        transaction=form_data["transaction"],
+        signature=form_data["signature"],
+        request_text=form_data.get("request", ""),
+        occasion=form_data.get("occasion", ""),
+    )
+
+
+async def _render_retry(
+    page_request: PageRequest,
+    form_input: PaymentFormInput,
+    form_data: dict[str, str],
+    form_error: FormError,
+) -> web.Response:
+    """Render the page on which the user can retry a failed payment.
+
+    A payment for a payment request is retried with that request attached, because a plain payment
+    would not identify the payee's order.
+    """
+    if not form_data.get("request"):
+        return await _render_payment_form(page_request, form_input, form_error, 400)
+    return page_request.page(
+        "asked_again.html",
+        status=400,
+        wish=form_input,
+        fault=form_error,
+        request_text=form_data["request"],
+        occasion=form_data.get("occasion", ""),
+    )
+
+
+async def _render_payment_form(
+    page_request: PageRequest,
+    form_input: PaymentFormInput,
+    form_error: FormError | None = None,
+    status: int = 200,
+    occasion: str = "",
+) -> web.Response:
+    as_of, accounts, assets = await page_request.ask(load_payment_form_options)
+    return page_request.page(
+        "pay.html",
+        as_of,
+        status,
+        wish=form_input,
+        accounts=accounts,
+        assets=assets,
+        is_issuer=bool(await page_request.ask(list_issued_assets)),
+        fault=form_error,
+        occasion=occasion or token_bytes(32).hex(),
+        can_queue=page_request.viewer.staff_bank is not None,
+    )
+
+
+def load_payment_form_options(
+    snapshot: ReadSnapshot, viewer: Viewer
+) -> tuple[AsOf, tuple[KnownAccount, ...], tuple[str, ...]]:
+    """Return the accounts and assets to offer in the payment form.
+
+    If the user has more than `PAYER_OPTIONS_MAX` accounts, return only the first, as the default
+    for a text field.
+    """
+    accounts = list_accounts(snapshot, viewer, limit=PAYER_OPTIONS_MAX + 1)
+    return (
+        snapshot.as_of,
+        accounts[:1] if len(accounts) > PAYER_OPTIONS_MAX else accounts,
+        list_asset_codes(snapshot),
+    )
+
+
+def _build_transfer(terms: Terms, form_input: PaymentFormInput, now_ms: int) -> Transfer:
+    """Build the unsigned transfer from the form. Raise `Refused` if a field is invalid."""
+    if not form_input.payer or not form_input.payee:
+        raise Refused(RejectReason.BAD_FIELD, "Enter both the payer and the payee.")
+    asset = form_input.asset.upper()
+    return tx_builder.transfer(
+        terms,
+        account=parse_account(form_input.payer),
+        creditor=parse_account(form_input.payee),
+        amount=normalize_typed_amount(form_input.amount, asset, terms.decimals(asset)),
+        asset=asset,
+        id=to_payment_id(form_input.id) if form_input.id else PaymentId(token_bytes(32)),
+        now_ms=now_ms,
+        valid_for_ms=min(VALID_MS, terms.max_validity_ms),
+    )
+
+
+def _find_duplicate(
+    snapshot: ReadSnapshot, viewer: Viewer, transfer: Transfer, form_input: PaymentFormInput
+) -> tuple[PaymentId, KnownPayment | None]:
+    """Return the idempotency key to use, and the existing payment if this is a duplicate. Raise
+    `Refused` if a different payment has used the reference.
+    """
+    payer = AccountId(transfer.account)
+    if not form_input.id:
+        return choose_attempt_key(
+            snapshot, viewer, payer, _iter_attempt_ids(transfer, form_input.occasion)
+        )
+    existing = find_payment_by_key(snapshot, viewer, payer, transfer.id)
+    if existing is not None and not _is_same_payment(existing, transfer):
+        raise Refused(RejectReason.ID_TAKEN, _REFERENCE_IN_USE.format(existing.place))
+    return transfer.id, existing
+
+
+def _iter_attempt_ids(transfer: Transfer, occasion: str) -> Iterator[PaymentId]:
+    """Yield the idempotency keys for successive attempts at a payment. They stay the same after a
+    reload and change when the payment details do.
+    """
+    details = transfer.account, transfer.creditor, transfer.asset, transfer.amount_minor
+    form_id = occasion or token_bytes(32).hex()
+    for number in range(ATTEMPTS_MAX):
+        yield PaymentId(_FORM_TAG.hash(msgpack.encode((form_id, *details, number))))
+
+
+def _is_same_payment(existing: KnownPayment, transfer: Transfer) -> bool:
+    """Return whether an existing payment has the same payee, asset and amount as a new transfer."""
+    existing_details = (
+        existing.payee and existing.payee.account,
+        existing.asset and existing.asset.code,
+        existing.asked_minor,
+    )
+    return existing_details == (transfer.creditor, transfer.asset, transfer.amount_minor)

@@ -1,0 +1,149 @@
+"""Queries for one instruction with all of its legs, and for the assets that a bank issues.
+
+Every party to an instruction may see all of its legs, because the receipt contains them.
+"""
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from sqlalchemy import select
+
+from tallystick.network.proofs.pending_records import PendingState
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.money import asset_decimals
+from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
+from tallystick.network.wire.transactions import Instruction, all_parties
+from tallystick.network.wire.transactions.codec import decode_canonical
+from tallystick.services.books.database.cursor import Place, decode_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Asset, KnownPayment, Party
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.block_store.receipts import build_receipt_at
+from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
+from tallystick.services.books.queries.active_limits import last_position, list_asset_codes
+from tallystick.services.books.queries.name_lookup import assets_by_code, parties_by_account
+from tallystick.services.books.queries.payee_names import attach_payee_names
+from tallystick.services.books.queries.pending import (
+    PendingLeg,
+    PendingPayment,
+    find_pending_by_digest,
+)
+from tallystick.services.books.queries.periods import height_expression
+
+
+@dataclass(frozen=True, slots=True)
+class SignedInstruction:
+    """The instruction behind a payment."""
+
+    instruction: Instruction
+    digest: bytes
+    legs: tuple[PendingLeg, ...]
+
+
+class FinalOutcome(NamedTuple):
+    """The final outcome of an authorization, or of the first side of a deal."""
+
+    place: Place
+    time_ms: int
+    status: Status
+    reason: RejectReason | None
+    amount_minor: int
+    """For a captured authorization, the captured amount."""
+    is_visible: bool
+    """Whether the viewer may open the payment at `place`."""
+
+
+def load_signed_instruction(
+    snapshot: ReadSnapshot, viewer: Viewer, payment: KnownPayment
+) -> SignedInstruction | None:
+    """Return the instruction behind a payment that the viewer may see, or None for other kinds."""
+    if payment.kind != INSTRUCTION:
+        return None
+    receipt = build_receipt_at(snapshot.connection, payment.place)
+    instruction = decode_canonical(receipt.transaction)
+    if not isinstance(instruction, Instruction):
+        return None
+    return SignedInstruction(
+        instruction, receipt.outcome.digest, resolve_instruction_legs(snapshot, viewer, instruction)
+    )
+
+
+def resolve_instruction_legs(
+    snapshot: ReadSnapshot, viewer: Viewer, instruction: Instruction
+) -> tuple[PendingLeg, ...]:
+    """Return an instruction's legs with the names that the viewer knows.
+
+    Its accounts and assets need not exist.
+    """
+    parties = parties_by_account(snapshot, all_parties(instruction))
+    named_parties = {
+        party.account: party
+        for party in attach_payee_names(
+            snapshot, viewer, dict(enumerate(parties.values()))
+        ).values()
+    }
+    assets = assets_by_code(
+        snapshot, set(list_asset_codes(snapshot)) & {leg.asset for leg in instruction.legs}
+    )
+    return tuple(
+        PendingLeg(
+            named_parties.get(leg.debtor) or Party(leg.debtor, None, ""),
+            named_parties.get(leg.creditor) or Party(leg.creditor, None, ""),
+            assets.get(leg.asset) or Asset(leg.asset, asset_decimals(leg.asset)),
+            leg.amount_minor,
+        )
+        for leg in instruction.legs
+    )
+
+
+def get_authorization_or_deal(
+    snapshot: ReadSnapshot, viewer: Viewer, digest: bytes
+) -> tuple[PendingPayment, FinalOutcome | None]:
+    """Return an authorization or the first side of a deal, and its final outcome if it has one.
+
+    Raises:
+        Refused: NOT_FOUND if there is none with this digest to which the viewer is a party.
+    """
+    pending = find_pending_by_digest(snapshot, viewer, digest)
+    if pending is None or pending.state is PendingState.QUEUED:
+        raise Refused(
+            RejectReason.NOT_FOUND, "No authorization or deal with this digest was found."
+        )
+    waits, payments, blocks = (
+        snapshot.tables.waits.c,
+        snapshot.tables.payments.c,
+        snapshot.tables.blocks,
+    )
+    end_position = snapshot.connection.scalar(
+        select(waits.ended).where(waits.digest == digest).limit(1)
+    )
+    if end_position is None or end_position > last_position(snapshot):
+        return pending, None
+    row = snapshot.connection.execute(
+        select(payments.status, payments.reason, payments.amount_minor, blocks.c.time_ms)
+        .join_from(
+            snapshot.tables.payments,
+            blocks,
+            blocks.c.height == height_expression(payments.position),
+        )
+        .where(payments.position == end_position)
+        .order_by(payments.leg)
+        .limit(1)
+    ).one()
+    status, payer = Status(row.status), pending.payer
+    payees = [leg.payee for leg in pending.legs if leg.payer == payer and status is Status.SETTLED]
+    is_visible = any(viewer.owns(party.account, party.participant) for party in (payer, *payees))
+    reason = BY_NUMBER.get(row.reason)
+    return pending, FinalOutcome(
+        decode_position(end_position), row.time_ms, status, reason, row.amount_minor, is_visible
+    )
+
+
+def list_issued_assets(snapshot: ReadSnapshot, viewer: Viewer) -> tuple[str, ...]:
+    """Return the codes of the assets that the viewer's bank issues."""
+    if viewer.bank is None or viewer.everything:
+        return ()
+    table = snapshot.tables.assets.c
+    query = select(table.code).where(table.issuer == viewer.bank, table.exponent.is_not(None))
+    return tuple(snapshot.connection.scalars(query.order_by(table.code)))

@@ -1,0 +1,199 @@
+"""Pages for open authorizations and deals: the list, and one of them with its actions.
+
+`deals` handles terms that the user enters or pastes, and `hold_review` handles review holds.
+"""
+
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from aiohttp import web
+
+from tallystick.network.proofs.pending_records import PendingState
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.instructions import ResolveAction
+from tallystick.services.books.api.dependencies import run_query
+from tallystick.services.books.database.cursor import parse_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import AsOf, Page, Party
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.payments.instructions import (
+    FinalOutcome,
+    get_authorization_or_deal,
+    resolve_instruction_legs,
+)
+from tallystick.services.books.payments.pending import deal_pages as deals
+from tallystick.services.books.payments.signed_actions import (
+    build_resolution,
+    can_submit_transactions,
+    load_network_terms,
+    redirect,
+    render_signing_page,
+)
+from tallystick.services.books.queries.payee_names import with_payee_names
+from tallystick.services.books.queries.pending import (
+    PendingPayment,
+    PendingQuery,
+    list_pending_payments,
+)
+from tallystick.services.books.web.amount_input import normalize_typed_amount
+from tallystick.services.books.web.browser_signatures import read_submit_form
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.wallet.core.instruction_builder import derive_pending_key
+
+_RESOLVE_ACTIONS: Final = {
+    "capture": ResolveAction.CAPTURE,
+    "void": ResolveAction.VOID,
+    "cancel": ResolveAction.CANCEL,
+}
+
+
+class _PendingDetails(NamedTuple):
+    """An authorization or deal, read from one database snapshot."""
+
+    as_of: AsOf
+    payment: PendingPayment
+    ending: FinalOutcome | None
+
+
+async def show_pending_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render the open deals and authorizations of the user's accounts, oldest first."""
+
+    def build_query(state: PendingState, cursor: str) -> PendingQuery:
+        after = page_request.field(cursor)
+        return PendingQuery(state=state, after=parse_position(after) if after else None)
+
+    queries = (
+        build_query(PendingState.COUNTERPARTY, "deals"),
+        build_query(PendingState.CAPTURE, "after"),
+    )
+
+    def load_pages(snapshot: ReadSnapshot, viewer: Viewer) -> list[Page[PendingPayment]]:
+        pages = (list_pending_payments(snapshot, viewer, query) for query in queries)
+        return [
+            replace(
+                page,
+                lines=tuple(_with_party_names(snapshot, viewer, payment) for payment in page.lines),
+            )
+            for page in pages
+        ]
+
+    open_deals, authorizations = await page_request.ask(load_pages)
+    return page_request.page(
+        "pending.html",
+        open_deals.as_of,
+        deals=open_deals,
+        authorizations=authorizations,
+        signs=can_submit_transactions(page_request),
+        is_later_page=any(query.after for query in queries),
+    )
+
+
+async def show_pending_payment_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render an authorization or deal, with the actions that the user may take."""
+    return _render_pending_payment(page_request, await _load_pending_details(page_request))
+
+
+async def prepare_pending_action(page_request: PageRequest) -> web.StreamResponse:
+    """Render the signing page for the chosen action, or show the outcome if there is one."""
+    form = await read_submit_form(page_request)
+    details = await _load_pending_details(page_request)
+    payment, action = details.payment, form.get("action", "")
+    page_url = f"/pending/{payment.digest.hex()}"
+    if details.ending is not None:
+        return redirect(page_url)
+    try:
+        signer = _available_actions(page_request, details).get(action)
+        if signer is None:
+            raise Refused(RejectReason.BAD_FIELD, "Choose one of the actions on this page.")
+        account = AccountId(signer.account)
+        if action == "commit":
+            return await deals.commit_to_side(page_request, payment.instruction, account, page_url)
+        pending = derive_pending_key(payment.instruction, payment.digest)
+        amount_minor = (
+            await _parse_captured_amount(page_request, form, pending.asset)
+            if action == "capture"
+            else None
+        )
+        draft, existing = await build_resolution(
+            page_request, pending, _RESOLVE_ACTIONS[action], account, amount_minor
+        )
+    except Refused as error:
+        return _render_pending_payment(page_request, details, error.detail, form.get("amount"))
+    if existing is not None:
+        return redirect(page_url)
+    return render_signing_page(page_request, draft, action, legs=payment.legs, back=page_url)
+
+
+async def _parse_captured_amount(
+    page_request: PageRequest, form: dict[str, str], asset: str
+) -> int:
+    terms, amount_text = await load_network_terms(page_request), form.get("amount", "").strip()
+    return terms.minor(normalize_typed_amount(amount_text, asset, terms.decimals(asset)), asset)
+
+
+def _available_actions(page_request: PageRequest, details: _PendingDetails) -> dict[str, Party]:
+    """Return the actions that the user may take, each with the account that must sign it."""
+    payment = details.payment
+    if details.ending is not None or not can_submit_transactions(page_request):
+        return {}
+    is_overdue = payment.instruction.settle_by_ms < details.as_of.time_ms
+    signers = {
+        "capture": None if is_overdue else payment.capturer,
+        "void": payment.capturer,
+        "commit": None if is_overdue else payment.counterparty,
+        "cancel": payment.payer if is_overdue or payment.capturer is None else None,
+    }
+    return {
+        action: signer
+        for action, signer in signers.items()
+        if signer is not None and page_request.viewer.owns(signer.account, signer.participant)
+    }
+
+
+def _render_pending_payment(
+    page_request: PageRequest,
+    details: _PendingDetails,
+    error_message: str = "",
+    amount_text: str | None = None,
+) -> web.Response:
+    payment = details.payment
+    mismatch = None if details.ending else payment.mismatch
+    differences = () if mismatch is None else mismatch.differences
+    return page_request.page(
+        "pending_payment.html",
+        details.as_of,
+        400 if error_message else 200,
+        payment=payment,
+        ending=details.ending,
+        actions=_available_actions(page_request, details),
+        differences=deals.describe_differences(page_request, payment, differences),
+        fault=error_message,
+        typed_amount=amount_text,
+        poll=None if details.ending else f"/pending/{payment.digest.hex()}",
+    )
+
+
+async def _load_pending_details(page_request: PageRequest) -> _PendingDetails:
+    """Load the payment in the URL, after waiting for the block in the `min_height` parameter."""
+    try:
+        digest = bytes.fromhex(page_request.request.match_info["digest"])
+    except ValueError:
+        digest = b""
+
+    def read_details(snapshot: ReadSnapshot) -> _PendingDetails:
+        payment, ending = get_authorization_or_deal(snapshot, page_request.viewer, digest)
+        return _PendingDetails(
+            snapshot.as_of,
+            _with_party_names(with_payee_names(snapshot), page_request.viewer, payment),
+            ending,
+        )
+
+    return await run_query(page_request.request, read_details)
+
+
+def _with_party_names(
+    snapshot: ReadSnapshot, viewer: Viewer, payment: PendingPayment
+) -> PendingPayment:
+    return replace(payment, legs=resolve_instruction_legs(snapshot, viewer, payment.instruction))

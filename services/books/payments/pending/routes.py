@@ -1,0 +1,179 @@
+"""Schemas, route and handler for listing open authorizations, deals and queued payments."""
+
+from typing import Any, Final, Literal
+
+from aiohttp import web
+
+from tallystick.network.proofs.payment_refs import get_payment_reference
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import encode
+from tallystick.server.auth.tokens import Scope
+from tallystick.server.http.route import Route
+from tallystick.server.http.schemas import Hex
+from tallystick.services.books.api.dependencies import get_viewer, run_query
+from tallystick.services.books.api.etag_responses import etag_response
+from tallystick.services.books.api.query_parameters import (
+    MIN_HEIGHT,
+    parse_account_param,
+    parse_int_param,
+    read_query_params,
+)
+from tallystick.services.books.api.schemas import AsOf, Minor, Model, Party, PlaceText
+from tallystick.services.books.api.serializers import format_position, party_document
+from tallystick.services.books.database.cursor import parse_position
+from tallystick.services.books.queries import pending
+
+_STATES: Final = {name: state for state, name in pending.STATE_NAMES.items()}
+
+
+class PendingLeg(Model):
+    """One leg of a pending payment."""
+
+    leg: int
+    payer: Party
+    payee: Party
+    asset: str
+    exponent: int
+    amount_minor: Minor
+
+
+class TermDifference(Model):
+    """One difference between the committed terms and those that the counterparty offered."""
+
+    field: Literal["settle_by_ms", "leg", "payer", "payee", "asset", "amount_minor"]
+    leg: int | None
+    committed: str | None
+    offered: str | None
+
+
+class Mismatch(Model):
+    """The counterparty's latest attempt that was rejected with TERMS_DIFFER."""
+
+    place: PlaceText
+    differences: list[TermDifference]
+
+
+class PendingPayment(Model):
+    """An open authorization, the first side of a deal, or a queued payment."""
+
+    place: PlaceText
+    time_ms: int
+    type: Literal["authorization", "deal", "queued"]
+    digest: Hex
+    id: Hex
+    payer: Party
+    """The account that signed the instruction."""
+    capturer: Party | None
+    counterparty: Party | None
+    """For a deal, the account that has yet to commit."""
+    request: Hex | None
+    """The payment request's commitment, or the hash of the deal's name."""
+    until_ms: int
+    legs: list[PendingLeg]
+    transaction: Hex
+    """The signed instruction."""
+    mismatch: Mismatch | None
+
+
+class PendingPayments(Model):
+    """One page of pending payments, oldest first."""
+
+    pending: list[PendingPayment]
+    next: PlaceText | None
+    """Pass this as `after` to get the next page; null on the last page."""
+    as_of: AsOf
+
+
+_QUERY_PARAMS: Final = (
+    ("account", "Return only the payments to which this account is a party."),
+    ("type", "authorization, deal or queued."),
+    ("request", "A payment request's commitment or the hash of a deal's name, in hex."),
+    ("after", "A position: return only later payments."),
+    ("limit", "Page size, 1 to 200. Default: 50."),
+    (MIN_HEIGHT, "Respond with 503 unless this block has been indexed."),
+)
+PENDING_ROUTES: Final = (
+    Route(
+        "pending",
+        "GET",
+        "/v1/pending",
+        frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_ACCOUNTS}),
+        "List the open authorizations, deals and queued payments to which you are a party.",
+        PendingPayments,
+        query=_QUERY_PARAMS,
+        refusals=(
+            RejectReason.BAD_REQUEST,
+            RejectReason.BAD_FIELD,
+            RejectReason.NOT_READY,
+            RejectReason.FOREIGN_ACCOUNT,
+            RejectReason.NOT_FOUND,
+        ),
+    ),
+)
+
+
+async def list_pending_payments(request: web.Request) -> web.Response:
+    """Return one page of the pending payments to which the caller's accounts are a party."""
+    query = read_query_params(request, frozenset(name for name, _ in _QUERY_PARAMS))
+    if "type" in query and query["type"] not in _STATES:
+        raise Refused(RejectReason.BAD_REQUEST, f"type must be one of: {', '.join(_STATES)}.")
+    pending_query = pending.PendingQuery(
+        account=parse_account_param(query["account"], "account") if "account" in query else None,
+        state=_STATES.get(query.get("type", "")),
+        request=_parse_request_hash(query["request"]) if "request" in query else None,
+        after=parse_position(query["after"]) if "after" in query else None,
+        limit=parse_int_param(query.get("limit", "50"), "limit"),
+    )
+    page = await run_query(
+        request, pending.list_pending_payments, get_viewer(request), pending_query
+    )
+    document = {
+        "pending": list(map(pending_document, page.lines)),
+        "next": format_position(page.next),
+    }
+    return etag_response(request, document, page.as_of)
+
+
+def pending_document(payment: pending.PendingPayment) -> dict[str, Any]:
+    """Serialize a pending payment with the fields of `PendingPayment`."""
+    instruction, mismatch = payment.instruction, payment.mismatch
+    return {
+        "place": str(payment.place),
+        "time_ms": payment.time_ms,
+        "type": pending.STATE_NAMES[payment.state],
+        "digest": payment.digest.hex(),
+        "id": instruction.id.hex(),
+        "payer": party_document(payment.payer),
+        "capturer": party_document(payment.capturer),
+        "counterparty": party_document(payment.counterparty),
+        "request": get_payment_reference(instruction).hex() or None,
+        "until_ms": instruction.settle_by_ms,
+        "legs": [
+            {
+                "leg": number,
+                "payer": party_document(leg.payer),
+                "payee": party_document(leg.payee),
+                "asset": leg.asset.code,
+                "exponent": leg.asset.exponent,
+                "amount_minor": str(leg.amount_minor),
+            }
+            for number, leg in enumerate(payment.legs)
+        ],
+        "transaction": encode(instruction).hex(),
+        "mismatch": mismatch
+        and {
+            "place": str(mismatch.place),
+            "differences": [difference._asdict() for difference in mismatch.differences],
+        },
+    }
+
+
+def _parse_request_hash(text: str) -> bytes:
+    try:
+        digest = bytes.fromhex(text.removeprefix("0x"))
+    except ValueError:
+        digest = b""
+    if len(digest) != 32:
+        raise Refused(RejectReason.BAD_REQUEST, "request must be 64 hex digits.")
+    return digest

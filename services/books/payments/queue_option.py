@@ -1,0 +1,149 @@
+"""The payment form's option to queue, and the offer to queue a payment that was rejected."""
+
+from typing import Final, NamedTuple
+from urllib.parse import urlencode
+
+from sqlalchemy import or_, select
+
+from tallystick.network.proofs.business_calendar import CalendarRecord, Phase
+from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
+from tallystick.network.proofs.pending_records import PendingState
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId
+from tallystick.network.wire.money import format_amount
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Instruction, Leg, Transfer
+from tallystick.network.wire.transactions.instructions import InstructionOption
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import KnownPayment
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.projection.decoded_transactions import PAYMENT, TRANSFER
+from tallystick.services.books.queries.business_dates import load_current_calendar
+from tallystick.services.books.queries.limit_rows import get_bank_role_holders
+from tallystick.services.books.queries.name_lookup import lookup_account_number, lookup_asset_number
+from tallystick.services.books.queries.rejection_advice import Advice
+from tallystick.services.books.queries.running_totals import fetch_running_totals
+from tallystick.wallet.core import instruction_builder
+from tallystick.wallet.core.queue_builder import QUEUED_FOR_MS, parse_priority
+from tallystick.wallet.core.tx_builder import Terms
+
+_QUEUE_WOULD_HELP: Final = (RejectReason.INSUFFICIENT_FUNDS, RejectReason.NOT_PERMITTED)
+_BEHIND_QUEUE_ADVICE: Final = Advice(
+    "A more urgent payment is queued",
+    "No money was moved. The account had enough funds, but an urgent or high payment in its queue "
+    "must settle first. Queue this payment, or fund or cancel the other one.",
+)
+
+
+class QueueOffer(NamedTuple):
+    """The offer to queue a plain payment that the ledger rejected."""
+
+    url: str
+    """The payment form, filled in with this payment."""
+    advice: Advice | None
+    """The explanation, if the reason code alone would mislead."""
+
+
+def can_queue(snapshot: ReadSnapshot, viewer: Viewer, account: bytes) -> bool:
+    """Return whether an account is the root or settlement account of the viewer's bank."""
+    bank = viewer.staff_bank
+    if bank is None:
+        return False
+    holder = get_bank_role_holders(snapshot, viewer, bank).get(SETTLEMENT_ACCOUNT)
+    is_root = account == Terms.of(snapshot.genesis).root_account(ParticipantId(bank))
+    return is_root or (holder is not None and holder.account == account)
+
+
+def build_queued_payment(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    terms: Terms,
+    transfer: Transfer,
+    priority: str,
+    now_ms: int,
+) -> Instruction:
+    """Return a transfer as an instruction that may be queued for 24 hours from when it is due.
+
+    Raises:
+        Refused: The payer cannot queue, the priority is invalid, or no day opens in time.
+    """
+    if not can_queue(snapshot, viewer, transfer.account):
+        raise Refused(
+            RejectReason.NOT_A_SETTLEMENT_ACCOUNT,
+            "Only the bank's own account and its settlement account can queue payments. Choose "
+            "one of them, or choose to reject the payment if it cannot settle immediately.",
+        )
+    earliest_ms = _next_opening_ms(load_current_calendar(snapshot, transfer.asset), now_ms)
+    return instruction_builder.instruction(
+        terms,
+        [Leg(transfer.account, transfer.creditor, transfer.asset, transfer.amount_minor)],
+        account=AccountId(transfer.account),
+        id=PaymentId(transfer.id),
+        now_ms=now_ms,
+        valid_for_ms=transfer.valid_until_ms - now_ms,
+        settle_by_ms=max(now_ms, earliest_ms) + QUEUED_FOR_MS,
+        options=InstructionOption.MAY_QUEUE,
+        priority=parse_priority(priority),
+        earliest_ms=earliest_ms,
+    )
+
+
+def _next_opening_ms(calendar: CalendarRecord, now_ms: int) -> int:
+    """Return when interbank payments are next accepted, or 0 if they are accepted now."""
+    day, phase = calendar.day_at(now_ms), calendar.phase_at(now_ms)
+    if day is None or phase not in (Phase.CLOSED, Phase.AFTER_INTERBANK_CUTOFF):
+        return 0
+    if phase is Phase.CLOSED:
+        return day.open_ms
+    next_day = calendar.day_at(day.close_ms)
+    return day.close_ms if next_day is None else next_day.open_ms
+
+
+def build_queue_offer(
+    snapshot: ReadSnapshot, viewer: Viewer, payment: KnownPayment
+) -> QueueOffer | None:
+    """Return the offer to queue a rejected payment, or None if a queue would not help.
+
+    A payment with a message or a payment request must be sent again from its source. The form's
+    idempotency keys are derived from the rejected payment, so accepting the offer twice pays once.
+    """
+    payee, asset, amount_minor = payment.payee, payment.asset, payment.asked_minor
+    is_plain = payment.kind in (TRANSFER, PAYMENT) and payment.request is None
+    if not is_plain or payment.reason not in _QUEUE_WOULD_HELP:
+        return None
+    if payee is None or asset is None or amount_minor is None:
+        return None
+    if not can_queue(snapshot, viewer, payment.payer.account):
+        return None
+    fields = {
+        "payer": payment.payer.account.hex(),
+        "payee": payee.account.hex(),
+        "amount": format_amount(amount_minor, asset.exponent),
+        "asset": asset.code,
+        "priority": "normal",
+        "occasion": payment.id.hex(),
+    }
+    is_short = payment.reason is RejectReason.INSUFFICIENT_FUNDS
+    was_blocked = is_short and _was_behind_queue(snapshot, payment, asset.code, amount_minor)
+    return QueueOffer(f"/pay?{urlencode(fields)}", _BEHIND_QUEUE_ADVICE if was_blocked else None)
+
+
+def _was_behind_queue(
+    snapshot: ReadSnapshot, payment: KnownPayment, code: str, amount_minor: int
+) -> bool:
+    """Return whether the payer had the funds for a payment while another one was queued."""
+    payer, asset = (
+        lookup_account_number(snapshot, payment.payer.account),
+        lookup_asset_number(snapshot, code),
+    )
+    position, waits = payment.place.position, snapshot.tables.waits.c
+    if fetch_running_totals(snapshot, payer, asset, position).balance_minor < amount_minor:
+        return False
+    query = select(waits.position).where(
+        waits.payer == payer,
+        or_(waits.ended.is_(None), waits.ended > position),
+        waits.position < position,
+        waits.asset == asset,
+        waits.state == int(PendingState.QUEUED),
+    )
+    return snapshot.connection.scalar(query.limit(1)) is not None

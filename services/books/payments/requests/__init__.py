@@ -1,0 +1,1 @@
+"""Payment requests: creating them, paying them and querying their status."""

@@ -1,0 +1,235 @@
+"""The page that creates a payment request and shows it as text, a link and a QR code.
+
+The request is not stored. Its secret and creation time derive from the form, so a reload shows the
+same request. The payee signs a split with a browser wallet. `pages` pays requests.
+"""
+
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from secrets import token_hex
+from typing import Final
+
+from aiohttp import web
+from msgspec import DecodeError, json, msgpack, structs
+
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.wire.digest import Tag
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.payments.form import SUBMITTER, load_payment_form_options
+from tallystick.services.books.payments.signed_actions import load_network_terms
+from tallystick.services.books.queries.active_limits import get_protocol_level
+from tallystick.services.books.web.amount_input import normalize_typed_amount
+from tallystick.services.books.web.browser_signatures import (
+    json_safe_typed_data,
+    read_submit_form,
+    recover_signer,
+)
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.wallet.core.instruction_builder import LEVEL, check_leg_count
+from tallystick.wallet.core.payee_credential import Badge, check_badge
+from tallystick.wallet.core.payment_request import (
+    CAPTURE_S_MAX,
+    PaymentRequest,
+    PaymentRequest2,
+    Share,
+    check_reference,
+)
+from tallystick.wallet.core.split_signature import split_typed_data
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.errors import Denied, Unreachable
+
+DAYS_MAX: Final = 3_650
+DAY_S: Final = 86_400
+FORM_AGE_S_MAX: Final = 3_600
+"""For this long, a request counts as created when its form was opened."""
+_SECRET_TAG: Final = Tag(b"tallystick/request-form")
+_SHARE_PATTERN: Final = re.compile(r"([^\s,;:=]+)[\s,;:=]+(.+)")
+"""Matches an account and an amount, as typed or as pasted from two columns of a spreadsheet."""
+
+
+async def show_request_form(page_request: PageRequest) -> web.StreamResponse:
+    """Render the form for creating a payment request."""
+    return await _render_request_form(page_request, {})
+
+
+async def create_payment_request(page_request: PageRequest) -> web.StreamResponse:
+    """Create a payment request and show it. For a split, first render the signing page."""
+    form = await read_submit_form(page_request)
+    try:
+        terms = await load_network_terms(page_request)
+        payment_request = _add_capture_or_split(
+            _build_base_request(page_request, terms, form), terms, form
+        )
+        if (
+            payment_request.form > 1
+            and (level := await page_request.ask(get_protocol_level)) < LEVEL
+        ):
+            raise _bad_field_error(
+                f"Manual capture and splits require protocol level {LEVEL}, but the network is at "
+                f"level {level}. Ask for a plain payment instead."
+            )
+        with suppress(Unreachable, Denied):  # the payer verifies the credential anyway
+            await page_request.request.app[SUBMITTER].verify_payee_credential(
+                payment_request.badge, page_request.identity.token
+            )
+    except Refused as error:
+        return await _render_request_form(page_request, form, error.detail)
+    if not payment_request.split:
+        return await _render_request_form(page_request, form, payment_request=payment_request)
+    shares = [(share.account, share.amount_minor) for share in payment_request.split]
+    typed_payload = split_typed_data(
+        payment_request.chain, payment_request.asset, shares, payment_request.commitment
+    )
+    return page_request.page(
+        "split_sign.html",
+        made=payment_request,
+        unsigned=msgpack.encode(payment_request).hex(),
+        typed=json.encode(json_safe_typed_data(typed_payload)).decode(),
+        chain=hex(payment_request.chain),
+    )
+
+
+async def add_split_signature(page_request: PageRequest) -> web.StreamResponse:
+    """Complete a split with the payee's signature, and show the request."""
+    form = await read_submit_form(page_request)
+    try:
+        unsigned = msgpack.decode(bytes.fromhex(form.get("unsigned", "")), type=PaymentRequest2)
+        key, signature = recover_signer(form.get("signature", ""), unsigned.split_digest)
+        signed = structs.replace(unsigned, key=key, signature=signature)
+        payment_request = PaymentRequest.read(str(signed))
+        with suppress(Unreachable, Denied):  # the payer verifies the key anyway
+            await _verify_split_signer(page_request, signed)
+    except (Refused, DecodeError, ValueError) as error:
+        return await _render_request_form(
+            page_request, {}, getattr(error, "detail", "The form data is invalid.")
+        )
+    return await _render_request_form(
+        page_request, {"badge": str(payment_request.badge)}, payment_request=payment_request
+    )
+
+
+async def _verify_split_signer(page_request: PageRequest, signed: PaymentRequest2) -> None:
+    try:
+        await page_request.request.app[SUBMITTER].verify_split(signed, page_request.identity.token)
+    except Refused:
+        raise _bad_field_error(
+            f"The wallet's key does not belong to account {signed.payee.hex()}. Select one of "
+            "that account's keys in the wallet, and create the request again."
+        ) from None
+
+
+def _build_base_request(
+    page_request: PageRequest, terms: Terms, form: Mapping[str, str]
+) -> PaymentRequest:
+    badge = Badge.read(form.get("badge", ""))
+    check_badge(badge, page_request.pages.books.genesis, page_request.now_ms)
+    days = _parse_days(form.get("days", ""), DAYS_MAX, "a validity period")
+    asset, now_s = terms.known_asset(form.get("asset", "")), page_request.now_ms // 1_000
+    amount = form.get("amount", "").strip()
+    opened_text, _, nonce = form.get("occasion", "").partition("-")
+    is_recent = (
+        re.fullmatch("[0-9]{1,12}", opened_text) and 0 <= now_s - int(opened_text) <= FORM_AGE_S_MAX
+    )
+    created_s = int(opened_text) if is_recent else now_s
+    return PaymentRequest(
+        1,
+        terms.chain,
+        badge,
+        asset,
+        _parse_amount_minor(terms, amount, asset) if amount else 0,
+        "several" in form,
+        created_s,
+        min(created_s + days * DAY_S, badge.until_s),
+        _SECRET_TAG.hash(msgpack.encode((nonce or token_hex(32), sorted(form.items()))))[:16],
+        check_reference(form.get("reference", "").strip()),
+    )
+
+
+def _add_capture_or_split(
+    base_request: PaymentRequest, terms: Terms, form: Mapping[str, str]
+) -> PaymentRequest:
+    """Add manual capture or an unsigned split if the form asks for one."""
+    is_manual, split = form.get("capture") == "manual", form.get("split", "").strip()
+    if not (is_manual or split):
+        return base_request
+    if is_manual and split:
+        raise _bad_field_error(
+            "An authorization has one payee. Choose either manual capture or a split."
+        )
+    days_max = CAPTURE_S_MAX // DAY_S
+    days = (
+        _parse_days(form.get("capture_days", ""), days_max, "a capture period") if is_manual else 0
+    )
+    shares = _parse_shares(base_request, terms, split) if split else ()
+    fields = structs.asdict(base_request) | {"form": 2, "capture_s": days * DAY_S}
+    return PaymentRequest2(**fields, shares=shares, key=b"", signature=b"")
+
+
+def _parse_shares(base_request: PaymentRequest, terms: Terms, text: str) -> tuple[Share, ...]:
+    """Parse the other payees' shares. The requesting account receives the rest of the amount."""
+    amounts: dict[bytes, int] = {}
+    for number, line in enumerate(text.splitlines(), 1):
+        if not line.strip():
+            continue
+        try:
+            match = _SHARE_PATTERN.fullmatch(line.strip())
+            if match is None:
+                raise _bad_field_error("Enter an account and an amount, separated by a space.")
+            account = parse_account(match[1])
+            if account in amounts or account == base_request.payee:
+                raise _bad_field_error(
+                    "List each other payee once. Your own account receives the rest."
+                )
+            amounts[account] = _parse_amount_minor(terms, match[2], base_request.asset)
+        except Refused as error:
+            raise _bad_field_error(f"Line {number} of the split: {error.detail}") from None
+    check_leg_count(len(amounts) + 1)
+    others_minor = sum(amounts.values())
+    if others_minor >= base_request.amount_minor:
+        raise _bad_field_error(
+            f"The other payees' shares add up to {terms.text(others_minor, base_request.asset)} "
+            f"{base_request.asset}. Request a larger amount, because your own account receives the rest."
+        )
+    amounts[base_request.payee] = base_request.amount_minor - others_minor
+    return tuple(
+        Share(AccountId(payee), amount_minor) for payee, amount_minor in sorted(amounts.items())
+    )
+
+
+def _parse_amount_minor(terms: Terms, text: str, asset: str) -> int:
+    return terms.minor(normalize_typed_amount(text, asset, terms.decimals(asset)), asset)
+
+
+def _parse_days(text: str, days_max: int, description: str) -> int:
+    if not (re.fullmatch("[0-9]{1,5}", text.strip()) and 1 <= int(text) <= days_max):
+        raise _bad_field_error(f"Enter {description} of 1 to {days_max} days.")
+    return int(text)
+
+
+def _bad_field_error(detail: str) -> Refused:
+    return Refused(RejectReason.BAD_FIELD, detail)
+
+
+async def _render_request_form(
+    page_request: PageRequest,
+    form: Mapping[str, str],
+    error_message: str = "",
+    payment_request: PaymentRequest | None = None,
+) -> web.Response:
+    as_of, _, assets = await page_request.ask(load_payment_form_options)
+    origin = f"https://{page_request.request.host}"
+    return page_request.page(
+        "ask.html",
+        as_of,
+        400 if error_message else 200,
+        said=form,
+        assets=assets,
+        fault=error_message,
+        occasion=f"{page_request.now_ms // 1_000}-{token_hex(32)}",
+        made=payment_request,
+        link=payment_request and payment_request.link(origin),
+        picture=payment_request and payment_request.svg(origin),
+    )

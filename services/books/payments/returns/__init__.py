@@ -1,0 +1,1 @@
+"""Queries and routes for returned payments."""

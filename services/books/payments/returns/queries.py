@@ -1,0 +1,76 @@
+"""Finds how much of an incoming payment the payee's bank has returned with a pacs.004.
+
+The bank pays a return from its own account, which the payee's token may not read. The payee learns
+only the amounts, which it needs to avoid refunding the payment a second time.
+"""
+
+from typing import Final
+
+from sqlalchemy import select
+
+from tallystick.network.proofs.receipts import INTERIM_STATUSES, Status
+from tallystick.network.proofs.uetr_ids import return_ids_of
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.tables import id_suffix
+from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.name_lookup import require_readable_account
+
+_ID_NOT_CONSUMED: Final = (
+    RejectReason.UNKNOWN_ACCOUNT,
+    RejectReason.WRONG_KEYS,
+    RejectReason.ID_TAKEN,
+)
+
+
+def fetch_return_totals(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, position: Place
+) -> tuple[int, int, AsOf]:
+    """Return the settled and the pending amount of a payment's returns, in minor units.
+
+    Raises:
+        Refused: FOREIGN_ACCOUNT if the viewer may not read the account; NOT_FOUND if the account
+            received no payment at this position.
+    """
+    payee = require_readable_account(snapshot, viewer, account)
+    payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts
+    original = snapshot.connection.execute(
+        select(payments.id, payments.payer, payments.asset, accounts.c.participant)
+        .join_from(snapshot.tables.payments, accounts, accounts.c.number == payments.payee)
+        .where(
+            payments.position == position.position,
+            payments.payee == payee,
+            payments.status == int(Status.SETTLED),
+        )
+        .order_by(payments.leg)
+    ).first()
+    if original is None:
+        raise Refused(
+            RejectReason.NOT_FOUND,
+            f"The account received no payment at ledger position {position}.",
+        )
+    ids = return_ids_of(original.id)
+    if not ids:
+        return 0, 0, snapshot.as_of
+    rows = snapshot.connection.execute(
+        select(payments.payer, payments.status, payments.amount_minor)
+        .join_from(snapshot.tables.payments, accounts, accounts.c.number == payments.payer)
+        .where(
+            payments.id_end == id_suffix(ids[0]),
+            payments.id.in_(ids),
+            accounts.c.participant == original.participant,
+            payments.payee == original.payer,
+            payments.asset == original.asset,
+            payments.reason.not_in([reason.number for reason in _ID_NOT_CONSUMED]),
+        )
+        .order_by(payments.position)
+    ).all()
+    settled_minor = sum(row.amount_minor for row in rows if row.status == Status.SETTLED)
+    latest_by_payer = {row.payer: row for row in rows}
+    pending_minor = sum(
+        row.amount_minor for row in latest_by_payer.values() if row.status in INTERIM_STATUSES
+    )
+    return settled_minor, pending_minor, snapshot.as_of

@@ -1,0 +1,186 @@
+"""Signing and submission of captures, voids, commitments to deals, cancellations and redemptions.
+
+The page that offers an action builds its transaction under a derived idempotency key. A double
+click, a reload or a second tab therefore signs the same key, which the ledger accepts only once.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+import structlog
+from aiohttp import hdrs, web
+from msgspec import json, structs
+
+from tallystick.network.wire.eip712 import Digester, Domain, build_typed_data
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Instruction, Redeem, Resolve
+from tallystick.network.wire.transactions.codec import encode
+from tallystick.network.wire.transactions.instructions import ResolveAction
+from tallystick.services.books.api.query_parameters import MIN_HEIGHT
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.view_models import KnownPayment
+from tallystick.services.books.payments.duplicate_check import choose_attempt_key, payment_page_url
+from tallystick.services.books.payments.form import ATTEMPTS_MAX, SUBMITTER, VALID_MS
+from tallystick.services.books.queries import list_asset_codes
+from tallystick.services.books.web.browser_signatures import (
+    decode_signed_transaction,
+    json_safe_typed_data,
+    read_submit_form,
+)
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.wallet.core import instruction_builder as build
+from tallystick.wallet.core.outcomes import Expired, Interim, Outcome, Rejected, Settled
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.errors import OutcomeUnknown, WalletError
+
+_KINDS: Final[tuple[type[Instruction | Resolve | Redeem], ...]] = Instruction, Resolve, Redeem
+_EXPIRED_MESSAGE: Final = "The transaction expired before the network accepted it. Start again."
+
+log = structlog.get_logger("tallystick.books.pages")
+
+
+async def load_network_terms(page_request: PageRequest) -> Terms:
+    """Return the network's terms, including the assets that were added after genesis."""
+    return Terms.of(page_request.pages.books.genesis).with_assets(
+        await page_request.ask(list_asset_codes)
+    )
+
+
+def can_submit_transactions(page_request: PageRequest) -> bool:
+    """Return whether the user can submit transactions. Supervisors have read-only access."""
+    can_submit = bool(page_request.identity.token) and SUBMITTER in page_request.request.app
+    return can_submit and not page_request.viewer.everything
+
+
+def redirect(path: str) -> web.Response:
+    return web.Response(status=303, headers={hdrs.LOCATION: path})
+
+
+async def build_resolution(
+    page_request: PageRequest,
+    pending: build.PendingKey,
+    action: ResolveAction,
+    account: AccountId,
+    amount_minor: int | None = None,
+) -> tuple[Resolve, KnownPayment | None]:
+    """Build the unsigned `Resolve`, and return it with the earlier one that it repeats, if any.
+
+    It has the same id as the SDK's, so a retry from either side has no second effect.
+
+    Raises:
+        Refused: The amount exceeds the authorization, or the user may not read `account`.
+    """
+    terms, resolved_minor = (
+        await load_network_terms(page_request),
+        amount_minor or pending.amount_minor,
+    )
+    ids = (
+        build.derive_resolve_id(pending, action, resolved_minor, number)
+        for number in range(ATTEMPTS_MAX)
+    )
+    payment_id, existing = await page_request.ask(choose_attempt_key, account, ids)
+    draft = build.build_resolve(
+        terms,
+        pending,
+        action,
+        account=account,
+        id=payment_id,
+        now_ms=page_request.now_ms,
+        amount_minor=resolved_minor,
+    )
+    until_ms = min(draft.valid_until_ms, page_request.now_ms + VALID_MS)
+    return structs.replace(draft, valid_until_ms=until_ms), existing
+
+
+def render_signing_page(
+    page_request: PageRequest,
+    draft: Instruction | Resolve | Redeem,
+    action: str,
+    **template_values: object,
+) -> web.Response:
+    """Render the page on which the user reviews and signs `draft`.
+
+    `action` selects the wording in the template, and `template_values` has the values that it
+    displays.
+    """
+    domain = _signing_domain(page_request)
+    return page_request.page(
+        "action_sign.html",
+        None,
+        200,
+        action=action,
+        draft=draft,
+        transaction=encode(draft).hex(),
+        typed=json.encode(json_safe_typed_data(build_typed_data(domain, draft))).decode(),
+        chain=hex(domain.chain),
+        **template_values,
+    )
+
+
+async def submit_signed_action(page_request: PageRequest) -> web.StreamResponse:
+    """Submit the signed transaction, and redirect to the page that shows its effect.
+
+    If the outcome is unknown, render a page from which the user can resubmit the same transaction.
+    """
+    form = await read_submit_form(page_request)
+    draft, signed = decode_signed_transaction(form, _KINDS, Digester(_signing_domain(page_request)))
+    try:
+        outcome = await page_request.request.app[SUBMITTER].send(
+            signed, page_request.identity.token
+        )
+    except OutcomeUnknown as unknown_error:
+        return _render_unconfirmed(page_request, draft.id, form, unknown_error.sentence)
+    except WalletError as error:
+        # After "Check again", the first submission may have been accepted.
+        return _render_unconfirmed(
+            page_request, draft.id, form, error.sentence, is_refused="again" not in form
+        )
+    except Exception:  # the transaction may have been sent despite the error
+        log.exception("unexpected error while submitting a transaction")
+        reason = "An internal error occurred; see the books service's log."
+        return _render_unconfirmed(page_request, draft.id, form, reason)
+    if isinstance(outcome, Expired) and outcome.receipt is None:
+        return _render_unconfirmed(page_request, draft.id, form, _EXPIRED_MESSAGE, is_refused=True)
+    path = _outcome_page_path(draft, outcome, is_check="again" in form)
+    return (
+        redirect(path) if path else _render_unconfirmed(page_request, draft.id, form, str(outcome))
+    )
+
+
+def _outcome_page_path(
+    draft: Instruction | Resolve | Redeem, outcome: Outcome, is_check: bool
+) -> str:
+    """Return the path of the page that shows an outcome, or "" if it has no receipt."""
+    if not isinstance(outcome, Settled | Rejected | Expired | Interim) or outcome.receipt is None:
+        return ""
+    recorded = outcome.receipt.outcome
+    if isinstance(draft, Resolve) and isinstance(outcome, Settled):
+        return f"/pending/{draft.payment.hex()}?{MIN_HEIGHT}={recorded.height}"
+    if isinstance(outcome, Interim) and outcome.reason is RejectReason.AWAITING_COUNTERPARTY:
+        return f"/pending/{recorded.digest.hex()}?{MIN_HEIGHT}={recorded.height}"
+    is_repeated = isinstance(outcome, Settled) and outcome.settled_before and not is_check
+    return payment_page_url(Place(recorded.height, recorded.index), before=is_repeated)
+
+
+def _render_unconfirmed(
+    page_request: PageRequest,
+    payment_id: bytes,
+    form: Mapping[str, str],
+    reason: str,
+    is_refused: bool = False,
+) -> web.Response:
+    return page_request.page(
+        "action_open.html",
+        status=400 if is_refused else 202,
+        id=payment_id.hex(),
+        why=reason,
+        is_refused=is_refused,
+        transaction=form["transaction"],
+        signature=form["signature"],
+    )
+
+
+def _signing_domain(page_request: PageRequest) -> Domain:
+    terms = Terms.of(page_request.pages.books.genesis)
+    return Domain(terms.chain, terms.genesis_hash)

@@ -1,0 +1,1 @@
+"""Personal data: the payee directory, users' own records, and erasure."""

@@ -1,0 +1,145 @@
+"""Tracks the records that a user has written: payee entries, fraud dispositions, notes and
+their entries in the access log.
+
+These records are about customers, so erasing their author removes only the attribution. Authors are
+stored as pseudonyms.
+"""
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from sqlalchemy import Column, ColumnElement, Connection, Row, func, select, update
+
+from tallystick.services.books.database.store import notes
+from tallystick.services.books.database.store.case_tables import ACCESS_LOG
+from tallystick.services.books.database.store.fraud_tables import VERDICT_HISTORY, VERDICTS
+from tallystick.services.books.database.store.tables import NOTES
+from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
+from tallystick.services.personal_data.authors import (
+    ERASED_AUTHOR,
+    conceal_principal,
+    format_pseudonym,
+    is_pseudonym,
+    pseudonymize_subject,
+)
+from tallystick.services.personal_data.identifiers import USER
+from tallystick.services.personal_data.payee_directory import PAYEES
+from tallystick.services.personal_data.person_keys import ID_BYTES, batched
+from tallystick.services.personal_data.postgres_scrub import drop_statistics
+from tallystick.services.personal_data.record_kinds import DataSubject, Record, RecordKind
+from tallystick.services.personal_data.vault import Vault
+
+_AUTHOR_COLUMNS: Final[tuple[tuple[Column[Any], Column[Any], str], ...]] = (
+    (PAYEES.c.author, PAYEES.c.added_ms, "added a payee"),
+    (PAYEES.c.ended_by, PAYEES.c.ended_ms, "ended a payee"),
+    (VERDICTS.c.author, VERDICTS.c.said_ms, "recorded a verdict"),
+    (VERDICT_HISTORY.c.author, VERDICT_HISTORY.c.said_ms, "recorded a verdict"),
+)
+"""Each column that holds an author, with the time and the description of the action."""
+
+
+def conceal_plain_authors(connection: Connection, vault: Vault) -> None:
+    """Replace author names that earlier releases stored in plaintext with pseudonyms."""
+    for column, _, _ in _AUTHOR_COLUMNS:
+        authors = connection.scalars(select(column).where(column != ERASED_AUTHOR).distinct())
+        plaintext_authors = [author for author in authors if not is_pseudonym(author)]
+        if plaintext_authors and connection.dialect.name == "sqlite":
+            connection.exec_driver_sql("PRAGMA secure_delete=ON")
+        for author in plaintext_authors:
+            concealed = (conceal_principal if column.table is PAYEES else pseudonymize_subject)(
+                vault, author
+            )
+            connection.execute(
+                update(column.table).where(column == author).values({column: concealed})
+            )
+        if plaintext_authors:
+            drop_statistics(connection, [column])
+    notes.conceal_plain_authors(connection, vault)
+
+
+def _is_user(subject: DataSubject) -> bool:
+    return any(mark.startswith(USER) for mark in subject.marks)
+
+
+def _is_authored_by(column: Column[Any], subject: DataSubject) -> ColumnElement[bool]:
+    id_in_hex = func.substr(column, func.length(column) - (2 * ID_BYTES - 1))
+    return id_in_hex.in_([person_id.hex() for person_id in subject.ids])
+
+
+def _iter_authored_notes(
+    connection: Connection, vault: Vault, subject: DataSubject
+) -> Iterator[Row[Any]]:
+    pseudonyms = tuple(map(format_pseudonym, subject.ids))
+    for rows in batched(connection.execute(select(NOTES)).all()):
+        yield from (
+            row
+            for row, note in notes.decrypt_note_rows(vault, rows)
+            if note.author.endswith(pseudonyms)
+        )
+
+
+def _list_user_actions(connection: Connection, vault: Vault, subject: DataSubject) -> list[Record]:
+    if not _is_user(subject):
+        return []
+    actions = [
+        (row.written_ms, "wrote a note") for row in _iter_authored_notes(connection, vault, subject)
+    ]
+    for column, time_column, action in _AUTHOR_COLUMNS:
+        times = connection.scalars(select(time_column).where(_is_authored_by(column, subject)))
+        actions += [(time_ms, action) for time_ms in times]
+    # The hash chain forbids changing these entries. Erasing the user's key anonymizes them.
+    is_own_entry = ACCESS_LOG.c.author.in_(
+        [format_pseudonym(person_id) for person_id in subject.ids]
+    )
+    log_entries = connection.execute(
+        select(ACCESS_LOG.c.time_ms, ACCESS_LOG.c.action).where(is_own_entry)
+    )
+    actions += [(time_ms, f"access log: {action}") for time_ms, action in log_entries]
+    return [Record(time_ms, {"action": action}) for time_ms, action in sorted(actions)]
+
+
+def _erase_authorship(connection: Connection, subject: DataSubject) -> int:
+    if subject.marks and not _is_user(subject):
+        return 0
+    return sum(
+        connection.execute(
+            update(column.table)
+            .where(_is_authored_by(column, subject))
+            .values({column: ERASED_AUTHOR})
+        ).rowcount
+        for column, _, _ in _AUTHOR_COLUMNS
+    )
+
+
+def _count_shared_records(
+    connection: Connection, vault: Vault, subject: DataSubject, held_subject: DataSubject
+) -> int:
+    if not _is_user(subject):
+        return 0
+    ids, accounts = set(held_subject.ids), set(held_subject.accounts)
+    count = sum(row.account in accounts for row in _iter_authored_notes(connection, vault, subject))
+    is_authored = _is_authored_by(PAYEES.c.author, subject) | _is_authored_by(
+        PAYEES.c.ended_by, subject
+    )
+    count += sum(
+        person_id in ids
+        for person_id in connection.scalars(select(PAYEES.c.person).where(is_authored))
+    )
+    generation_query = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
+    tables = define_generation_tables(connection.execute(generation_query).scalar_one())
+    payments, parties = tables.payments.c, tables.accounts.c
+    for table in (VERDICTS, VERDICT_HISTORY):
+        disposition_rows = connection.execute(
+            select(table.c.position, parties.account)
+            .select_from(table)
+            .join(tables.payments, payments.position == table.c.position)
+            .join(tables.accounts, parties.number.in_([payments.payer, payments.payee]))
+            .where(_is_authored_by(table.c.author, subject))
+        )
+        count += len({position for position, account in disposition_rows if account in accounts})
+    return count
+
+
+AUTHORSHIP: Final = RecordKind(
+    "authorship", _list_user_actions, _erase_authorship, shared=_count_shared_records
+)

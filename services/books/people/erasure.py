@@ -1,0 +1,303 @@
+"""Collects the data stored about a person, checks whether it may legally be erased, and erases it.
+
+Rows are deleted first and keys last, so repeating an interrupted erasure completes it. The record
+kinds and the CLI commands are defined in other modules.
+"""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import date
+from typing import Final
+
+from sqlalchemy import Connection
+
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.shard_access import find_foreign_bank
+from tallystick.services.books.database.view_models import Balance, Line
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.account_history import history, read_balances
+from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.index_ranges import counterparty_range
+from tallystick.services.books.queries.index_scan import resolve_position_span, scan_page
+from tallystick.services.books.queries.name_lookup import lookup_account_number
+from tallystick.services.books.queries.row_mapping import build_lines
+from tallystick.services.personal_data.identifiers import ANYBODY
+from tallystick.services.personal_data.record_kinds import After, DataSubject, Record, RecordKind
+from tallystick.services.personal_data.retention import retention_end_date
+from tallystick.services.personal_data.tables import count_shared_records, log_erased
+from tallystick.services.personal_data.vault import KEY_CACHE_S, PersonId, Vault
+
+EVERYTHING: Final = Viewer("people", everything=True)
+_CONFIDENTIAL: Final = "confidential: do not tell the person this reason"
+_OPEN_REVIEW_MESSAGE: Final = f"a compliance review is open ({_CONFIDENTIAL})"
+
+
+@dataclass(frozen=True, slots=True)
+class SubjectAccount:
+    """The balances and latest payment of one of a data subject's accounts."""
+
+    account: bytes
+    balances: tuple[Balance, ...]
+    last: Line | None
+    """The account's most recent payment."""
+
+
+@dataclass(frozen=True, slots=True)
+class SubjectData:
+    """All data stored about one data subject."""
+
+    subject: DataSubject
+    accounts: tuple[SubjectAccount, ...]
+    records: Mapping[str, Sequence[Record]]
+    """The person's records, by kind."""
+    hold: tuple[str, int] | None
+    """The reason and start time (ms) of the legal hold on the person, if there is one."""
+    protected: int = 0
+    """How many of the records are also about another person who is under a legal hold."""
+
+    def last_activity_ms(self) -> int | None:
+        """Return the time of the person's most recent payment or record, or None if there is
+        none.
+        """
+        times = [account.last.time_ms for account in self.accounts if account.last]
+        times += [record.when_ms for records in self.records.values() for record in records]
+        return max(times, default=None)
+
+    def find_erasure_obstacles(self, keep_years: int, today: date) -> list[str]:
+        """Return the reasons why the person cannot be erased today. An empty list means that they
+        can.
+        """
+        reasons = []
+        if self.hold is not None:
+            reasons.append(f"a legal hold applies: {self.hold[0]}")
+        if self.protected:
+            reasons.append(_format_protected_message(self.protected))
+        for account in self.accounts:
+            nonzero_balances = [balance for balance in account.balances if balance.balance_minor]
+            if nonzero_balances:
+                codes = ", ".join(balance.asset.code for balance in nonzero_balances)
+                reasons.append(
+                    f"account {account.account.hex()} still holds {codes}, so the person is still a "
+                    "customer"
+                )
+        last_ms = self.last_activity_ms()
+        if (
+            last_ms is not None
+            and (retained_until := retention_end_date(last_ms, keep_years)) > today
+        ):
+            reasons.append(
+                f"records must be retained until {retained_until}, {keep_years} years after the most "
+                "recent one (`keep_years` in books.toml)"
+            )
+        return reasons
+
+
+async def load_subject_data(
+    books: Books, kinds: Sequence[RecordKind], person: PersonId
+) -> SubjectData:
+    """Read all data about a person from one consistent snapshot, except confidential records."""
+    vault, kinds = books.keys, [kind for kind in kinds if not kind.is_confidential]
+    subject = DataSubject(*await asyncio.to_thread(vault.same, person))
+    hold = await asyncio.to_thread(vault.held, person)
+
+    def read(snapshot: ReadSnapshot) -> SubjectData:
+        records = {
+            kind.name: tuple(kind.about(snapshot.connection, vault, subject)) for kind in kinds
+        }
+        accounts = tuple(_load_subject_account(snapshot, account) for account in subject.accounts)
+        protected_count = count_protected_records(snapshot.connection, vault, kinds, subject)
+        return SubjectData(subject, accounts, records, hold, protected_count)
+
+    return await books.ask(read)
+
+
+def find_confidential_obstacles(
+    connection: Connection,
+    vault: Vault,
+    kinds: Sequence[RecordKind],
+    subject: DataSubject,
+    keep_years: int,
+    today: date,
+) -> list[str]:
+    """Return the reasons why confidential records prevent an erasure today.
+
+    The reasons are for the operator, and must not be passed on to the person.
+    """
+    records = _list_confidential_records(connection, vault, kinds, subject)
+    if any(record.is_open for record in records):
+        return [_OPEN_REVIEW_MESSAGE]
+    last_ms = max((record.when_ms for record in records), default=None)
+    if last_ms is not None and (retained_until := retention_end_date(last_ms, keep_years)) > today:
+        return [f"compliance records must be retained until {retained_until} ({_CONFIDENTIAL})"]
+    return []
+
+
+def _list_confidential_records(
+    connection: Connection, vault: Vault, kinds: Sequence[RecordKind], subject: DataSubject
+) -> list[Record]:
+    confidential = (kind for kind in kinds if kind.is_confidential)
+    return [record for kind in confidential for record in kind.about(connection, vault, subject)]
+
+
+def count_protected_records(
+    connection: Connection, vault: Vault, kinds: Sequence[RecordKind], subject: DataSubject
+) -> int:
+    """Count a person's records that also concern another person who is under a legal hold."""
+    ids, marks = vault.list_held_subjects()
+    held_subject = DataSubject(
+        tuple(person_id for person_id in ids if person_id not in subject.ids),
+        tuple(mark for mark in marks if mark not in subject.marks),
+    )
+    if not held_subject.ids:
+        return 0
+    unlinked_counts = (
+        kind.shared(connection, vault, subject, held_subject) for kind in kinds if kind.shared
+    )
+    return count_shared_records(connection, subject.ids, held_subject.ids) + sum(unlinked_counts)
+
+
+def _format_protected_message(count: int) -> str:
+    records = "1 record is" if count == 1 else f"{count:,} records are"
+    return f"{records} shared with another person who is under a legal hold"
+
+
+def _load_subject_account(snapshot: ReadSnapshot, account: bytes) -> SubjectAccount:
+    if find_foreign_bank(snapshot, [account]) is not None:
+        # The retention period runs from the shard's last payment to or from the account.
+        query, index_range = (
+            PaymentQuery(limit=1),
+            counterparty_range(snapshot, lookup_account_number(snapshot, account), ()),
+        )
+        rows = scan_page(
+            snapshot, [index_range], resolve_position_span(snapshot, EVERYTHING, query), query
+        ).rows
+        return SubjectAccount(
+            account, (), next(iter(build_lines(snapshot, EVERYTHING, rows)), None)
+        )
+    try:
+        latest_lines = history(snapshot, EVERYTHING, account, PaymentQuery(limit=1)).lines
+        account_balances = read_balances(snapshot, EVERYTHING, account)
+    except Refused as error:
+        if error.reason is not RejectReason.NOT_FOUND:
+            raise
+        # the account was entered by a user but does not exist on the ledger
+        return SubjectAccount(account, (), None)
+    return SubjectAccount(account, account_balances, latest_lines[0] if latest_lines else None)
+
+
+async def fetch_all_payments(books: Books, account: bytes) -> list[Line]:
+    """Return all payments of an account, oldest first. Another shard's account has none."""
+    lines: list[Line] = []
+    if await books.ask(find_foreign_bank, [account]) is not None:
+        return lines
+    query: PaymentQuery | None = PaymentQuery(newest_first=False, limit=200)
+    while query is not None:
+        page = await books.ask(history, EVERYTHING, account, query)
+        lines += page.lines
+        query = query.next(page)
+    return lines
+
+
+async def erase_subject(
+    books: Books, kinds: Sequence[RecordKind], subject: DataSubject, wait_s: float = KEY_CACHE_S
+) -> tuple[int, dict[str, int]]:
+    """Erase a person. The caller checks balances and the retention period
+    (`SubjectData.find_erasure_obstacles` and `find_confidential_obstacles`).
+
+    Args:
+        books: The store and its vault.
+        kinds: All kinds of records.
+        somebody: The person.
+        wait_s: How long other processes may still write tokens with an earlier search secret.
+
+    Returns:
+        The number of destroyed keys, and the number of deleted records of each kind.
+
+    Raises:
+        OperationalError: A legal hold applies, or the key database cannot be scrubbed. Nothing was
+            erased.
+        ScrubFailed: The person was erased, but remains of the keys are still on disk.
+    """
+    vault = books.keys
+    await asyncio.to_thread(vault.keys.check_can_scrub)
+
+    def delete_unless_held(connection: Connection) -> dict[str, int]:
+        # A hold may have been placed while the operator was reading the confirmation prompt.
+        if hold := vault.held(subject.ids[0]):
+            raise OperationalError(f"nothing was erased: a legal hold applies: {hold[0]}")
+        if protected_count := count_protected_records(connection, vault, kinds, subject):
+            raise OperationalError(
+                f"nothing was erased: {_format_protected_message(protected_count)}"
+            )
+        if any(
+            record.is_open
+            for record in _list_confidential_records(connection, vault, kinds, subject)
+        ):
+            raise OperationalError(f"nothing was erased: {_OPEN_REVIEW_MESSAGE}")
+        return delete_records(connection, kinds, subject)
+
+    deleted_counts = await books.database.write_durably(delete_unless_held)
+    key_count = await destroy_keys(books, kinds, subject.ids, wait_s)
+    try:
+        await asyncio.to_thread(vault.scrub)
+    except OperationalError as error:
+        raise ScrubFailed(error, key_count, deleted_counts) from None
+    return key_count, deleted_counts
+
+
+class ScrubFailed(OperationalError):
+    """The erasure succeeded, but traces of the deleted keys may remain in the key database's
+    files.
+    """
+
+    def __init__(self, cause: OperationalError, keys: int, records: dict[str, int]) -> None:
+        super().__init__(
+            f"the keys are deleted but may still be on disk: {cause}. Run `tallystick people"
+            " repair` to complete the erasure"
+        )
+        self.keys, self.records = keys, records
+
+
+def delete_records(
+    connection: Connection, kinds: Sequence[RecordKind], subject: DataSubject
+) -> dict[str, int]:
+    """Delete a person's records from the books database and log the erasure there. Return the
+    number deleted for each record type that is not confidential.
+    """
+    deleted_counts = {kind.name: kind.erase(connection, subject) for kind in kinds}
+    log_erased(connection, subject.ids)
+    return {kind.name: deleted_counts[kind.name] for kind in kinds if not kind.is_confidential}
+
+
+async def destroy_keys(
+    books: Books, kinds: Sequence[RecordKind], ids: Sequence[PersonId], wait_s: float
+) -> int:
+    """Destroy the encryption keys of these people, so that their data can no longer be read. Return
+    the number of keys destroyed.
+
+    First discard the stored reports, which may name anyone, and rotate the secret that is used to
+    index encrypted records for search.
+    """
+    vault = books.keys
+    if (shared_id := await asyncio.to_thread(vault.known, ANYBODY)) is not None:
+        await books.database.write_durably(delete_records, kinds, DataSubject((shared_id,), ()))
+        await asyncio.to_thread(vault.destroy_keys, [shared_id])
+    await asyncio.to_thread(vault.add_search_secret)
+    await asyncio.sleep(wait_s)
+    await rebuild_tokens(books, kinds)
+    await asyncio.to_thread(vault.drop_old_search_secrets)
+    return await asyncio.to_thread(vault.destroy_keys, ids)
+
+
+async def rebuild_tokens(books: Books, kinds: Sequence[RecordKind]) -> None:
+    """Recompute the search tokens (keyed hashes used to look up encrypted records) with the newest
+    secret.
+    """
+    for kind in kinds:
+        if kind.renew is not None:
+            cursor: After | None = None
+            while cursor := await books.database.write_durably(kind.renew, books.keys, cursor):
+                pass

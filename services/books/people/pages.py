@@ -1,0 +1,170 @@
+"""Payee directory page: search, add, import and remove payees, and see who changed each entry and
+when.
+
+Users who may pay for the bank can change the directory (`read_submit_form`); the bank's other users
+can only read it. Names are sent in request bodies, never in URLs, to keep them out of logs.
+"""
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from aiohttp import web
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.people import payee_directory
+from tallystick.services.books.people.payee_directory import DirectoryPayee
+from tallystick.services.books.web.browser_signatures import read_submit_form
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.books.web.sessions import CSRF_COOKIE
+from tallystick.services.personal_data.payee_directory import AddPayeesResult
+from tallystick.wallet.core.payee_file import FIELDS, parse_payees
+
+PAGE_SIZE: Final = 100
+ERRORS_SHOWN_MAX: Final = 20
+
+
+async def show_payees_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render the payee directory, newest first.
+
+    The query parameter `ended=yes` also includes replaced and removed entries.
+    """
+    return await _render_payees_page(page_request)
+
+
+async def search_payees(page_request: PageRequest) -> web.StreamResponse:
+    """Search the payee directory by name, IBAN or account number."""
+    form = await page_request.request.post()
+    csrf_token, text = str(form.get("mark", "")), str(form.get("text", "")).strip()
+    if not page_request.pages.sessions.is_csrf_token_valid(
+        page_request.request.cookies.get(CSRF_COOKIE, ""), csrf_token
+    ):
+        raise Refused(RejectReason.FORBIDDEN, "This form did not come from this site.")
+    if not text:
+        return await _render_payees_page(page_request)
+    (match,) = await page_request.ask(payee_directory.match_payees, [text])
+    error = f"{text} {match.fault}." if match.fault and not match.payees else ""
+    return await _render_payees_page(
+        page_request, text=text, found=match.payees, faults=[error] if error else []
+    )
+
+
+async def add_payee(page_request: PageRequest) -> web.StreamResponse:
+    """Add the payee entered in the form."""
+    form = await read_submit_form(page_request)
+    values = {name: form.get(name, "") for name in FIELDS}
+    result = await _store_payees(page_request, [values], form)
+    errors = [f"{_LABELS[error.field]}: {error.sentence}." for error in result.wrong]
+    return await _render_payees_page(
+        page_request, typed=values if errors else {}, faults=errors, done=result
+    )
+
+
+async def import_payee_file(page_request: PageRequest) -> web.StreamResponse:
+    """Import the payees from an uploaded file. If any row is invalid, import none."""
+    form = await read_submit_form(page_request)
+    file = (await page_request.request.post()).get("file")
+    content = file.file.read() if isinstance(file, web.FileField) else b""
+    payees = parse_payees(content, form.get("encoding", ""))
+    errors = [str(error) for error in payees.faults]
+    result = AddPayeesResult()
+    if not errors and payees.lines:
+        result = await _store_payees(page_request, [line.texts for line in payees.lines], form)
+        lines = payees.lines
+        errors = [
+            str(
+                payees.fault(
+                    lines[invalid_payee.place].line, invalid_payee.field, invalid_payee.sentence
+                )
+            )
+            for invalid_payee in result.wrong
+        ]
+    elif not errors:
+        errors = ["the file has no payees below the header row"]
+    return await _render_payees_page(
+        page_request, faults=errors, done=result, warnings=payees.warnings
+    )
+
+
+async def remove_payee(page_request: PageRequest) -> web.StreamResponse:
+    """Remove a payee from the directory. Past payments still show the payee's name."""
+    form = await read_submit_form(page_request)
+    payee_id = form.get("id", "")
+    if len(payee_id) != 32 or not set(payee_id) <= set("0123456789abcdef"):
+        raise Refused(RejectReason.BAD_REQUEST, "The payee ID is invalid.")
+    await payee_directory.remove_payee(
+        page_request.pages.books,
+        page_request.viewer,
+        bytes.fromhex(payee_id),
+        page_request.now_ms,
+        gateway_scope=page_request.identity.gateway,
+    )
+    return await _render_payees_page(page_request, removed=True)
+
+
+_LABELS: Final = {
+    "name": "Name",
+    "account": "Account",
+    "iban": "IBAN",
+    "bic": "BIC",
+    "bank": "BIC",
+    "number": "Account number",
+}
+
+
+async def _store_payees(
+    page_request: PageRequest, entries: Sequence[Mapping[str, str]], form: dict[str, str]
+) -> AddPayeesResult:
+    books, viewer = page_request.pages.books, page_request.viewer
+    return await payee_directory.add_payees(
+        books,
+        viewer,
+        entries,
+        page_request.now_ms,
+        replace="replace" in form,
+        gateway_scope=page_request.identity.gateway,
+    )
+
+
+async def _render_payees_page(
+    page_request: PageRequest,
+    *,
+    text: str = "",
+    found: Sequence[DirectoryPayee] | None = None,
+    typed: dict[str, str] | None = None,
+    faults: Sequence[str] = (),
+    done: AddPayeesResult | None = None,
+    removed: bool = False,
+    warnings: Sequence[str] = (),
+) -> web.Response:
+    """Render the payees page, with either the directory listing or search results.
+
+    If `found` is given, it contains the results of the search for `text`.
+    """
+    ended, before = page_request.field("ended") == "yes", page_request.field("before")
+    has_more = False
+    if found is None:
+        cursor = bytes.fromhex(before) if re.fullmatch("[0-9a-fA-F]{32}", before) else None
+        found = await page_request.ask(
+            payee_directory.list_payees, cursor, PAGE_SIZE + 1, ended=ended
+        )
+        has_more, found = len(found) > PAGE_SIZE, found[:PAGE_SIZE]
+    lacks_scope = not page_request.identity.gateway and await page_request.ask(
+        payee_directory.has_gateway
+    )
+    return page_request.page(
+        "payees.html",
+        status=400 if faults else 200,
+        text=text,
+        payees=found,
+        next=found[-1].entry.id.hex() if has_more else "",
+        ended=ended,
+        typed=dict.fromkeys(FIELDS, "") | (typed or {}),
+        faults=faults[:ERRORS_SHOWN_MAX],
+        faults_more=max(0, len(faults) - ERRORS_SHOWN_MAX),
+        done=done,
+        removed=removed,
+        warnings=warnings,
+        may_change=bool(page_request.identity.token) and not lacks_scope,
+    )

@@ -1,0 +1,295 @@
+"""Reads and updates a bank's payee directory, checked against the ledger.
+
+Only existing accounts can be added, and each is shown with its bank. The caller's token determines
+the directory: bank staff use their own bank's, and customers and supervisors have none. Storage is
+in the `personal_data` package. The API and web handlers check the scopes that a change requires.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from sqlalchemy import Connection, column, select, table
+
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.wire.errors import Refused, require_present
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.view_models import Party
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.name_lookup import parties_by_account
+from tallystick.services.books.queries.payee_names import attach_payee_names
+from tallystick.services.personal_data import payee_directory as payees
+from tallystick.services.personal_data.authors import conceal_principal
+from tallystick.services.personal_data.payee_directory import AddPayeesResult, Entry, PayeeConflict
+from tallystick.services.personal_data.payee_entry import Payee, build_payee, parse_payee_query
+from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.personal_data.vault import Vault
+
+MATCHES_MAX: Final = 5
+"""Maximum number of candidates returned when a text matches several payees."""
+
+_GATEWAY: Final = table("iso_gateway", column("bank"))
+"""The bank whose ISO 20022 gateway uses this store. The gateway owns the table."""
+
+
+@dataclass(frozen=True, slots=True)
+class DirectoryPayee:
+    """A directory entry, with the ledger account and bank that it points to."""
+
+    entry: Entry
+    party: Party
+
+
+@dataclass(frozen=True, slots=True)
+class PayeeMatches:
+    """The payees that match a search text."""
+
+    payees: tuple[DirectoryPayee, ...]
+    """One payee per matching account, at most `MATCHES_MAX`."""
+    fault: str
+    """Describes the problem if the text itself is malformed. Empty otherwise."""
+
+
+def require_directory_bank(viewer: Viewer) -> int:
+    """Return the bank whose directory the viewer uses. Raises `Refused(FORBIDDEN)` if there is
+    none.
+    """
+    if viewer.everything or viewer.bank is None:
+        raise Refused(
+            RejectReason.FORBIDDEN, "The payee directory is available only to the bank's own staff."
+        )
+    return viewer.bank
+
+
+def has_gateway(snapshot: ReadSnapshot, viewer: Viewer) -> bool:
+    """Return whether the caller's bank has an ISO 20022 gateway that looks up payee accounts in the
+    bank's directory.
+    """
+    return _has_gateway(snapshot.connection, require_directory_bank(viewer))
+
+
+def _has_gateway(connection: Connection, bank: int) -> bool:
+    return connection.execute(select(_GATEWAY).where(_GATEWAY.c.bank == bank)).first() is not None
+
+
+def _check_gateway_scope(connection: Connection, bank: int, gateway_scope: bool) -> None:
+    """Reject a change to the payee directory if the bank's ISO 20022 gateway relies on the
+    directory and the caller's token lacks the `gateway` scope.
+
+    The gateway pays without a review of the payee, so a change can redirect the bank's money.
+    """
+    if not gateway_scope and _has_gateway(connection, bank):
+        raise Refused(
+            RejectReason.FORBIDDEN,
+            "Your bank's ISO 20022 gateway pays the accounts in this directory. Changing it requires"
+            " the scope gateway, in addition to submit and read:own.",
+        )
+
+
+def require_vault(books: Books | ReadSnapshot) -> Vault:
+    return require_present(
+        books.vault, "the payee directory requires a vault, but none is configured"
+    )
+
+
+def list_payees(
+    snapshot: ReadSnapshot, viewer: Viewer, before: bytes | None, limit: int, *, ended: bool
+) -> list[DirectoryPayee]:
+    """Return one page of the payee directory of the viewer's bank."""
+    bank, vault = require_directory_bank(viewer), require_vault(snapshot)
+    entries = payees.list_entries(
+        snapshot.connection, vault, bank, before=before, limit=limit, ended=ended
+    )
+    return _attach_parties(snapshot, entries)
+
+
+def match_payees(
+    snapshot: ReadSnapshot, viewer: Viewer, texts: Sequence[str]
+) -> list[PayeeMatches]:
+    """Return the matching payees for each text. The user must choose if a text matches several."""
+    queries = [parse_payee_query(text) for text in texts]
+    marks = {mark for query in queries for mark in query.marks}
+    entries_by_mark = payees.find_entries(
+        snapshot.connection, require_vault(snapshot), require_directory_bank(viewer), marks
+    )
+    entries = {entry.id: entry for matches in entries_by_mark.values() for entry in matches}
+    payees_by_id = {
+        payee.entry.id: payee for payee in _attach_parties(snapshot, list(entries.values()))
+    }
+    return [
+        PayeeMatches(
+            _select_candidates(
+                [
+                    payees_by_id[entry.id]
+                    for mark in query.marks
+                    for entry in entries_by_mark.get(mark, ())
+                ]
+            ),
+            query.fault,
+        )
+        for query in queries
+    ]
+
+
+def _select_candidates(matches: Sequence[DirectoryPayee]) -> tuple[DirectoryPayee, ...]:
+    """Return one payee per account, limited to `MATCHES_MAX`."""
+    return tuple({payee.party.account: payee for payee in reversed(matches)}.values())[:MATCHES_MAX]
+
+
+def resolve_payee(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> Party:
+    """Resolve an account id, or a name, IBAN or number in the bank's directory, to exactly one
+    payee.
+
+    Raises `Refused(BAD_FIELD)` if the text matches no payee or several.
+    """
+    has_directory = viewer.bank is not None and not viewer.everything
+    try:
+        account = parse_account(text)
+    except Refused:
+        if not has_directory:
+            raise
+        (matches,) = match_payees(snapshot, viewer, [text])
+        if len(matches.payees) == 1:
+            return replace(matches.payees[0].party, name=matches.payees[0].entry.payee.name)
+        if matches.payees:
+            message = (
+                f"{text!r} matches several payees in your directory. Enter the account id or "
+                "the IBAN instead."
+            )
+            raise Refused(RejectReason.BAD_FIELD, message) from None
+        problem = (
+            matches.fault
+            or "is neither an account id (40 hex digits) nor a payee in your directory"
+        )
+        raise Refused(RejectReason.BAD_FIELD, f"{text!r} {problem}.") from None
+    party = parties_by_account(snapshot, [account]).get(account, Party(account, None, ""))
+    return attach_payee_names(snapshot, viewer, {0: party})[0]
+
+
+async def add_payees(
+    books: Books,
+    viewer: Viewer,
+    submitted: Sequence[Mapping[str, str]],
+    now_ms: int,
+    *,
+    replace: bool = False,
+    check: bool = False,
+    gateway_scope: bool = False,
+) -> AddPayeesResult:
+    """Validate payees and add them to the directory of the viewer's bank.
+
+    Each item has the keys `name`, `account`, `iban`, `bic` and `number`. If any item is invalid,
+    none is added.
+    """
+    bank, vault = require_directory_bank(viewer), require_vault(books)
+    parsed, conflicts = _parse_payees(submitted)
+    existing_accounts, root_accounts = await books.ask(
+        _find_existing_accounts, {payee.account for _, payee in parsed}
+    )
+    for index, payee in parsed:
+        if payee.account not in existing_accounts:
+            conflicts.append(
+                PayeeConflict(
+                    index,
+                    "account",
+                    "the account was not found on the ledger; if it was just opened, try "
+                    "again shortly",
+                )
+            )
+        elif payee.is_bank and payee.account not in root_accounts:
+            message = (
+                "a payee with only a BIC must use a bank's root account; add the payee's IBAN or "
+                "account number"
+            )
+            conflicts.append(PayeeConflict(index, "bic", message))
+    if conflicts:
+        return AddPayeesResult(
+            wrong=tuple(sorted(conflicts, key=lambda conflict: conflict.place))[
+                : payees.CONFLICTS_MAX
+            ]
+        )
+
+    def store_payees(connection: Connection) -> AddPayeesResult:
+        _check_gateway_scope(connection, bank, gateway_scope)
+        new_payees = [payee for _, payee in parsed]
+        author = conceal_principal(vault, viewer.name)
+        return payees.add_payees(
+            connection,
+            vault,
+            bank,
+            new_payees,
+            root_accounts,
+            author,
+            now_ms,
+            replace=replace,
+            check=check,
+        )
+
+    return await books.database.write_durably(store_payees)
+
+
+async def remove_payee(
+    books: Books, viewer: Viewer, id_: bytes, now_ms: int, *, gateway_scope: bool = False
+) -> None:
+    """Deactivate an entry in the payee directory of the viewer's bank."""
+    bank = require_directory_bank(viewer)
+
+    def end_entry(connection: Connection) -> None:
+        _check_gateway_scope(connection, bank, gateway_scope)
+        author = conceal_principal(require_vault(books), viewer.name)
+        payees.remove_payee(connection, bank, id_, author, now_ms)
+
+    await books.database.write_durably(end_entry)
+
+
+def _parse_payees(
+    submitted: Sequence[Mapping[str, str]],
+) -> tuple[list[tuple[int, Payee]], list[PayeeConflict]]:
+    """Parse the submitted payees. Return the valid ones with their indexes, and the errors for the
+    rest.
+    """
+    parsed: list[tuple[int, Payee]] = []
+    conflicts: list[PayeeConflict] = []
+    for index, fields in enumerate(submitted):
+        try:
+            account = parse_account(fields["account"])
+        except Refused as refusal:
+            conflicts.append(PayeeConflict(index, "account", refusal.detail))
+            continue
+        identifiers = {field: fields.get(field, "") for field in ("iban", "bic", "number")}
+        try:
+            parsed.append((index, build_payee(fields["name"], account, **identifiers)))
+        except Refused as refusal:
+            field, message = refusal.facts["field"], refusal.facts["sentence"]
+            conflicts.append(PayeeConflict(index, str(field), str(message)))
+    return parsed, conflicts
+
+
+def _find_existing_accounts(
+    snapshot: ReadSnapshot, account_ids: Collection[bytes]
+) -> tuple[set[bytes], set[bytes]]:
+    """Return the accounts that exist, and the subset that are banks' root accounts.
+
+    A bank's root account receives payments on behalf of all its customers.
+    """
+    accounts = snapshot.tables.accounts.c
+    rows = [
+        row
+        for batch in batched(account_ids)
+        for row in snapshot.connection.execute(
+            select(accounts.account, accounts.serial).where(
+                accounts.account.in_(batch), accounts.participant.is_not(None)
+            )
+        )
+    ]
+    return {row.account for row in rows}, {row.account for row in rows if row.serial == 0}
+
+
+def _attach_parties(snapshot: ReadSnapshot, entries: Sequence[Entry]) -> list[DirectoryPayee]:
+    parties = parties_by_account(snapshot, {entry.payee.account for entry in entries})
+    placeholders = {entry.payee.account: Party(entry.payee.account, None, "") for entry in entries}
+    return [
+        DirectoryPayee(entry, (placeholders | dict(parties))[entry.payee.account])
+        for entry in entries
+    ]

@@ -1,0 +1,309 @@
+"""Exports and erases the personal data in payment references, notes and webhooks. Also rebuilds
+their search index when its secret is rotated.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, Final
+
+from sqlalchemy import ColumnElement, Connection, Row, Table, delete, select, tuple_, update
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.services.books.database.shard import load_shard
+from tallystick.services.books.database.store import notes, payment_references
+from tallystick.services.books.database.store.encryption import (
+    REFERENCE_PURPOSE,
+    WEBHOOK_PURPOSE,
+    decode_people,
+    encode_people,
+    note_purpose,
+    reference_purpose,
+)
+from tallystick.services.books.database.store.payment_references import (
+    PaymentKey,
+    batch_payment_keys,
+)
+from tallystick.services.books.database.store.tables import DELIVERIES, NOTES, REFERENCES, WEBHOOKS
+from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
+from tallystick.services.books.index.projection.decoded_transactions import SEIZE
+from tallystick.services.books.webhooks import subscriptions
+from tallystick.services.personal_data import person_keys
+from tallystick.services.personal_data.identifiers import account_mark, fold_text
+from tallystick.services.personal_data.record_kinds import (
+    SAMPLE_SIZE,
+    After,
+    DataSubject,
+    Record,
+    RecordKind,
+    Separation,
+)
+from tallystick.services.personal_data.vault import Vault
+
+TOKEN_BATCH_ROWS: Final = 1_000
+"""Number of rows per batch when search tokens are rebuilt."""
+
+
+def _export_references(
+    connection: Connection, vault: Vault, subject: DataSubject
+) -> Iterator[Record]:
+    for row in _iter_reference_rows(connection, subject):
+        for (account, id_), text in payment_references.read(vault, [row]).items():
+            yield Record(
+                row.noted_ms,
+                {"payment": f"{account.hex()} {id_.hex()}", "reference": text},
+            )
+
+
+def _erase_references(connection: Connection, subject: DataSubject) -> int:
+    payment_keys = [(row.account, row.id) for row in _iter_reference_rows(connection, subject)]
+    for batch in batch_payment_keys(payment_keys):
+        connection.execute(
+            delete(REFERENCES).where(payment_references.payment_keys_condition(batch))
+        )
+    return len(payment_keys)
+
+
+def _iter_reference_rows(connection: Connection, subject: DataSubject) -> Iterator[Row[Any]]:
+    """Yield the references of payments that the person sent or received, since either may name
+    them.
+    """
+    sent_condition = _subject_condition(REFERENCES, subject)
+    seen: set[PaymentKey] = set()
+    for condition in (
+        sent_condition,
+        *map(
+            payment_references.payment_keys_condition,
+            batch_payment_keys(find_received_payments(connection, subject.accounts)),
+        ),
+    ):
+        for row in connection.execute(
+            select(REFERENCES).where(condition).order_by(REFERENCES.c.noted_ms)
+        ).all():
+            if (row.account, row.id) not in seen:
+                seen.add((row.account, row.id))
+                yield row
+
+
+def find_received_payments(connection: Connection, accounts: Sequence[bytes]) -> list[PaymentKey]:
+    """Return the (payer, id) of every payment that these accounts received."""
+    generation_query = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
+    generation = connection.execute(generation_query).scalar()
+    if generation is None or not accounts:
+        return []
+    tables = define_generation_tables(generation)
+    payments, entries, account_table = tables.payments.c, tables.entries.c, tables.accounts
+    payer = account_table.alias("payer")
+    rows = connection.execute(
+        select(payer.c.account, payments.id)
+        .select_from(account_table)
+        .join(tables.entries, entries.account == account_table.c.number)
+        .join(tables.payments, payments.position == entries.position)
+        .join(payer, payer.c.number == payments.payer)
+        .where(account_table.c.account.in_(accounts), entries.side % 2 == 1, payments.kind != SEIZE)
+    )
+    payment_keys = [(account, id_) for account, id_ in rows]
+    if load_shard(connection, generation) is not None:  # another shard's account has no entries
+        cross_shard_rows = connection.execute(
+            select(payer.c.account, payments.id)
+            .select_from(account_table)
+            .join(tables.entries, entries.other == account_table.c.number)
+            .join(tables.payments, payments.position == entries.position)
+            .join(payer, payer.c.number == payments.payer)
+            .where(account_table.c.account.in_(accounts), payments.payee == account_table.c.number)
+            .where(payments.status == int(Status.SETTLED), payments.kind != SEIZE)
+        )
+        payment_keys += [(account, id_) for account, id_ in cross_shard_rows]
+    return payment_keys
+
+
+def _rebuild_reference_tokens(
+    connection: Connection, vault: Vault, after: After | None
+) -> After | None:
+    keys = REFERENCES.c.account, REFERENCES.c.id
+    rows = _read_next_batch(connection, REFERENCES, keys, after)
+    for (account, id_), text in payment_references.read(vault, rows).items():
+        token = vault.search_tokens(fold_text(text), REFERENCE_PURPOSE)[0]
+        connection.execute(
+            update(REFERENCES)
+            .where(REFERENCES.c.account == account, REFERENCES.c.id == id_)
+            .values(token=token)
+        )
+    return (rows[-1].account, rows[-1].id) if rows else None
+
+
+def _export_notes(connection: Connection, vault: Vault, subject: DataSubject) -> Iterator[Record]:
+    rows = connection.execute(
+        select(NOTES).where(NOTES.c.account.in_(subject.accounts)).order_by(NOTES.c.number)
+    ).all()
+    for note in notes.read(vault, rows):
+        yield Record(note.written_ms, {"note": note.text, "author": note.author})
+
+
+def _erase_notes(connection: Connection, subject: DataSubject) -> int:
+    return connection.execute(delete(NOTES).where(_subject_condition(NOTES, subject))).rowcount
+
+
+def _find_webhook_rows(connection: Connection, subject: DataSubject) -> Sequence[Row[Any]]:
+    """Return the webhooks that a person created, and those that subscribe to one of that person's
+    accounts alone.
+
+    The table is small, so it is scanned in full.
+    """
+    rows = connection.execute(select(WEBHOOKS).order_by(WEBHOOKS.c.number)).all()
+    ids = set(subject.ids)
+    return [
+        row
+        for row in rows
+        if row.account in subject.accounts or ids.intersection(decode_people(row.people))
+    ]
+
+
+def _export_webhooks(connection: Connection, _: Vault, subject: DataSubject) -> Iterable[Record]:
+    for row in _find_webhook_rows(connection, subject):
+        yield Record(row.made_ms, {"address": row.url})
+
+
+def _erase_webhooks(connection: Connection, subject: DataSubject) -> int:
+    numbers = [row.number for row in _find_webhook_rows(connection, subject)]
+    connection.execute(delete(DELIVERIES).where(DELIVERIES.c.webhook.in_(numbers)))
+    return connection.execute(delete(WEBHOOKS).where(WEBHOOKS.c.number.in_(numbers))).rowcount
+
+
+def _rebuild_webhook_tokens(
+    connection: Connection, vault: Vault, after: After | None
+) -> After | None:
+    rows = _read_next_batch(connection, WEBHOOKS, (WEBHOOKS.c.number,), after)
+    for webhook in subscriptions.read(vault, rows):
+        token = vault.search_tokens(
+            subscriptions.serialize_viewer(webhook.viewer), WEBHOOK_PURPOSE
+        )[0]
+        connection.execute(
+            update(WEBHOOKS).where(WEBHOOKS.c.number == webhook.number).values(maker=token)
+        )
+    return (rows[-1].number,) if rows else None
+
+
+def _read_next_batch(
+    connection: Connection, table: Table, keys: Sequence[ColumnElement[Any]], after: After | None
+) -> Sequence[Row[Any]]:
+    """Return the next batch of a table's rows, in primary key order."""
+    query = select(table).order_by(*keys).limit(TOKEN_BATCH_ROWS)
+    if after is not None:
+        query = query.where(tuple_(*keys) > tuple_(*after))
+    return connection.execute(query).all()
+
+
+def _subject_condition(table: Table, subject: DataSubject) -> ColumnElement[bool]:
+    """Return a SQL condition that selects the rows concerning a person's accounts.
+
+    If the person's identifiers are lost, it matches by person id, which requires a full scan.
+    """
+    if subject.marks:
+        return table.c.account.in_(subject.accounts)
+    return table.c.people.in_(subject.ids)
+
+
+def _count_shared_references(
+    connection: Connection, _: Vault, subject: DataSubject, held_subject: DataSubject
+) -> int:
+    subject_keys = {(row.account, row.id) for row in _iter_reference_rows(connection, subject)}
+    if not subject_keys:
+        return 0
+    payers = set(held_subject.accounts)
+    received = {
+        received_key
+        for batch in person_keys.batched(payers)
+        for received_key in find_received_payments(connection, batch)
+    }
+    return sum(payment_key[0] in payers or payment_key in received for payment_key in subject_keys)
+
+
+def _count_shared_webhooks(
+    connection: Connection, _: Vault, subject: DataSubject, held_subject: DataSubject
+) -> int:
+    subject_numbers = {row.number for row in _find_webhook_rows(connection, subject)}
+    return sum(
+        row.number in subject_numbers for row in _find_webhook_rows(connection, held_subject)
+    )
+
+
+def _reassign_references(connection: Connection, vault: Vault, separation: Separation) -> None:
+    _reassign_rows(connection, vault, separation, REFERENCES, reference_purpose)
+
+
+def _reassign_notes(connection: Connection, vault: Vault, separation: Separation) -> None:
+    _reassign_rows(connection, vault, separation, NOTES, note_purpose)
+
+
+def _reassign_rows(
+    connection: Connection,
+    vault: Vault,
+    separation: Separation,
+    table: Table,
+    get_purpose: Callable[[bytes, bytes], str],
+) -> None:
+    for account in DataSubject((), tuple(separation.owners)).accounts:
+        owner = separation.owners[account_mark(account)]
+        misplaced = select(table).where(table.c.account == account, table.c.people != owner)
+        for row in connection.execute(misplaced).all():
+            purpose = get_purpose(account, row.id)
+            if (data := vault.open(decode_people(row.people), row.sealed, purpose)) is not None:
+                key = [column == row._mapping[column] for column in table.primary_key]
+                sealed = vault.seal([owner], data, purpose)
+                connection.execute(
+                    update(table).where(*key).values(people=encode_people([owner]), sealed=sealed)
+                )
+
+
+def _reassign_webhooks(connection: Connection, vault: Vault, separation: Separation) -> None:
+    rows = _find_webhook_rows(connection, DataSubject(tuple(separation.ids), ()))
+    for webhook in subscriptions.read(vault, rows):
+        viewer = subscriptions.serialize_viewer(webhook.viewer)
+        columns = subscriptions.encrypt_webhook_columns(vault, viewer, webhook.secrets)
+        connection.execute(
+            update(WEBHOOKS).where(WEBHOOKS.c.number == webhook.number).values(columns)
+        )
+
+
+def _has_stale_reference_tokens(connection: Connection, vault: Vault) -> bool:
+    keys = REFERENCES.c.account, REFERENCES.c.id
+    for order in (keys, [key.desc() for key in keys]):
+        rows = connection.execute(select(REFERENCES).order_by(*order).limit(SAMPLE_SIZE)).all()
+        tokens = {(row.account, row.id): row.token for row in rows}
+        for payment_key, text in payment_references.read(vault, rows).items():
+            if tokens[payment_key] not in vault.search_tokens(fold_text(text), REFERENCE_PURPOSE):
+                return True
+    return False
+
+
+def _has_stale_webhook_tokens(connection: Connection, vault: Vault) -> bool:
+    rows = connection.execute(select(WEBHOOKS)).all()
+    creator_tokens = {row.number: row.maker for row in rows}
+    return any(
+        creator_tokens[webhook.number]
+        not in vault.search_tokens(subscriptions.serialize_viewer(webhook.viewer), WEBHOOK_PURPOSE)
+        for webhook in subscriptions.read(vault, rows)
+    )
+
+
+KINDS: Final = (
+    RecordKind(
+        "references",
+        _export_references,
+        _erase_references,
+        _rebuild_reference_tokens,
+        shared=_count_shared_references,
+        reassign=_reassign_references,
+        is_stale=_has_stale_reference_tokens,
+    ),
+    RecordKind("notes", _export_notes, _erase_notes, reassign=_reassign_notes),
+    RecordKind(
+        "webhooks",
+        _export_webhooks,
+        _erase_webhooks,
+        _rebuild_webhook_tokens,
+        shared=_count_shared_webhooks,
+        reassign=_reassign_webhooks,
+        is_stale=_has_stale_webhook_tokens,
+    ),
+)
+"""The kinds of personal records that the books service stores."""

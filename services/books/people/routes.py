@@ -1,0 +1,279 @@
+"""Schemas, routes and handlers for a bank's payee directory. Names are sent in request bodies,
+because URLs end up in logs.
+"""
+
+import re
+from typing import Annotated, Final
+
+from aiohttp import web
+from pydantic import BaseModel, Field, StringConstraints
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.server.auth.tokens import Scope
+from tallystick.server.http.middleware import PRINCIPAL, Handler
+from tallystick.server.http.route import Route
+from tallystick.server.http.schemas import Hex
+from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
+from tallystick.services.books.api.request_bodies import parse_json_body
+from tallystick.services.books.api.schemas import Model, Party
+from tallystick.services.books.people import payee_directory
+from tallystick.services.books.people.payee_directory import DirectoryPayee
+from tallystick.services.books.people.user_data_routes import Removed
+from tallystick.services.personal_data.payee_directory import LISTED_MAX, PAYEES_PER_REQUEST_MAX
+from tallystick.services.personal_data.payee_entry import TEXT_MAX
+
+InputText = Annotated[str, StringConstraints(max_length=TEXT_MAX)]
+
+
+class NewPayee(Model):
+    """A payee to add to the directory, as entered by a user."""
+
+    name: InputText
+    account: InputText
+    """The payee's ledger account id, as 40 hex digits."""
+    iban: InputText = ""
+    bic: InputText = ""
+    """The BIC of the payee's bank, or a clearing system id such as `USABA/021000021`. Without an
+    IBAN or number, the payee is that bank itself.
+    """
+    number: InputText = ""
+    """The payee's account number at that bank, if the account has no IBAN."""
+
+
+class NewPayees(Model):
+    payees: Annotated[list[NewPayee], Field(min_length=1, max_length=PAYEES_PER_REQUEST_MAX)]
+    replace: bool = False
+    """Replace existing entries with the same IBAN or number, or with the same name if the payee has
+    neither.
+    """
+    check: bool = False
+    """Dry run: report the result without changing anything."""
+
+
+class WrongPayee(Model):
+    """The reason why a payee cannot be added."""
+
+    place: int
+    """Zero-based index of the payee in the request."""
+    field: str
+    sentence: str
+
+
+class AddedPayees(Model):
+    """The result of adding payees. If any payee is invalid, the field `wrong` lists it and the
+    directory is unchanged."""
+
+    added: int
+    known: int
+    """The number of payees that were already in the directory."""
+    replaced: int
+    wrong: list[WrongPayee]
+
+
+class Payee(Model):
+    """An entry in the payee directory, including who added it."""
+
+    id: Hex
+    name: str
+    party: Party
+    iban: str
+    bic: str
+    number: str
+    author: str
+    added_ms: int
+    ended_by: str | None
+    ended_ms: int | None
+    """When the entry was replaced or removed; null while it is active."""
+
+
+class Payees(Model):
+    payees: list[Payee]
+    next: Hex | None
+    """Pass this as `older_than` to get the next page; null on the last page."""
+
+
+class WantedPayees(Model):
+    texts: Annotated[list[InputText], Field(min_length=1, max_length=1_000)]
+    """Names, IBANs, or a bank and account number such as `DEUTDEFF 1234567`."""
+
+
+class MeantPayees(Model):
+    """The payees that match one search text. If several payees match, the user must choose one."""
+
+    payees: list[Payee]
+    fault: str
+    """Why the search text is invalid, such as wrong IBAN check digits."""
+
+
+class FoundPayees(Model):
+    found: list[MeantPayees]
+    """One result per search text, in request order."""
+
+
+_READ_SCOPES: Final = frozenset({Scope.READ_OWN})
+_REFUSALS: Final = (
+    RejectReason.BAD_REQUEST,
+    RejectReason.BAD_FIELD,
+    RejectReason.NOT_FOUND,
+    RejectReason.NOT_READY,
+)
+
+PAYEES_ROUTES: Final = (
+    Route(
+        "payees",
+        "GET",
+        "/v1/payees",
+        _READ_SCOPES,
+        "List your bank's payee directory, newest first.",
+        Payees,
+        query=(
+            ("older_than", "Cursor: the value of `next` on the previous page."),
+            ("ended", "`true` to include replaced and removed entries."),
+        ),
+        refusals=_REFUSALS,
+    ),
+    Route(
+        "find_payees",
+        "POST",
+        "/v1/payees/find",
+        _READ_SCOPES,
+        "Look up payees in your bank's directory by name, IBAN or account number.",
+        FoundPayees,
+        request=WantedPayees,
+        refusals=_REFUSALS,
+    ),
+    Route(
+        "add_payees",
+        "POST",
+        "/v1/payees",
+        _READ_SCOPES,
+        "Add payees to your bank's directory atomically. The token must also have the scope "
+        "`submit`. If your bank runs an ISO 20022 gateway, the token needs the scope `gateway` as "
+        "well.",
+        AddedPayees,
+        request=NewPayees,
+        refusals=_REFUSALS,
+    ),
+    Route(
+        "remove_payee",
+        "DELETE",
+        "/v1/payees/{payee}",
+        _READ_SCOPES,
+        "Remove a payee from your bank's directory. The token must also have the scope `submit`. "
+        "If your bank runs an ISO 20022 gateway, the token needs the scope `gateway` as well.",
+        Removed,
+        refusals=_REFUSALS,
+    ),
+)
+
+
+WRITE_SCOPES: Final = frozenset({Scope.SUBMIT, Scope.READ_OWN})
+"""Scopes that are all required to change a directory. The caller must be allowed to pay for the
+bank and to see its payments.
+"""
+_PAYEE_ID: Final = re.compile("[0-9a-fA-F]{32}")
+
+
+async def list_payees(request: web.Request) -> web.Response:
+    """Return one page of the bank's payee directory."""
+    cursor, ended = request.query.get("older_than"), request.query.get("ended", "false")
+    if ended not in ("true", "false"):
+        raise Refused(RejectReason.BAD_REQUEST, "The parameter `ended` must be true or false.")
+    older_than = None if cursor is None else _parse_payee_id(cursor)
+    viewer = get_viewer(request)
+    entries = await run_query(
+        request, payee_directory.list_payees, viewer, older_than, LISTED_MAX, ended=ended == "true"
+    )
+    next_cursor = entries[-1].entry.id.hex() if len(entries) == LISTED_MAX else None
+    return _json_response(
+        Payees(payees=[_serialize_payee(entry) for entry in entries], next=next_cursor)
+    )
+
+
+async def find_payees(request: web.Request) -> web.Response:
+    """Look up payees by name, IBAN or account number."""
+    texts = (await parse_json_body(request, WantedPayees)).texts
+    viewer = get_viewer(request)
+    results = [
+        MeantPayees(payees=[_serialize_payee(payee) for payee in match.payees], fault=match.fault)
+        for match in await run_query(request, payee_directory.match_payees, viewer, texts)
+    ]
+    return _json_response(FoundPayees(found=results))
+
+
+async def add_payees(request: web.Request) -> web.Response:
+    """Add payees to the bank's directory. If any is invalid, add none."""
+    _require_write_scopes(request)
+    body, parts = await parse_json_body(request, NewPayees), request.app[BOOKS]
+    new_payees = [payee.model_dump() for payee in body.payees]
+    result = await payee_directory.add_payees(
+        parts.books,
+        get_viewer(request),
+        new_payees,
+        parts.now_ms(),
+        replace=body.replace,
+        check=body.check,
+        gateway_scope=Scope.GATEWAY in request[PRINCIPAL].scopes,
+    )
+    errors = [
+        WrongPayee(place=error.place, field=error.field, sentence=error.sentence)
+        for error in result.wrong
+    ]
+    return _json_response(
+        AddedPayees(added=result.added, known=result.known, replaced=result.replaced, wrong=errors)
+    )
+
+
+async def remove_payee(request: web.Request) -> web.Response:
+    """Remove a payee from the bank's directory."""
+    _require_write_scopes(request)
+    parts, payee_id = request.app[BOOKS], _parse_payee_id(request.match_info["payee"])
+    viewer, has_gateway_scope = get_viewer(request), Scope.GATEWAY in request[PRINCIPAL].scopes
+    await payee_directory.remove_payee(
+        parts.books, viewer, payee_id, parts.now_ms(), gateway_scope=has_gateway_scope
+    )
+    return _json_response(Removed(removed=True))
+
+
+PAYEES_HANDLERS: Final[dict[str, Handler]] = {
+    "payees": list_payees,
+    "find_payees": find_payees,
+    "add_payees": add_payees,
+    "remove_payee": remove_payee,
+}
+
+
+def _require_write_scopes(request: web.Request) -> None:
+    if not request[PRINCIPAL].scopes >= WRITE_SCOPES:
+        raise Refused(
+            RejectReason.FORBIDDEN,
+            "Changing payees requires the scopes submit and read:own, because it affects "
+            "where payments go.",
+        )
+
+
+def _parse_payee_id(text: str) -> bytes:
+    if not _PAYEE_ID.fullmatch(text):
+        raise Refused(RejectReason.BAD_REQUEST, "A payee id must be 32 hex digits.")
+    return bytes.fromhex(text)
+
+
+def _serialize_payee(directory_payee: DirectoryPayee) -> Payee:
+    entry, payee, party = directory_payee.entry, directory_payee.entry.payee, directory_payee.party
+    return Payee(
+        id=entry.id.hex(),
+        name=payee.name,
+        party=Party(account=party.account.hex(), participant=party.participant, bank=party.bank),
+        iban=payee.iban,
+        bic=payee.bic,
+        number=payee.number,
+        author=entry.author,
+        added_ms=entry.added_ms,
+        ended_by=entry.ended_by,
+        ended_ms=entry.ended_ms,
+    )
+
+
+def _json_response(model: BaseModel) -> web.Response:
+    return web.Response(text=model.model_dump_json(), content_type="application/json")

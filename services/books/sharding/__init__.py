@@ -1,1 +1,0 @@
-"""Changes the banks of a shard, and fetches the blocks that the change needs."""

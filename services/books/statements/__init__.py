@@ -1,0 +1,1 @@
+"""Account statements, their exports and their proofs."""

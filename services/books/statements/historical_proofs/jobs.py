@@ -1,0 +1,135 @@
+"""A database-backed queue of historical proof jobs, which another process runs and can retry after
+a crash.
+"""
+
+from dataclasses import dataclass
+from typing import Any, Final
+
+from sqlalchemy import (
+    Column,
+    ColumnElement,
+    Connection,
+    LargeBinary,
+    Row,
+    String,
+    Table,
+    delete,
+    func,
+    insert,
+    select,
+    update,
+)
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.database.tables import PERMANENT_METADATA, Number
+
+OPEN_MAX: Final = 100
+"""Maximum number of pending jobs. A single replay completes all of them."""
+
+PROOF_JOBS: Final = Table(
+    "proof_wishes",
+    PERMANENT_METADATA,
+    Column("account", LargeBinary, primary_key=True),
+    Column("first", Number, primary_key=True, autoincrement=False),
+    Column("last", Number, primary_key=True, autoincrement=False),
+    Column("reached", Number, nullable=False),
+    Column("why", String(512)),
+)
+"""One job per account and block range (`first` to `last`).
+
+`reached` is the replay's progress, and the job is complete when it equals `last`. `why` is the
+error message of a failed job.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class ProofJob:
+    """A job to generate an account's proofs for a range of blocks."""
+
+    account: bytes
+    first: int
+    last: int
+    reached: int = 0
+    why: str = ""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the job is still pending: neither complete nor failed."""
+        return self.reached < self.last and not self.why
+
+
+def add_proof_job(connection: Connection, account: bytes, first: int, last: int) -> ProofJob:
+    """Queue a proof job, or return the existing job for the same account and range.
+
+    A failed job is returned with its error and deleted, so the next call retries it. Raises
+    `Refused(QUOTA_SPENT)` if too many jobs are pending.
+    """
+    existing = find_proof_job(connection, account, first, last)
+    if existing is not None and (existing.is_open or not existing.why):
+        return existing
+    if existing is not None:
+        connection.execute(delete(PROOF_JOBS).where(*_job_conditions(existing)))
+        return existing
+    pending_count_query = select(func.count()).where(
+        PROOF_JOBS.c.reached < PROOF_JOBS.c.last, PROOF_JOBS.c.why.is_(None)
+    )
+    if (connection.scalar(pending_count_query) or 0) >= OPEN_MAX:
+        raise Refused(
+            RejectReason.QUOTA_SPENT,
+            f"Proofs for {OPEN_MAX} statements are already being generated. Try again later.",
+        )
+    connection.execute(
+        insert(PROOF_JOBS).values(account=account, first=first, last=last, reached=0)
+    )
+    return ProofJob(account, first, last)
+
+
+def find_proof_job(
+    connection: Connection, account: bytes, first: int, last: int
+) -> ProofJob | None:
+    """Return the proof job for this account and block range, or None if there is none."""
+    row = connection.execute(
+        select(PROOF_JOBS).where(*_job_conditions(ProofJob(account, first, last)))
+    ).one_or_none()
+    return None if row is None else _job_from_row(row)
+
+
+def pending_proof_jobs(connection: Connection) -> list[ProofJob]:
+    """Return all pending proof jobs."""
+    rows = connection.execute(
+        select(PROOF_JOBS).where(
+            PROOF_JOBS.c.reached < PROOF_JOBS.c.last, PROOF_JOBS.c.why.is_(None)
+        )
+    )
+    return [_job_from_row(row) for row in rows]
+
+
+def record_job_progress(connection: Connection, jobs: list[ProofJob], height: int) -> None:
+    """Record the height that the replay has reached for these jobs."""
+    for job in jobs:
+        reached_height = min(height, job.last)
+        connection.execute(
+            update(PROOF_JOBS).where(*_job_conditions(job)).values(reached=reached_height)
+        )
+
+
+def fail_proof_jobs(connection: Connection, jobs: list[ProofJob], message: str) -> None:
+    """Mark these jobs as failed, with an error message."""
+    for job in jobs:
+        connection.execute(
+            update(PROOF_JOBS).where(*_job_conditions(job)).values(why=message[:512])
+        )
+
+
+def _job_conditions(job: ProofJob) -> tuple[ColumnElement[bool], ...]:
+    columns = PROOF_JOBS.c
+    return (
+        columns.account == job.account,
+        columns.first == job.first,
+        columns.last == job.last,
+    )
+
+
+def _job_from_row(row: Row[Any]) -> ProofJob:
+    return ProofJob(row.account, row.first, row.last, row.reached, row.why or "")

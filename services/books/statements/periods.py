@@ -1,0 +1,143 @@
+"""The period of a statement: business dates for each asset that has a calendar, and calendar days
+for the account's other assets.
+"""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Final
+from zoneinfo import ZoneInfo
+
+from tallystick.network.wire.date_periods import parse_period
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Line, Page, Totals
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.account_history import history
+from tallystick.services.books.queries.business_dates import (
+    BusinessPeriod,
+    find_assets_with_calendar,
+    get_business_period,
+)
+from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.index_ranges import list_held_assets
+from tallystick.services.books.queries.name_lookup import assets_by_number, lookup_account_number
+from tallystick.services.books.queries.periods import period_of
+from tallystick.services.books.queries.statements import fetch_statement_totals
+from tallystick.services.books.queries.turnover import Turnover, compute_turnover
+
+PAGES_MAX: Final = 20
+"""How many pages of history are read to fill one page of a statement."""
+
+
+@dataclass(frozen=True, slots=True)
+class StatementPeriod:
+    """The blocks that a statement covers. The heights span the periods of all its assets."""
+
+    first_height: int
+    last_height: int
+    has_ended: bool = True
+    by_asset: Mapping[str, BusinessPeriod] = field(default_factory=dict)
+    """The period of each asset, by code. Empty if none of them follows a calendar."""
+
+    def asset_heights(self, asset: str) -> tuple[int, int]:
+        """Return the first and last height of one asset's part of the statement.
+
+        Rejected payments in unknown assets follow the first asset, so that each is listed once.
+        """
+        period = self.by_asset.get(asset) or next(iter(self.by_asset.values()), self)
+        return period.first_height, period.last_height
+
+    def includes(self, line: Line) -> bool:
+        """Return whether an entry belongs in the statement."""
+        first, last = self.asset_heights(line.asset.code)
+        return first <= line.place.height <= last
+
+
+def resolve_statement_period(
+    snapshot: ReadSnapshot, account: bytes, text: str, zone: ZoneInfo, asset: str | None = None
+) -> StatementPeriod:
+    """Return the blocks of a year, month or day for one asset, or for all of the account's assets.
+
+    The caller checks that the viewer may read the account.
+    """
+    begin, end = parse_period(text)
+    by_asset = {}
+    if calendar_assets := find_assets_with_calendar(snapshot):
+        held_assets = assets_by_number(
+            snapshot, list_held_assets(snapshot, lookup_account_number(snapshot, account))
+        ).values()
+        codes = [held_asset.code for held_asset in held_assets] if asset is None else [asset]
+        if not calendar_assets.isdisjoint(codes):
+            by_asset = {
+                code: get_business_period(snapshot, code, begin, zone, end) for code in codes
+            }
+    periods = by_asset.values()
+    if not any(period.follows_calendar for period in periods):
+        days = period_of(snapshot, text, zone)
+        has_ended = days.end_ms <= snapshot.as_of.time_ms
+        return StatementPeriod(days.first_height, days.last_height, has_ended)
+    return StatementPeriod(
+        min(period.first_height for period in periods),
+        max(period.last_height for period in periods),
+        all(period.has_ended for period in periods),
+        by_asset,
+    )
+
+
+def fetch_period_totals(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    account: bytes,
+    period: StatementPeriod,
+    asset: str | None = None,
+) -> tuple[Totals, ...]:
+    """Return the account's totals over each asset's own period, sorted by asset code."""
+    if not period.by_asset:
+        return fetch_statement_totals(
+            snapshot, viewer, account, period.first_height, period.last_height, asset
+        )
+    return tuple(
+        totals
+        for code in sorted(period.by_asset)
+        for totals in fetch_statement_totals(
+            snapshot, viewer, account, *period.asset_heights(code), code
+        )
+    )
+
+
+def fetch_period_turnovers(
+    snapshot: ReadSnapshot, account: bytes, period: StatementPeriod, totals: Iterable[Totals]
+) -> dict[str, Turnover]:
+    """Return the payments that settled in each asset's own period, by asset code."""
+    number = lookup_account_number(snapshot, account)
+    return {
+        row.asset.code: compute_turnover(
+            snapshot, number, row, *period.asset_heights(row.asset.code)
+        )
+        for row in totals
+    }
+
+
+def fetch_period_lines(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    account: bytes,
+    period: StatementPeriod,
+    query: PaymentQuery,
+) -> Page[Line]:
+    """Return the next entries of a statement, oldest first. The page can exceed `query.limit`."""
+    start = Place(period.first_height, -1)
+    next_query: PaymentQuery | None = replace(
+        query,
+        after=start if query.after is None else max(start, query.after),
+        before=Place(period.last_height + 1, 0),
+        newest_first=False,
+    )
+    lines: list[Line] = []
+    for _ in range(PAGES_MAX if period.by_asset else 1):
+        if next_query is None or len(lines) >= query.limit:
+            break
+        page = history(snapshot, viewer, account, next_query)
+        lines += filter(period.includes, page.lines)
+        next_query = next_query.next(page)
+    return Page(tuple(lines), snapshot.as_of, None if next_query is None else next_query.after)

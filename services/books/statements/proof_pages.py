@@ -1,0 +1,107 @@
+"""Statements with proofs for past periods: the page that requests the proofs, and the download."""
+
+import asyncio
+from dataclasses import dataclass
+
+from aiohttp import hdrs, web
+
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.proofs.statement_file import statement_to_bytes
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.books.statements.historical_proofs.jobs import (
+    ProofJob,
+    add_proof_job,
+    find_proof_job,
+)
+from tallystick.services.books.statements.proof_routes import PROOF_LIMITER
+from tallystick.services.books.statements.proofs import (
+    build_proven_statement,
+    has_proofs,
+    resolve_proof_heights,
+)
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.books.web.sessions import CSRF_COOKIE
+
+
+@dataclass(frozen=True, slots=True)
+class ProofStatus:
+    """Progress of proof generation for a period."""
+
+    first: int
+    last: int
+    are_there: bool
+    wish: ProofJob | None
+
+
+async def show_proofs_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render the status of a period's proofs: ready, in progress or not yet requested."""
+    account, period = (
+        parse_account(page_request.request.match_info["account"]),
+        page_request.field("period"),
+    )
+    as_of, proofs = await page_request.ask(_load_proof_status, account, period, page_request)
+    path = f"/accounts/{account.hex()}/statement"
+    return page_request.page(
+        "proofs.html", as_of, proofs=proofs, account=account, path=path, text=period
+    )
+
+
+def _load_proof_status(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, period: str, page_request: PageRequest
+) -> tuple[AsOf, ProofStatus]:
+    require_readable_account(snapshot, viewer, account)
+    first_height, last_height = resolve_proof_heights(
+        snapshot, period, page_request.pages.zone.info, account
+    )
+    are_available = has_proofs(snapshot, viewer, account, first_height, last_height)
+    return snapshot.as_of, ProofStatus(
+        first_height,
+        last_height,
+        are_available,
+        find_proof_job(snapshot.connection, account, first_height, last_height),
+    )
+
+
+async def request_proofs(page_request: PageRequest) -> web.StreamResponse:
+    """Queue proof generation for the period, then redirect to the status page."""
+    account, period = (
+        parse_account(page_request.request.match_info["account"]),
+        page_request.field("period"),
+    )
+    form = await page_request.request.post()
+    if not page_request.pages.sessions.is_csrf_token_valid(
+        page_request.request.cookies.get(CSRF_COOKIE, ""), str(form.get("mark"))
+    ):
+        raise Refused(
+            RejectReason.FORBIDDEN, "This form has expired or did not come from this site."
+        )
+    _, proofs = await page_request.ask(_load_proof_status, account, period, page_request)
+    database = page_request.pages.books.database
+    job = await database.write_durably(add_proof_job, account, proofs.first, proofs.last)
+    if job.why:  # the user has seen the earlier failure, so retry
+        await database.write_durably(add_proof_job, account, proofs.first, proofs.last)
+    return web.Response(status=303, headers={hdrs.LOCATION: page_request.request.path_qs})
+
+
+async def download_proven_statement(page_request: PageRequest) -> web.StreamResponse:
+    """Send the statement with its proofs as a download."""
+    account, period = (
+        parse_account(page_request.request.match_info["account"]),
+        page_request.field("period"),
+    )
+    _, proofs = await page_request.ask(_load_proof_status, account, period, page_request)
+    with page_request.request.app[PROOF_LIMITER].reserve(page_request.viewer.name, 1):
+        statement = await build_proven_statement(
+            page_request.pages.books, page_request.viewer, account, proofs.first, proofs.last
+        )
+    disposition = f'attachment; filename="statement-{account.hex()[:12]}-{period}-proven.json"'
+    return web.Response(
+        body=await asyncio.to_thread(statement_to_bytes, statement),
+        content_type="application/json",
+        headers={hdrs.CONTENT_DISPOSITION: disposition},
+    )

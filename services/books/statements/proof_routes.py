@@ -1,0 +1,113 @@
+"""HTTP handlers for downloading statements with proofs and for enabling proofs on an account."""
+
+import asyncio
+from collections.abc import Mapping
+from zoneinfo import ZoneInfo
+
+from aiohttp import web
+
+from tallystick.network.proofs.statement_file import statement_to_bytes
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.server.http.parameters import parse_path_bytes
+from tallystick.server.ratelimit.quotas import ConcurrencyLimit
+from tallystick.services.books.api import bounds, schemas
+from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
+from tallystick.services.books.api.etag_responses import set_freshness_headers
+from tallystick.services.books.api.query_parameters import (
+    MIN_HEIGHT,
+    PERIOD_PARAMS,
+    read_query_params,
+    resolve_period_heights,
+)
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.books.index.account_proofs import enable_proofs
+from tallystick.services.books.queries.account_history import resolve_height
+from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.books.statements.historical_proofs.jobs import add_proof_job
+from tallystick.services.books.statements.periods import resolve_statement_period
+from tallystick.services.books.statements.proofs import (
+    build_proven_statement,
+    resolve_proof_heights,
+)
+
+
+def new_proof_limiter() -> ConcurrencyLimit:
+    """Create the concurrency limit for generating account statements that include cryptographic
+    proofs.
+    """
+    retry_advice = "Try again when one has finished."
+    limit = bounds.PROVEN_STATEMENTS_MAX
+    return ConcurrencyLimit(1, limit, "statements with proofs are in progress", retry_advice)
+
+
+PROOF_LIMITER: web.AppKey[ConcurrencyLimit] = web.AppKey("proving", ConcurrencyLimit)
+
+
+async def get_proven_statement(request: web.Request) -> web.Response:
+    """Return a statement that can be verified offline. Verification detects any omitted entry."""
+    deps, viewer = request.app[BOOKS], get_viewer(request)
+    account = parse_path_bytes(request, "account", 20)
+    query = read_query_params(request, PERIOD_PARAMS | {MIN_HEIGHT})
+
+    def resolve_period(snapshot: ReadSnapshot) -> tuple[int, int, AsOf]:
+        first_height, last_height = resolve_period_heights(snapshot, query, deps.zone)
+        if "period" in query:
+            require_readable_account(snapshot, viewer, account)
+            period = resolve_statement_period(snapshot, account, query["period"], deps.zone)
+            first_height, last_height = period.first_height, period.last_height
+            if last_height < first_height or last_height < snapshot.as_of.height:
+                first_height, last_height = resolve_proof_heights(
+                    snapshot, query["period"], deps.zone, account
+                )
+        return first_height, last_height, snapshot.as_of
+
+    first_height, last_height, as_of = await run_query(request, resolve_period)
+    with request.app[PROOF_LIMITER].reserve(viewer.name, 1):
+        statement = await build_proven_statement(
+            deps.books, viewer, account, first_height, last_height
+        )
+        body = await asyncio.to_thread(statement_to_bytes, statement)
+    response = web.Response(body=body, content_type="application/json")
+    set_freshness_headers(response, as_of)
+    return response
+
+
+def _resolve_past_heights(
+    snapshot: ReadSnapshot, account: bytes, query: Mapping[str, str], zone: ZoneInfo
+) -> tuple[int, int]:
+    """Return the first and last height of a past period. Raise `Refused` if it has not ended or
+    contains no block.
+    """
+    if "period" in query:
+        return resolve_proof_heights(snapshot, query["period"], zone, account)
+    first_height, last_height = resolve_period_heights(snapshot, query, zone)
+    if not 1 <= first_height <= resolve_height(snapshot, last_height):
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            "The period must contain at least one block, starting at height 1 or later.",
+        )
+    return first_height, last_height
+
+
+async def enable_account_proofs(request: web.Request) -> web.Response:
+    """Start storing state proofs for an account, so that its statements can be verified offline.
+
+    If the query specifies a past period, also queue proof generation for that period.
+    """
+    deps = request.app[BOOKS]
+    account = parse_path_bytes(request, "account", 20)
+    query = read_query_params(request, PERIOD_PARAMS | {MIN_HEIGHT})
+    await run_query(request, require_readable_account, get_viewer(request), account)
+    database = deps.books.database
+    progress = None
+    if PERIOD_PARAMS & query.keys():
+        heights = await run_query(request, _resolve_past_heights, account, query, deps.zone)
+        job = await database.write_durably(add_proof_job, account, *heights)
+        progress = schemas.ProofsMade.model_construct(
+            first_height=job.first, last_height=job.last, reached=job.reached, why=job.why
+        )
+    await database.write_durably(enable_proofs, account, deps.now_ms())
+    model = schemas.ProofsKept(account=account.hex(), kept=True, made=progress)
+    return web.Response(text=model.model_dump_json(), content_type="application/json")

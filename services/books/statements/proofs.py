@@ -1,0 +1,206 @@
+"""Builds verifiable account statements from stored account proofs and blocks.
+
+Verification of statements and collection of account proofs are in other modules.
+"""
+
+import zlib
+from collections.abc import Sequence
+from typing import Final
+from zoneinfo import ZoneInfo
+
+from sqlalchemy import select
+
+from tallystick.network.proofs.receipts import INTERIM_STATUSES, Cause, Receipt, Status
+from tallystick.network.proofs.state_records import ProvenRecord
+from tallystick.network.proofs.statement_file import ProvenStatement, build_statement
+from tallystick.network.proofs.statement_verifier import RECORD_INTERVAL_MS_MAX
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.database.cursor import Place, decode_position, last_position_in
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.view_models import Line
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.account_proofs import ACCOUNT_PROOFS, PROVEN_RECORD
+from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
+from tallystick.services.books.queries.account_history import history
+from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.books.queries.periods import get_block_time_ms, period_of
+from tallystick.services.books.statements.periods import resolve_statement_period
+
+PAYMENTS_MAX: Final = 10_000
+"""Maximum number of payments in one statement."""
+RECEIPT_BATCH: Final = 50
+"""Number of receipts built per read snapshot."""
+
+
+async def build_proven_statement(
+    books: Books, viewer: Viewer, account: bytes, first_height: int, last_height: int
+) -> ProvenStatement:
+    """Build a verifiable statement that covers at least blocks `first_height` to `last_height`.
+
+    It extends from the last stored proof before the range to the first one after it.
+
+    Raises:
+        Refused: FORBIDDEN for a customer's token, because receipts contain AML findings; NOT_FOUND
+            if proofs are missing; OVERSIZED if there are more than `PAYMENTS_MAX` payments.
+    """
+    records = await books.ask(_select_account_proofs, viewer, account, first_height, last_height)
+    begin_height, end_height = (records[index].block.header.height for index in (0, -1))
+    query: PaymentQuery | None = PaymentQuery(
+        after=decode_position(last_position_in(begin_height)),
+        before=Place(end_height + 1, 0),
+        newest_first=False,
+        limit=RECEIPT_BATCH,
+    )
+    receipts: list[Receipt] = []
+    while query is not None:
+        batch, query = await books.ask(_read_receipt_page, viewer, account, query)
+        receipts += batch
+        if len(receipts) > PAYMENTS_MAX:
+            raise Refused(
+                RejectReason.OVERSIZED,
+                f"The period has more than {PAYMENTS_MAX} settled or held payments. Request a "
+                "shorter period.",
+            )
+    return build_statement(account, records, receipts)
+
+
+def resolve_proof_heights(
+    snapshot: ReadSnapshot, period: str, zone: ZoneInfo, account: bytes = b""
+) -> tuple[int, int]:
+    """Return the first and last block heights needed to prove a completed year, month or day.
+
+    The last block is the first one after the period, because only its timestamp proves that nothing
+    is missing at the end. It is omitted if the network was stopped for longer than a statement can
+    span. Raises `Refused(BAD_REQUEST)` if the period has not ended or has no blocks.
+
+    One statement proves all of `account`'s assets. If any has a business calendar, the range covers
+    each asset's business dates, and also the calendar days once those are over.
+    """
+    calendar_period, business_period = (
+        period_of(snapshot, period, zone),
+        resolve_statement_period(snapshot, account, period, zone),
+    )
+    if not business_period.has_ended:
+        raise Refused(RejectReason.BAD_REQUEST, f"The period {period} has not ended yet.")
+    first_height, last_height = (
+        min(business_period.first_height, calendar_period.first_height),
+        business_period.last_height,
+    )
+    are_days_over = calendar_period.end_ms <= snapshot.as_of.time_ms
+    if are_days_over:
+        last_height = max(last_height, calendar_period.last_height)
+    if last_height < first_height:
+        raise Refused(RejectReason.BAD_REQUEST, f"The network produced no blocks in {period}.")
+    if not are_days_over or last_height > calendar_period.last_height:
+        return first_height, last_height  # the last block is already at or after the close
+    pause_ms = get_block_time_ms(snapshot, last_height + 1) - get_block_time_ms(
+        snapshot, last_height
+    )
+    return first_height, last_height + (pause_ms <= RECORD_INTERVAL_MS_MAX)
+
+
+def has_proofs(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, first_height: int, last_height: int
+) -> bool:
+    """Return whether the stored proofs cover these blocks.
+
+    Raises `Refused` if the viewer may not request such a statement.
+    """
+    try:
+        _select_account_proofs(snapshot, viewer, account, first_height, last_height)
+    except Refused as error:
+        if error.reason is RejectReason.NOT_FOUND:
+            return False
+        raise
+    return True
+
+
+def _read_receipt_page(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, query: PaymentQuery
+) -> tuple[list[Receipt], PaymentQuery | None]:
+    """Return the receipts for one page of history, and the query for the next page."""
+    page, builder = history(snapshot, viewer, account, query), ReceiptBuilder(snapshot.connection)
+    positions = dict.fromkeys(line.place for line in page.lines if _belongs_in_statement(line))
+    return [builder.at(position) for position in positions], query.next(page)
+
+
+def _belongs_in_statement(line: Line) -> bool:
+    """Return whether a payment belongs in the statement: it moved the account's funds, became
+    pending or stopped being pending. These are the outcomes for which `compute_account_postings`
+    has a result.
+    """
+    return line.status in {Status.SETTLED, *INTERIM_STATUSES} or line.cause != Cause.TRANSACTION
+
+
+def _select_account_proofs(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, first_height: int, last_height: int
+) -> list[ProvenRecord]:
+    """Select the fewest stored account state proofs that a verifiable statement needs to cover a
+    range of blocks.
+    """
+    require_readable_account(snapshot, viewer, account)
+    if viewer.is_customer:
+        raise Refused(
+            RejectReason.FORBIDDEN,
+            "Only your bank can generate statements with proofs. Request one from your bank.",
+        )
+    if not 1 <= first_height <= last_height:
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            "Invalid block range: the first block must be at least 1 and not after the last block.",
+        )
+    table = ACCOUNT_PROOFS.c
+    stored_proofs = snapshot.connection.execute(
+        select(table.height, table.time_ms)
+        .where(table.account == account, table.height.between(1, snapshot.as_of.height))
+        .order_by(table.height)
+    ).all()
+    # Nothing before block 1 is certified, so block 1's own payments appear in no statement.
+    earlier = [proof for proof in stored_proofs if proof.height < max(2, first_height)]
+    later = [proof for proof in stored_proofs if proof.height > last_height]
+    later = later or [proof for proof in stored_proofs if proof.height == last_height]
+    if not earlier or not later:
+        raise Refused(RejectReason.NOT_FOUND, _missing_proofs_message(stored_proofs))
+    selected, candidates = (
+        [earlier[-1]],
+        [proof for proof in stored_proofs if earlier[-1].height < proof.height],
+    )
+    while selected[-1].height < last_height:
+        reachable = [
+            proof for proof in candidates if selected[-1].height < proof.height <= later[0].height
+        ]
+        within_a_day = [
+            proof
+            for proof in reachable
+            if proof.time_ms <= selected[-1].time_ms + RECORD_INTERVAL_MS_MAX
+        ]
+        if not within_a_day:
+            raise Refused(
+                RejectReason.NOT_FOUND,
+                "The statement cannot be proven: it needs a proof of the account's balance at "
+                "least every 24 hours, but none was stored within 24 hours after block "
+                f"{selected[-1].height}.",
+            )
+        selected.append(within_a_day[-1])
+    heights = [proof.height for proof in selected]
+    rows = snapshot.connection.scalars(
+        select(table.data)
+        .where(table.account == account, table.height.in_(heights))
+        .order_by(table.height)
+    )
+    return [PROVEN_RECORD.decode_trusted(zlib.decompress(data or b"")) for data in rows]
+
+
+def _missing_proofs_message(stored_proofs: Sequence[object]) -> str:
+    if not stored_proofs:
+        return (
+            "No proofs are stored for this account yet. To generate them, call PUT …/proofs with "
+            "this period."
+        )
+    first_height, last_height = (getattr(stored_proofs[index], "height", 0) for index in (0, -1))
+    return (
+        f"Proofs for this account are stored only from block {first_height} to block {last_height}. To generate "
+        "more, call PUT …/proofs with this period."
+    )

@@ -1,0 +1,195 @@
+"""Exports statements of any period and length as JSON, JSON Lines, CSV (RFC 4180) or Excel
+workbooks.
+
+A statement is streamed page by page, as fast as the client reads. No page is kept, and no database
+read spans more than one page. The last height is fixed at the start, so newer payments are
+excluded. On failure the connection is aborted, so that a partial export cannot look complete.
+"""
+
+from collections.abc import AsyncIterator, Sequence
+from typing import Final
+
+from aiohttp import hdrs, web
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.server.http.content_negotiation import choose_media_type
+from tallystick.server.http.parameters import parse_path_bytes
+from tallystick.services.books import queries
+from tallystick.services.books.api import schemas, serializers, table_export
+from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
+from tallystick.services.books.api.etag_responses import set_freshness_headers
+from tallystick.services.books.api.query_parameters import (
+    MIN_HEIGHT,
+    PERIOD_PARAMS,
+    read_query_params,
+    resolve_period_heights,
+)
+from tallystick.services.books.api.spreadsheets.csv_writer import PLAIN
+from tallystick.services.books.api.table_export import (
+    EXPORTS,
+    Chunks,
+    Table,
+    iter_table_chunks,
+    stream_chunks,
+)
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.view_models import Line, Page
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.payee_names import with_payee_names
+from tallystick.services.books.statements.periods import (
+    StatementPeriod,
+    fetch_period_lines,
+    fetch_period_totals,
+    fetch_period_turnovers,
+    resolve_statement_period,
+)
+from tallystick.services.books.statements.rows import (
+    COLUMNS,
+    WORKBOOK_COLUMNS,
+    LinePages,
+    StatementHead,
+    iter_statement_rows,
+    iter_workbook_rows,
+)
+
+CONTENT_TYPES: Final = {
+    "json": "application/json",
+    "csv": table_export.CONTENT_TYPES["csv"],
+    "jsonl": "application/jsonl",
+    "xlsx": table_export.CONTENT_TYPES["xlsx"],
+}
+"""Content type of each export format."""
+
+
+async def get_statement(request: web.Request) -> web.StreamResponse:
+    """Stream an account's statement to an API client."""
+    return await send_statement(request, get_viewer(request))
+
+
+async def send_statement(
+    request: web.Request, viewer: Viewer, for_people: bool = False
+) -> web.StreamResponse:
+    """Stream the statement for the account in the path and the period in the query.
+
+    The web pages call this with their session's viewer and `with_payee_names`, which formats CSV
+    for the user's spreadsheet locale.
+    """
+    deps = request.app[BOOKS]
+    account = parse_path_bytes(request, "account", 20)
+    allowed_params = PERIOD_PARAMS | {"asset", "format", "decimal", MIN_HEIGHT}
+    query = read_query_params(request, allowed_params)
+    export_format = query.get("format") or _negotiate_format(request)
+    if export_format not in CONTENT_TYPES:
+        raise Refused(
+            RejectReason.BAD_REQUEST, f"format must be one of {', '.join(CONTENT_TYPES)}."
+        )
+    asset = query["asset"].upper() if "asset" in query else None
+    style = table_export.negotiate_csv_style(request) if for_people or "decimal" in query else PLAIN
+
+    def read_statement_head(snapshot: ReadSnapshot, viewer: Viewer) -> StatementHead:
+        block_period = StatementPeriod(*resolve_period_heights(snapshot, query, deps.zone))
+        if "period" in query:
+            block_period = resolve_statement_period(
+                snapshot, account, query["period"], deps.zone, asset
+            )
+        totals = fetch_period_totals(snapshot, viewer, account, block_period, asset)
+        heights = block_period.first_height, block_period.last_height
+        turnovers = fetch_period_turnovers(snapshot, account, block_period, totals)
+        return StatementHead(
+            account, *heights, totals, snapshot.as_of, block_period.by_asset, turnovers
+        )
+
+    head = await run_query(request, read_statement_head, viewer)
+    response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: CONTENT_TYPES[export_format]})
+    set_freshness_headers(response, head.as_of)
+    period = query.get("period") or f"{head.first_height}-{head.last_height}"
+    if export_format != "json":
+        file_name = f"statement-{account.hex()[:12]}-{period}.{export_format}"
+        response.headers[hdrs.CONTENT_DISPOSITION] = f'attachment; filename="{file_name}"'
+    if request.method == hdrs.METH_HEAD:
+        return web.Response(headers=response.headers)
+    lines = _iter_line_pages(deps.books, viewer, head, asset)
+    chunks: Chunks
+    if export_format == "xlsx":
+        sheet_name = f"Statement {query.get('period', '')}".strip()
+        chunks = iter_table_chunks(
+            Table(sheet_name, WORKBOOK_COLUMNS, iter_workbook_rows(head, lines)),
+            export_format,
+            deps.zone,
+        )
+    elif export_format == "csv":
+        table = Table("Statement", COLUMNS, iter_statement_rows(head, lines))
+        chunks = iter_table_chunks(table, export_format, deps.zone, style)
+    else:
+        chunks = _stream_json(head, lines) if export_format == "json" else _stream_json_lines(lines)
+    with request.app[EXPORTS].reserve(viewer.name, 1):
+        await stream_chunks(request, response, chunks)
+    return response
+
+
+def _negotiate_format(request: web.Request) -> str:
+    preferred_type = choose_media_type(request.headers, tuple(CONTENT_TYPES.values()))
+    return next(
+        export_format
+        for export_format, content_type in CONTENT_TYPES.items()
+        if content_type == preferred_type
+    )
+
+
+async def _iter_line_pages(
+    books: Books, viewer: Viewer, head: StatementHead, asset: str | None
+) -> AsyncIterator[Sequence[Line]]:
+    """Yield the statement's entries in ledger order, one page at a time."""
+    payment_query: queries.PaymentQuery | None = queries.PaymentQuery(
+        newest_first=False,
+        limit=queries.LIMIT_MAX,
+        asset=asset,
+    )
+    while payment_query is not None:
+        page = await books.ask(_read_line_page, viewer, head, payment_query)
+        yield page.lines
+        payment_query = payment_query.next(page)
+
+
+def _read_line_page(
+    snapshot: ReadSnapshot, viewer: Viewer, head: StatementHead, payment_query: queries.PaymentQuery
+) -> Page[Line]:
+    return fetch_period_lines(
+        with_payee_names(snapshot), viewer, head.account, head.period, payment_query
+    )
+
+
+async def _stream_json(head: StatementHead, lines: LinePages) -> AsyncIterator[str]:
+    totals = [
+        serializers.serialize_statement_totals(row, head.turnovers[row.asset.code])
+        for row in head.totals
+    ]
+    for index, asset_totals in enumerate(totals if head.by_asset else ()):
+        first_height, last_height = head.period.asset_heights(asset_totals.asset)
+        totals[index] = asset_totals.model_copy(
+            update={"first_height": first_height, "last_height": last_height}
+        )
+    document = schemas.Statement.model_construct(
+        account=head.account.hex(),
+        first_height=head.first_height,
+        last_height=head.last_height,
+        as_of=serializers.serialize_as_of(head.as_of),
+        totals=totals,
+        lines=[],
+    )
+    text, separator = document.model_dump_json().removesuffix("]}"), ""
+    async for page in lines:
+        for line in page:
+            text += separator + serializers.json_text(serializers.event_document(line))
+            separator = ","
+        yield text
+        text = ""
+    yield "]}"
+
+
+async def _stream_json_lines(lines: LinePages) -> AsyncIterator[str]:
+    async for page in lines:
+        yield "".join(
+            f"{serializers.json_text(serializers.event_document(line))}\n" for line in page
+        )

@@ -1,0 +1,1 @@
+"""The supervisor's overview of the network, and its review statistics."""

@@ -1,0 +1,125 @@
+"""Supervision page: a one-line summary of network health, then the validators, the value settled
+and each bank's activity.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from aiohttp import web
+
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import (
+    Asset,
+    Flow,
+    MemberState,
+    OpenAlert,
+    Position,
+    Supply,
+    ThroughputInterval,
+    ValidatorStatus,
+)
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries import (
+    list_asset_codes,
+    list_asset_supplies,
+    list_bank_flows,
+    list_bank_positions,
+    list_open_alerts,
+    list_throughput,
+    list_validator_statuses,
+)
+from tallystick.services.books.supervision.queries import (
+    WINDOW_DAYS,
+    BankReviews,
+    compute_review_statistics,
+)
+from tallystick.services.books.sync.progress import read_follower_progress
+from tallystick.services.books.treasury.queues.liquidity import Gridlock, list_gridlocks
+from tallystick.services.books.web.formatting import Day, active_hours
+from tallystick.services.books.web.request_context import PageRequest
+
+
+@dataclass(frozen=True, slots=True)
+class SupervisionPageData:
+    """Data for the supervision page, read from one database snapshot."""
+
+    members: tuple[ValidatorStatus, ...]
+    """Unhealthy validators come first."""
+    alarms: tuple[OpenAlert, ...]
+    agreed_height: int | None
+    """The latest block at which balances were reconciled with the validators; None if they have not
+    been yet.
+    """
+    codes: tuple[str, ...]
+    asset: str
+    quarters: tuple[ThroughputInterval, ...]
+    hours: tuple[int, int]
+    """Time range of the chart: the hours in which payments settled."""
+    flows: tuple[Flow, ...]
+    positions: Mapping[tuple[int, str], Position]
+    """Each bank's total balance, by bank and asset."""
+    supplies: tuple[Supply, ...]
+    reviews: tuple[BankReviews, ...]
+    gridlocks: tuple[Gridlock, ...] = ()
+    """Empty for a past day."""
+
+    @property
+    def up(self) -> int | None:
+        """The number of validators that are online; None until all have been checked."""
+        if any(member.state is MemberState.UNKNOWN for member in self.members):
+            return None
+        return sum(member.is_up for member in self.members)
+
+    def total(self, asset: Asset) -> int:
+        """Return the total that all banks paid in `asset` on this day."""
+        return sum(flow.out_minor for flow in self.flows if flow.asset == asset)
+
+
+async def show_supervision_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render the supervision page for the selected day (today by default)."""
+    day = page_request.day
+    asset = page_request.field("asset").upper()
+    as_of, data = await page_request.run_query_for_day(
+        day, load_supervision_data, day, asset, page_request.now_ms
+    )
+    return page_request.page(
+        "supervision.html", as_of, screen=data, day=day, window_days=WINDOW_DAYS
+    )
+
+
+def load_supervision_data(
+    snapshot: ReadSnapshot, viewer: Viewer, day: Day, asset: str, now_ms: int
+) -> SupervisionPageData:
+    """Load the data for the supervision page. `asset` selects the chart; if it is empty or unknown,
+    use the asset with the day's most payments.
+    """
+    bank_flows, follower_progress = (
+        list_bank_flows(snapshot, viewer, day.from_ms, day.to_ms),
+        read_follower_progress(snapshot.connection),
+    )
+    codes = list_asset_codes(snapshot)
+    if asset not in codes:
+        asset = max(bank_flows, key=lambda flow: flow.payments).asset.code if bank_flows else ""
+    quarters = list_throughput(snapshot, viewer, asset, day.from_ms, day.to_ms) if asset else ()
+    bank_positions = list_bank_positions(snapshot, viewer)
+    return SupervisionPageData(
+        codes=codes,
+        members=tuple(sorted(list_validator_statuses(snapshot, viewer), key=_health_sort_key)),
+        alarms=list_open_alerts(snapshot, viewer),
+        agreed_height=None if follower_progress is None else follower_progress.agreed_height,
+        asset=asset,
+        quarters=quarters,
+        hours=active_hours((interval.time_ms for interval in quarters), day),
+        flows=bank_flows,
+        positions={
+            (position.participant, position.asset.code): position for position in bank_positions
+        },
+        supplies=list_asset_supplies(snapshot, viewer, day.from_ms),
+        reviews=compute_review_statistics(snapshot, viewer, min(now_ms, day.to_ms - 1)),
+        gridlocks=list_gridlocks(snapshot, viewer) if now_ms < day.to_ms else (),
+    )
+
+
+def _health_sort_key(member: ValidatorStatus) -> tuple[bool, int]:
+    """Return a sort key that puts unhealthy validators first."""
+    return member.is_up, member.answered_ms or 0

@@ -1,0 +1,124 @@
+"""Holds, restrictions, cases and time to decide by bank, for the supervisor, without customers."""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from statistics import median_low
+from typing import Any, Final
+
+from sqlalchemy import Select, func, or_, select
+
+from tallystick.services.books.compliance.restrictions.queries import count_restrictions_by_bank
+from tallystick.services.books.database.cursor import first_position_in, last_position_in
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.store.case_tables import CASES
+from tallystick.services.books.database.visibility import ComplianceDetail, Viewer
+from tallystick.services.books.queries.name_lookup import bank_name
+from tallystick.services.books.queries.periods import find_height_at, height_expression
+from tallystick.services.books.queries.reserved_funds import review_case_condition
+
+WINDOW_DAYS: Final = 30
+SAMPLE_MAX: Final = 20_000
+"""Maximum number of decisions, across all banks, from which medians are computed."""
+
+
+@dataclass(frozen=True, slots=True)
+class BankReviews:
+    """One bank's review workload at a point in time, and its speed in the preceding window."""
+
+    participant: int
+    bank: str
+    holds: int
+    holds_decided: int
+    hold_median_ms: int | None
+    """The median time from a hold to its release, denial or cancellation."""
+    holds_expired: int
+    cases: int
+    cases_overdue: int
+    cases_closed: int
+    case_median_ms: int | None
+    restrictions: int = 0
+    """The number of restrictions in force."""
+
+
+def compute_review_statistics(
+    snapshot: ReadSnapshot, viewer: Viewer, at_ms: int
+) -> tuple[BankReviews, ...]:
+    """Return the figures of every bank that has any, as of the snapshot and the time `at_ms`."""
+    if not viewer.can_see_compliance(ComplianceDetail.STATISTICS):
+        return ()
+    since_ms = at_ms - WINDOW_DAYS * 86_400_000
+    tables, end = snapshot.tables, last_position_in(snapshot.as_of.height)
+    waits, bank, cases = tables.waits.c, tables.accounts.c.participant, CASES.c
+    holds = (
+        select(bank)
+        .select_from(tables.waits)
+        .join(tables.accounts, tables.accounts.c.number == waits.payer)
+        .where(review_case_condition(snapshot), waits.position <= end)
+    )
+    ended_holds = holds.where(
+        waits.ended.between(first_position_in(find_height_at(snapshot, since_ms) + 1), end)
+    )
+    start_blocks, end_blocks = tables.blocks.alias("began"), tables.blocks.alias("finished")
+    in_time = end_blocks.c.time_ms <= waits.until_ms
+    ended_holds = ended_holds.join(
+        end_blocks, end_blocks.c.height == height_expression(waits.ended)
+    )
+    hold_durations = ended_holds.where(in_time).join(
+        start_blocks, start_blocks.c.height == height_expression(waits.position)
+    )
+    hold_durations = hold_durations.add_columns(
+        end_blocks.c.time_ms - start_blocks.c.time_ms
+    ).order_by(waits.ended.desc())
+    open_cases = select(cases.bank).where(
+        cases.opened_ms <= at_ms, or_(cases.closed_ms.is_(None), cases.closed_ms > at_ms)
+    )
+    closed_cases = select(cases.bank).where(cases.closed_ms.between(since_ms, at_ms))
+    case_durations = closed_cases.add_columns(cases.closed_ms - cases.opened_ms)
+    counts = [
+        _count_by_bank(snapshot, statement)
+        for statement in (
+            holds.where(or_(waits.ended.is_(None), waits.ended > end)),
+            ended_holds.where(in_time),
+            ended_holds.where(~in_time),
+            open_cases,
+            open_cases.where(cases.deadline_ms < at_ms),
+            closed_cases,
+        )
+    ]
+    held_counts, decided_counts, expired_counts, open_counts, overdue_counts, closed_counts = counts
+    restricted_counts = count_restrictions_by_bank(snapshot, viewer)
+    hold_ms = _median_by_bank(snapshot.connection.execute(hold_durations.limit(SAMPLE_MAX)))
+    latest_durations = case_durations.order_by(cases.closed_ms.desc()).limit(SAMPLE_MAX)
+    case_ms = _median_by_bank(snapshot.connection.execute(latest_durations))
+    return tuple(
+        BankReviews(
+            participant=bank_id,
+            bank=bank_name(snapshot, bank_id),
+            holds=held_counts[bank_id],
+            holds_decided=decided_counts[bank_id],
+            hold_median_ms=hold_ms.get(bank_id),
+            holds_expired=expired_counts[bank_id],
+            cases=open_counts[bank_id],
+            cases_overdue=overdue_counts[bank_id],
+            cases_closed=closed_counts[bank_id],
+            case_median_ms=case_ms.get(bank_id),
+            restrictions=restricted_counts.get(bank_id, 0),
+        )
+        for bank_id in sorted(
+            {bank_id for counter in (*counts, restricted_counts) for bank_id in counter}
+        )
+    )
+
+
+def _count_by_bank(snapshot: ReadSnapshot, query: Select[Any]) -> Counter[int]:
+    """Count the rows of a query by its only column, the bank."""
+    grouped = query.add_columns(func.count()).group_by(query.selected_columns[0])
+    return Counter({row[0]: row[1] for row in snapshot.connection.execute(grouped)})
+
+
+def _median_by_bank(durations: Iterable[Any]) -> Mapping[int, int]:
+    by_bank = defaultdict(list)
+    for bank, duration_ms in durations:
+        by_bank[bank].append(duration_ms)
+    return {bank: median_low(bank_durations) for bank, bank_durations in by_bank.items()}

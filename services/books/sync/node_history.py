@@ -1,0 +1,69 @@
+"""Fetches whole blocks again from the nodes, for work that needs more than a shard has stored."""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from typing import Final
+
+from tallystick.network.proofs.receipts import EpochStep
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import Genesis
+from tallystick.services.books.config import BooksConfig
+from tallystick.services.books.index.certified_block import VerifiedRange
+from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
+from tallystick.services.books.sync.node_client import NodeConnections, load_network_file
+from tallystick.services.books.sync.node_selection import NodeSelector
+
+FETCH_S: Final = 120.0
+"""Time after which a range that no node has delivered counts as unavailable."""
+WAIT_MS: Final = 1_000
+"""How long a lagging node may wait for the requested block."""
+
+
+class NodeHistory:
+    """Reads consecutive verified block ranges."""
+
+    def __init__(self, genesis: Genesis, nodes: NodeSelector) -> None:
+        self._genesis, self._nodes = genesis, nodes
+
+    async def iter_ranges(
+        self, height: int, link: bytes, steps: Sequence[EpochStep] = ()
+    ) -> AsyncIterator[VerifiedRange]:
+        """Yield the ranges that follow a verified block, without end.
+
+        `steps` are the validator set changes up to that block.
+
+        Raises:
+            OperationalError: The nodes have pruned the next block, or do not respond.
+        """
+        verifier = BlockRangeVerifier(self._genesis, height, link, steps)
+        while True:
+            try:
+                async with asyncio.timeout(FETCH_S):
+                    block_range = await self._fetch_next_range(verifier)
+            except TimeoutError:
+                raise OperationalError(
+                    f"no node delivered block {verifier.height + 1} within {FETCH_S:.0f} s; check "
+                    "that the nodes are reachable and that `token` is valid"
+                ) from None
+            yield block_range
+
+    async def _fetch_next_range(self, verifier: BlockRangeVerifier) -> VerifiedRange:
+        while True:
+            response = await self._nodes.ask(verifier.height + 1, WAIT_MS)
+            try:
+                if response.run is not None:
+                    return await asyncio.to_thread(verifier.verify_next_range, response.run)
+            except Refused as error:
+                self._nodes.report_invalid(response.by, error.detail)
+
+
+@asynccontextmanager
+async def open_history(config: BooksConfig) -> AsyncIterator[NodeHistory]:
+    """Connect to the nodes that the configuration follows."""
+    network = load_network_file(config)
+    connections = NodeConnections(config, network)
+    try:
+        yield NodeHistory(network.genesis, NodeSelector(connections.nodes))
+    finally:
+        await connections.close()

@@ -1,0 +1,169 @@
+"""Rebuilds a books database for a different set of banks.
+
+The new generation gets its own copy of the block store, which replaces the old one in the same
+transaction as the tables. If the new banks are a subset of the old ones, the blocks come from the
+old store, and otherwise from the nodes. An interrupted run resumes, and user data is not touched.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from typing import Final, NamedTuple
+
+from sqlalchemy import Connection, MetaData, Table, delete, insert, select
+
+from tallystick.network.proofs.block_range import BLOCK_RUN
+from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
+from tallystick.network.wire import bounds
+from tallystick.network.wire.errors import OperationalError, require_present
+from tallystick.network.wire.genesis import Genesis
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.shard import Shard, covers, load_shard
+from tallystick.services.books.database.tables import EPOCHS, RECORDS
+from tallystick.services.books.index import rebuild
+from tallystick.services.books.index.block_store.block_ranges import (
+    load_epoch_steps,
+    load_stored_range,
+)
+from tallystick.services.books.index.block_store.stored_range import (
+    StoredRange,
+    encode_full_range,
+    encode_pruned_range,
+)
+from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.books.index.projection.table_generations import (
+    GenerationState,
+    read_generation_state,
+)
+from tallystick.services.books.sync.node_history import NodeHistory
+
+BLOCKS_MAX: Final = 5_000
+"""Blocks after which a transaction is committed, if they are nearly empty."""
+
+OpenHistory = Callable[[], AbstractAsyncContextManager[NodeHistory]]
+
+
+class _FetchedRange(NamedTuple):
+    stored: StoredRange
+    closes: EpochStep | None = None
+
+
+async def rebuild_for_shard(
+    database: Database,
+    genesis: Genesis,
+    shard: Shard,
+    open_nodes: OpenHistory,
+    progress: rebuild.Progress,
+    grace_s: float = rebuild.READER_GRACE_S,
+) -> None:
+    """Rebuild the tables to hold `shard`. `open_nodes` is opened only if banks are added."""
+    recorded = await database.write_durably(rebuild.read_current_shard, genesis)
+    if recorded == shard:
+        await rebuild.rebuild_tables(database, genesis, progress, grace_s)
+        return
+    generation = await database.write_durably(_begin_generation, genesis, shard)
+    async with AsyncExitStack() as stack:
+        if covers(recorded, shard):
+            source = _iter_stored_ranges(database, generation.height)
+        else:
+            steps = await database.write_durably(load_epoch_steps, bounds.EPOCHS_PROVEN_MAX)
+            source = _iter_node_ranges(
+                await stack.enter_async_context(open_nodes()), generation, steps
+            )
+        writer, height, batch = (
+            BlockWriter(generation.number),
+            generation.height,
+            list[_FetchedRange](),
+        )
+        while (
+            target := await database.write_durably(_write_batch, writer, generation.number, batch)
+        ) is not None:
+            progress(height, target)
+            await asyncio.sleep(rebuild.PAUSE_S)
+            batch = await _read_next_batch(source, target)
+            height = batch[-1].stored.run.blocks[-1].header.height
+    progress(height, height)
+    await rebuild.drop_replaced_generations(database, grace_s)
+
+
+def _begin_generation(connection: Connection, genesis: Genesis, shard: Shard) -> GenerationState:
+    number = rebuild.begin_generation(connection, genesis, shard)
+    _define_staging_table(number).create(connection, checkfirst=True)
+    return require_present(
+        read_generation_state(connection, number), "the new generation is missing"
+    )
+
+
+def _define_staging_table(generation: int) -> Table:
+    """Define a generation's copy of the block store. Its name ties it to the generation."""
+    return RECORDS.to_metadata(MetaData(), name=f"{RECORDS.name}_{generation}")
+
+
+async def _iter_stored_ranges(database: Database, height: int) -> AsyncIterator[_FetchedRange]:
+    while True:
+        stored = await database.write_durably(load_stored_range, height + 1)  # a replica may lag
+        height = stored.run.blocks[-1].header.height
+        yield _FetchedRange(stored)
+
+
+async def _iter_node_ranges(
+    history: NodeHistory, generation: GenerationState, steps: Sequence[EpochStep]
+) -> AsyncIterator[_FetchedRange]:
+    earlier_steps = [step for step in steps if step.header.height <= generation.height]
+    async for block_range in history.iter_ranges(generation.height, generation.link, earlier_steps):
+        yield _FetchedRange(
+            StoredRange(BLOCK_RUN.decode_trusted(block_range.data)), block_range.closes
+        )
+
+
+async def _read_next_batch(
+    source: AsyncIterator[_FetchedRange], target: int
+) -> list[_FetchedRange]:
+    """Return the ranges for one transaction. The last one may extend beyond block `target`."""
+    batch, payment_count, block_count, height = list[_FetchedRange](), 0, 0, 0
+    while (
+        height < target and payment_count < rebuild.PAYMENTS_PER_BATCH and block_count < BLOCKS_MAX
+    ):
+        batch.append(await anext(source))
+        new_blocks = batch[-1].stored.run.blocks
+        payment_count += sum(len(block.bodies) for block in new_blocks)
+        block_count, height = block_count + len(new_blocks), new_blocks[-1].header.height
+    return batch
+
+
+def _write_batch(
+    connection: Connection, writer: BlockWriter, number: int, batch: Sequence[_FetchedRange]
+) -> int | None:
+    """Index and stage some ranges. Return the height still to reach, or None after the switch."""
+    current, staging_table = read_generation_state(connection), _define_staging_table(number)
+    if current is None or current.number == number:
+        raise OperationalError("another rebuild of this database ran at the same time")
+    written_blocks = iter(
+        writer.write(connection, [block for fetched in batch for block in fetched.stored.blocks()])
+    )
+    is_full = load_shard(connection, number) is None
+    for stored, _ in batch:
+        blocks = [next(written_blocks) for _ in stored.run.blocks]
+        data = (
+            encode_full_range(BLOCK_RUN.encode(stored.run))
+            if is_full
+            else encode_pruned_range(stored, blocks)
+        )
+        row = {"last": blocks[-1].header.height, "first": stored.first, "data": data}
+        connection.execute(insert(staging_table), row)
+    rebuilt = require_present(
+        read_generation_state(connection, number), "the new generation is missing"
+    )
+    if rebuilt.height < current.height:
+        return current.height
+    for step in (fetched.closes for fetched in batch if fetched.closes is not None):
+        if step.header.height > current.height:
+            row = {"epoch": step.members.epoch, "step": EPOCH_STEP.encode(step)}
+            connection.execute(insert(EPOCHS), row)
+    connection.execute(delete(RECORDS).where(RECORDS.c.last > 0))
+    connection.execute(
+        insert(RECORDS).from_select(list(staging_table.c.keys()), select(staging_table))
+    )
+    staging_table.drop(connection)
+    rebuild.activate_generation(connection, current.number, number)
+    return None

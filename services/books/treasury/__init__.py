@@ -1,0 +1,1 @@
+"""Treasury: a bank's positions, payment queues and liquidity."""

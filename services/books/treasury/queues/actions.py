@@ -1,0 +1,139 @@
+"""Page of one queued payment, on which its bank cancels, reprioritizes or moves it.
+
+This module builds the transaction. `control_signing` has it signed in the browser and submits it.
+"""
+
+from collections.abc import Mapping
+from secrets import token_bytes
+from typing import Final, NamedTuple
+
+from aiohttp import hdrs, web
+
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import ManageQueue, Priority, Resolve
+from tallystick.network.wire.transactions.instructions import ResolveAction
+from tallystick.network.wire.transactions.queues import QueueAction
+from tallystick.services.books.api.dependencies import run_query
+from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.books.payments.control_signing import (
+    VALID_MS,
+    list_signers,
+    read_bank_form,
+    render_sign_page,
+)
+from tallystick.services.books.queries.rejection_advice import format_money
+from tallystick.services.books.treasury.queues.queries import (
+    QueuedPayment,
+    find_queue_exit_position,
+    find_queued_payment,
+)
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.wallet.core.tx_builder import Terms, build_envelope
+
+
+class _QueueActionOption(NamedTuple):
+    title: str
+    move: QueueAction | None
+    """None cancels the payment."""
+    priority: Priority = Priority.NORMAL
+
+
+ACTIONS: Final[Mapping[str, _QueueActionOption]] = {
+    "front": _QueueActionOption("Move to the front of its priority", QueueAction.MOVE_TO_FRONT),
+    "end": _QueueActionOption("Move to the end of its priority", QueueAction.MOVE_TO_END),
+    "cancel": _QueueActionOption("Cancel payment", None),
+    **{
+        each.name.lower(): _QueueActionOption(
+            f"Set priority to {each.name.lower()}", QueueAction.SET_PRIORITY, each
+        )
+        for each in Priority
+    },
+}
+
+
+async def show_queued_payment_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render a queued payment with its actions, or redirect to its final outcome."""
+    as_of, payment = await _load_queued_payment(page_request)
+    if isinstance(payment, Place):
+        return _redirect_to_outcome(page_request, payment)
+    is_refresh = "HX-Request" in page_request.request.headers
+    staff_signers = () if is_refresh else await list_signers(page_request)
+    return page_request.page(
+        "queued_payment.html",
+        as_of,
+        payment=payment,
+        signers=tuple(dict.fromkeys((payment.payer.account, *staff_signers)))
+        if staff_signers
+        else (),
+        root=staff_signers[0] if staff_signers else None,
+        poll=page_request.request.path,
+    )
+
+
+async def prepare_queue_action(page_request: PageRequest) -> web.StreamResponse:
+    """Build the transaction for the chosen action, and render the page on which it is signed."""
+    form = await read_bank_form(page_request)
+    _, payment = await _load_queued_payment(page_request)
+    if isinstance(payment, Place):
+        return _redirect_to_outcome(page_request, payment)
+    action = ACTIONS.get(form.get("action", ""))
+    if action is None:
+        raise Refused(RejectReason.BAD_FIELD, "Choose an action for this queued payment.")
+    draft = _build_queue_transaction(
+        page_request, payment, action, parse_account(form.get("account", "").strip())
+    )
+    amount = f"{format_money(payment.amount_minor, payment.asset.exponent)} {payment.asset.code}"
+    facts = [
+        ("Payment", f"{amount} to {payment.payee.bank}"),
+        *([("Reference", payment.reference)] if payment.reference else []),
+        ("From", payment.payer.account.hex()),
+        ("To", payment.payee.account.hex()),
+        ("Payment digest", payment.digest.hex()),
+    ]
+    return_url = f"/queue/{payment.digest.hex()}"
+    return render_sign_page(page_request, draft, action.title, facts, return_url)
+
+
+def _build_queue_transaction(
+    page_request: PageRequest, payment: QueuedPayment, action: _QueueActionOption, signer: AccountId
+) -> ManageQueue | Resolve:
+    terms, payment_id = Terms.of(page_request.pages.books.genesis), PaymentId(token_bytes(32))
+    envelope = build_envelope(terms, signer, payment_id, page_request.now_ms, VALID_MS)
+    payment_key = AccountId(payment.payer.account), PaymentId(payment.id), TxDigest(payment.digest)
+    if action.move is not None:
+        return ManageQueue(*envelope, *payment_key, int(action.move), int(action.priority))
+    # Only the payer can cancel. Its bank's root account and reviewers deny, with the same effect.
+    resolve_action = ResolveAction.CANCEL if signer == payment.payer.account else ResolveAction.DENY
+    return Resolve(
+        *envelope, *payment_key, int(resolve_action), payment.asset.code, payment.amount_minor
+    )
+
+
+async def _load_queued_payment(page_request: PageRequest) -> tuple[AsOf, QueuedPayment | Place]:
+    """Return the payment in the URL, or the position of its outcome if it has left the queue."""
+    try:
+        digest = bytes.fromhex(page_request.request.match_info["digest"])
+    except ValueError:
+        digest = b""
+
+    def read_payment(snapshot: ReadSnapshot) -> tuple[AsOf, QueuedPayment | Place]:
+        result = find_queued_payment(
+            snapshot, page_request.viewer, digest
+        ) or find_queue_exit_position(snapshot, page_request.viewer, digest)
+        if result is None:
+            raise Refused(RejectReason.NOT_FOUND, "No payment in your queues has this digest.")
+        return snapshot.as_of, result
+
+    return await run_query(page_request.request, read_payment)
+
+
+def _redirect_to_outcome(page_request: PageRequest, position: Place) -> web.Response:
+    url = f"/payments/{position}"
+    if "HX-Request" in page_request.request.headers:
+        return web.Response(headers={"HX-Redirect": url})
+    return web.Response(status=303, headers={hdrs.LOCATION: url})

@@ -1,0 +1,259 @@
+"""Queries for the banks' payment queues, and for the funds with which an account can pay them.
+
+A queue is visible only to its bank and to the supervisor. The tables have only the current queues,
+so these queries do not support point-in-time snapshots.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from functools import reduce
+from operator import or_
+from typing import Any, NamedTuple
+
+from sqlalchemy import select, true
+
+from tallystick.contracts.aml.profile import STOPS_DEBITS
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Priority
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.services.books.database.cursor import Place, decode_position, last_position_in
+from tallystick.services.books.database.payment_messages import PaymentMessage
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.store import payment_references
+from tallystick.services.books.database.view_models import Asset, Party
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.message_details import payment_key, read_messages
+from tallystick.services.books.queries.name_lookup import (
+    assets_by_code,
+    lookup_account_number,
+    lookup_asset_number,
+    parties_by_account,
+)
+from tallystick.services.books.queries.running_totals import fetch_running_totals
+from tallystick.services.books.queries.versions import in_force_condition
+
+
+class WaitingFor(StrEnum):
+    """What keeps a payment in the queue at present."""
+
+    EARLIEST_TIME = "earliest_time"
+    RESTRICTION = "restriction"
+    EARLIER_PAYMENT = "earlier_payment"
+    """An urgent or high payment of the same account is ahead of it."""
+    FUNDS = "funds"
+
+
+class Funds(NamedTuple):
+    """What an account has for its queued payments in one asset."""
+
+    balance_minor: int
+    blocked_minor: int
+    is_stopped: bool
+    """Whether a restriction stops its queued payments, whatever its balance."""
+
+    @property
+    def spendable_minor(self) -> int:
+        """The balance less blocked amounts. Negative if more is blocked than the account has."""
+        return self.balance_minor - self.blocked_minor
+
+
+@dataclass(frozen=True, slots=True)
+class QueuedPayment:
+    """A payment in a bank's queue."""
+
+    number: int
+    """Its position in the queue, from 1."""
+    place: Place
+    """The position of its QUEUED outcome in the ledger."""
+    time_ms: int
+    digest: bytes
+    id: bytes
+    payer: Party
+    payee: Party
+    asset: Asset
+    amount_minor: int
+    priority: Priority
+    """The current priority, which can differ from the one that was signed."""
+    earliest_ms: int | None
+    settle_by_ms: int
+    waiting_for: WaitingFor
+    reference: str | None
+    message: PaymentMessage | None = None
+    """Set only by `with_queue_messages`."""
+
+    @property
+    def label(self) -> str | None:
+        """The text by which people know the payment: its reference or its end-to-end id."""
+        return self.reference or (None if self.message is None else self.message.label)
+
+
+def require_readable_bank(snapshot: ReadSnapshot, viewer: Viewer, bank: int | None) -> int:
+    """Return the bank whose queue a request is about. It defaults to the viewer's own.
+
+    Raises:
+        Refused: FORBIDDEN if the viewer may not see that bank's queue; BAD_REQUEST if a supervisor
+            names no bank or an unknown one.
+    """
+    if not viewer.everything and (viewer.bank is None or bank not in (None, viewer.bank)):
+        raise Refused(
+            RejectReason.FORBIDDEN, "Only a bank's own staff and supervisors can see its queue."
+        )
+    bank_id = viewer.bank if bank is None else bank
+    bank_ids = [participant.id for participant in snapshot.genesis.participants]
+    if bank_id is None or bank_id not in bank_ids:
+        raise Refused(
+            RejectReason.BAD_REQUEST, f"bank must be one of: {', '.join(map(str, bank_ids))}."
+        )
+    return bank_id
+
+
+def require_asset(snapshot: ReadSnapshot, code: str) -> Asset:
+    """Return an asset by its code. Raises `Refused(BAD_REQUEST)` if the code is unknown."""
+    lookup_asset_number(snapshot, code)
+    return assets_by_code(snapshot, [code])[code]
+
+
+def list_queued_assets(snapshot: ReadSnapshot, bank: int | None = None) -> list[str]:
+    """Return the codes of the assets in which a bank, or any bank, has queued payments."""
+    queued = snapshot.tables.queues.queued.c
+    query = select(queued.asset).where(true() if bank is None else queued.bank == bank)
+    return sorted(snapshot.connection.scalars(query.distinct()))
+
+
+def load_queue_rows(snapshot: ReadSnapshot, asset: str, bank: int | None = None) -> Sequence[Any]:
+    """Return the rows of one bank's queue, or of all queues, front first. Checks no access."""
+    queued = snapshot.tables.queues.queued
+    return snapshot.connection.execute(
+        select(queued)
+        .where(queued.c.asset == asset, true() if bank is None else queued.c.bank == bank)
+        .order_by(queued.c.bank, queued.c.priority.desc(), queued.c.turn)
+    ).all()
+
+
+def load_funds(snapshot: ReadSnapshot, asset: str, accounts: Iterable[bytes]) -> dict[bytes, Funds]:
+    """Return each account's balance and the effect of its restrictions. Checks no access."""
+    asset_id, end = lookup_asset_number(snapshot, asset), last_position_in(snapshot.as_of.height)
+    table, customers = snapshot.tables.controls.restrictions, snapshot.tables.controls.customers.c
+    funds_by_account = {}
+    for account in accounts:
+        link_query = select(customers.account).where(
+            customers.account == account,
+            customers.bank == table.c.bank,
+            customers.customer == table.c.subject,
+        )
+        customer = select(customers.customer).where(customers.account == account).scalar_subquery()
+        restrictions = snapshot.connection.execute(
+            select(table.c.flags, table.c.asset, table.c.amount_minor).where(
+                (table.c.subject == account)
+                | ((table.c.subject == customer) & link_query.exists()),
+                table.c.flags != 0,
+                in_force_condition(snapshot, table),
+            )
+        ).all()
+        flags = reduce(or_, (restriction.flags for restriction in restrictions), 0)
+        funds_by_account[account] = Funds(
+            fetch_running_totals(
+                snapshot, lookup_account_number(snapshot, account), asset_id, end
+            ).balance_minor,
+            sum(
+                restriction.amount_minor
+                for restriction in restrictions
+                if restriction.asset == asset
+            ),
+            bool(flags & (STOPS_DEBITS | RestrictionFlag.REVIEW)),
+        )
+    return funds_by_account
+
+
+def get_bank_queue(
+    snapshot: ReadSnapshot, viewer: Viewer, asset: str, bank: int | None = None
+) -> tuple[QueuedPayment, ...]:
+    """Return a bank's whole queue in one asset, front first. Raises as `require_readable_bank`
+    does.
+    """
+    bank, asset_info = require_readable_bank(snapshot, viewer, bank), require_asset(snapshot, asset)
+    rows = load_queue_rows(snapshot, asset, bank)
+    parties = parties_by_account(
+        snapshot, (account for row in rows for account in (row.payer, row.payee))
+    )
+    funds = load_funds(snapshot, asset, {row.payer for row in rows})
+    reference_keys = set() if viewer.everything else {(row.payer, row.id) for row in rows}
+    references = (
+        payment_references.load_references(snapshot.connection, snapshot.vault, reference_keys)
+        if reference_keys and snapshot.vault
+        else {}
+    )
+    payments, blocked_payers = [], set[bytes]()
+    for number, row in enumerate(rows, start=1):
+        if row.earliest_ms > snapshot.as_of.time_ms:
+            waiting_for = WaitingFor.EARLIEST_TIME
+        elif funds[row.payer].is_stopped:
+            waiting_for = WaitingFor.RESTRICTION
+        else:
+            waiting_for = (
+                WaitingFor.EARLIER_PAYMENT if row.payer in blocked_payers else WaitingFor.FUNDS
+            )
+            if row.priority:
+                blocked_payers.add(row.payer)
+        payments.append(
+            QueuedPayment(
+                number=number,
+                place=decode_position(row.position),
+                time_ms=row.time_ms,
+                digest=row.digest,
+                id=row.id,
+                payer=parties[row.payer],
+                payee=parties[row.payee],
+                asset=asset_info,
+                amount_minor=row.amount_minor,
+                priority=Priority(row.priority),
+                earliest_ms=row.earliest_ms or None,
+                settle_by_ms=row.settle_by_ms,
+                waiting_for=waiting_for,
+                reference=references.get((row.payer, row.id)),
+            )
+        )
+    return tuple(payments)
+
+
+def with_queue_messages(
+    snapshot: ReadSnapshot, viewer: Viewer, payments: Sequence[QueuedPayment]
+) -> tuple[QueuedPayment, ...]:
+    """Set `message` in each of these payments that has one."""
+    keys = [
+        payment_key(payment.id, payment.payer, payment.payee, payment.asset, payment.amount_minor)
+        for payment in payments
+    ]
+    messages = read_messages(snapshot, viewer, keys)
+    return tuple(
+        replace(payment, message=messages.get(key))
+        for payment, key in zip(payments, keys, strict=True)
+    )
+
+
+def find_queued_payment(
+    snapshot: ReadSnapshot, viewer: Viewer, digest: bytes
+) -> QueuedPayment | None:
+    """Return a payment by its digest, or None if it is not in a queue that the viewer may see."""
+    queued = snapshot.tables.queues.queued.c
+    row = snapshot.connection.execute(
+        select(queued.asset, queued.bank).where(queued.digest == digest)
+    ).first()
+    if row is None or not (viewer.everything or viewer.bank == row.bank):
+        return None
+    payments = [
+        payment for payment in get_bank_queue(snapshot, viewer, *row) if payment.digest == digest
+    ]
+    return with_queue_messages(snapshot, viewer, payments)[0]
+
+
+def find_queue_exit_position(snapshot: ReadSnapshot, viewer: Viewer, digest: bytes) -> Place | None:
+    """Return the position of a formerly queued payment's final outcome, if its bank is visible."""
+    parties = snapshot.tables.pending.parties.c
+    row = snapshot.connection.execute(
+        select(parties.ended, parties.account, parties.bank).where(parties.digest == digest)
+    ).first()
+    is_visible = row is not None and viewer.owns(row.account, row.bank)
+    return decode_position(row.ended) if row is not None and is_visible and row.ended else None
