@@ -163,11 +163,11 @@ def main(words: list[str]) -> int:
                 ids = body_ids(case_payments)
                 admission_us[name].append(
                     measure_cpu_us(
-                        lambda batch=case_payments, batch_ids=ids: checker.check_all(
+                        lambda batch=case_payments, batch_ids=ids: checker.check_all(  # type: ignore[misc]
                             batch, batch_ids
                         )
                     )
-                )  # type: ignore[misc]
+                )
         gc.collect()
     first_case = next(iter(CASES))
     print(f"CPU time per payment in µs, over {PAYMENTS} payments (in brackets: paired ratio)")

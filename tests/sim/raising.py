@@ -112,8 +112,8 @@ class ProtocolUpgrade:
         payer = clients.payers[world.genesis.governor]
         fields = clients.common_fields(payer, valid_until_ms=self._until_ms)
         draft = RaiseLevel(
-            **(fields | {"level": self.level, "meaning": meaning, "ready": signatures})
-        )  # type: ignore[arg-type]
+            **(fields | {"level": self.level, "meaning": meaning, "ready": signatures})  # type: ignore[arg-type]
+        )
         self._raw = self.purse.sign(draft, clients.find_payer(draft.account).key)
 
     def _supports_transaction(self, host: Host, raw: bytes) -> bool:

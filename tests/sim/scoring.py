@@ -82,12 +82,12 @@ def build_initial_state(genesis: Genesis) -> BlockResult:
 
 @dataclass(slots=True)
 class ScoringWorkload:
-    """Generates the transactions of `waiting.Waiting`, attestations for its payments, and changes
+    """Generates the transactions of `waiting.HeldPaymentWorkload`, attestations for its payments, and changes
     to the score rule and service.
     """
 
     world: World
-    waiting: waiting.Waiting
+    waiting: waiting.HeldPaymentWorkload
     scores: ScoreChecker
     rng: Random
     later: list[tuple[int, bytes]] = field(default_factory=list)
@@ -148,8 +148,9 @@ class ScoringWorkload:
             "basis": ZERO,
         }
         return clients.purse.sign(
-            Attest(**clients.common_fields(attester, **attestation_fields, **changes)), attester.key
-        )  # type: ignore[arg-type]  # the fields are of mixed types
+            Attest(**clients.common_fields(attester, **attestation_fields, **changes)),  # type: ignore[arg-type]
+            attester.key,
+        )
 
     def _make_change(self) -> bytes | None:
         """Return a change to the score rule or service, based on one node's possibly stale

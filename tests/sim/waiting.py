@@ -121,8 +121,9 @@ class HeldPaymentWorkload:
 
     def _sign(self, kind: type[Transaction], payer: Payer, **overrides: object) -> bytes:
         return self.clients.purse.sign(
-            kind(**(self.clients.common_fields(payer) | overrides)), payer.key
-        )  # type: ignore[arg-type]
+            kind(**(self.clients.common_fields(payer) | overrides)),  # type: ignore[arg-type]
+            payer.key,
+        )
 
     def _make_payment(self) -> bytes:
         clients, rng = self.clients, self.rng

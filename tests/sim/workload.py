@@ -235,8 +235,9 @@ class Workload:
         creditor = self.rng.choice(self.payers)
         extra_fields = {"creditor": creditor.account, "asset": self.rng.choice(("USD", "USD", "EUR")), "amount_minor": 40_000}  # fmt: skip
         return self.purse.sign(
-            Issue(**(self.common_fields(central_bank) | extra_fields)), central_bank.key
-        )  # type: ignore[arg-type]
+            Issue(**(self.common_fields(central_bank) | extra_fields)),  # type: ignore[arg-type]
+            central_bank.key,
+        )
 
     def open_account(self) -> bytes:
         bank = self.payers[self.rng.randrange(BANKS)]
@@ -281,8 +282,9 @@ class Workload:
         entry = MemberEntry(NodeId(99), name, ParticipantId(1), bytes(range(32)), bytes([99]) * 32)
         extra_fields = {"leaving": (), "joining": (entry,), "spares": ()}
         return self.purse.sign(
-            ChangeMembers(**(self.common_fields(payer) | extra_fields)), payer.key
-        )  # type: ignore[arg-type]
+            ChangeMembers(**(self.common_fields(payer) | extra_fields)),  # type: ignore[arg-type]
+            payer.key,
+        )
 
     def make_invalid_transaction(self) -> bytes:
         """Return an invalid transaction: a client's mistake or an attempted theft."""
@@ -332,8 +334,9 @@ class Workload:
             case "not the issuer":
                 extra_fields = {"creditor": payer.account, "asset": "USD", "amount_minor": 5}
                 return self.purse.sign(
-                    Issue(**(self.common_fields(self.payers[1]) | extra_fields)), 1
-                )  # type: ignore[arg-type]
+                    Issue(**(self.common_fields(self.payers[1]) | extra_fields)),  # type: ignore[arg-type]
+                    1,
+                )
             case "bad signature":
                 raw = self.pay()
                 return raw[:-1] + bytes([raw[-1] ^ 1])
@@ -366,5 +369,6 @@ class Workload:
             "amount_minor": SUPPLY_CAP_MINOR,
         }
         return self.purse.sign(
-            Issue(**(self.common_fields(central_bank) | extra_fields)), central_bank.key
-        )  # type: ignore[arg-type]
+            Issue(**(self.common_fields(central_bank) | extra_fields)),  # type: ignore[arg-type]
+            central_bank.key,
+        )

@@ -442,6 +442,9 @@ class QueriesMixin:
         Returns:
             The clients that stated an older level or none in the last seven days. A server that
             fails or refuses is named in `OutdatedClients.gaps` instead of raising an error.
+
+        Raises:
+            WalletError: The wallet is closed.
         """
         self._check_open()
         return await read_outdated_clients(self.endpoints, self.network, level)

@@ -33,7 +33,7 @@ async def record_cancellation(
     wallet: PayingWallet, request: PaymentRequest, timeout_s: float | None
 ) -> Receipt:
     """Cancel a request unless it is already cancelled, and return the cancellation's receipt."""
-    now_ms = wallet._time_ms()
+    now_ms = wallet._reference_time_ms()
     if (earlier := await find_cancellation(wallet, request, timeout_s)) is not None:
         return earlier
     draft = build_marker(

@@ -82,7 +82,7 @@ async def refund(
 ) -> Outcome:
     """Implement `Wallet.refund`."""
     payment = await _fetch_proven_payment(wallet, payment, leg)
-    await wallet._know(payment.asset)
+    await wallet._ensure_asset_known(payment.asset)
     with convert_refusals():
         payer, received_minor = _get_payer_and_amount(wallet, payment)
         requested_minor = None if amount is None else wallet.terms.minor(amount, payment.asset)
@@ -105,7 +105,7 @@ async def refund(
 
     while attempt < REFUNDS_MAX:
         id_ = refund_id(height, index, attempt)
-        now_ms = wallet._time_ms()
+        now_ms = wallet._reference_time_ms()
         earlier = await _fetch_refund_outcome(wallet, payment, id_, now_ms, timeout_s)
         if earlier is not None:
             attempt += 1
@@ -280,7 +280,7 @@ async def _fetch_proven_payment(
     if isinstance(payment, str):
         return await _fetch_entry_at_position(wallet, payment, leg)
     if not isinstance(payment, Entry):
-        detail = (
+        detail = (  # type: ignore[unreachable]  # untyped callers pass any outcome
             "only a settled payment can be refunded; expected its entry, its position or a "
             f"`Settled` outcome, not {describe_value_type(payment)}"
         )

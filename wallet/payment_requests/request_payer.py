@@ -104,9 +104,9 @@ class PayingWallet(Protocol):
     async def _recover_held_outcome(
         self, error: OutcomeUnknown, intended_transaction: Transaction | None
     ) -> Interim: ...
-    async def _know(self, asset: str) -> None: ...
+    async def _ensure_asset_known(self, asset: str) -> None: ...
     async def _require_instructions(self, what: str) -> None: ...
-    def _time_ms(self) -> int: ...
+    def _reference_time_ms(self) -> int: ...
 
 
 async def pay_request(
@@ -127,7 +127,7 @@ async def pay_request(
         earlier_outcome := await verify_unless_paid(wallet, payment_request, id_, timeout_s)
     ) is not None:
         return earlier_outcome
-    await wallet._know(payment_request.asset)
+    await wallet._ensure_asset_known(payment_request.asset)
     with convert_refusals():
         amount_minor = amount_to_pay(payment_request, amount, wallet.terms.exponents)
         if id_ is not None and not payment_request.several:
@@ -235,7 +235,7 @@ async def _attempt_payment(
     """
     # The deadline starts now. If the process is suspended before it signs, the transaction expires
     # and pays nothing.
-    now_ms = wallet._time_ms()
+    now_ms = wallet._reference_time_ms()
     has_expired = now_ms >= request.until_ms
     is_instruction = request.form > 1 or review_until is not None
     # No attempt is older than the request. While the ledger still reserves all ids used since then,

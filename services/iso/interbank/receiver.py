@@ -242,8 +242,8 @@ class EnvelopeReceiver:
                     signing_key,
                 )
             accepted.append(
-                AcceptedMessage(message_id, row.root, _get_salt(message), acknowledgement)
-            )  # type: ignore[arg-type]
+                AcceptedMessage(message_id, row.root, _get_salt(message), acknowledgement)  # type: ignore[arg-type]
+            )
         return accepted, rejections
 
     def _decrypt_rows(self, rows: Sequence[Row]) -> dict[Key, AnnouncedPayment | Notice | None]:

@@ -166,8 +166,9 @@ class InterbankSender:
         A request is never acknowledged. The reply is final if the message cannot be expected.
         """
         requests = [
-            Notice(message_id, message_id, RESEND_REQUEST, b"-", None) for message_id in payments
-        ]  # type: ignore[arg-type]
+            Notice(message_id, message_id, RESEND_REQUEST, b"-", None)  # type: ignore[arg-type]
+            for message_id in payments
+        ]
         replies: dict[bytes, bytes | DeliveryFailure] = {}
         for batch in _split_into_batches(requests):
             replies |= await self._send_batch(bank, Batch(1, (), batch), {})

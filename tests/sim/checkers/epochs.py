@@ -178,7 +178,7 @@ class PerEpochChecker(Generic[T]):
 
     def of(self, epoch: int) -> T:
         if epoch not in self.checkers:
-            self.checkers[epoch] = self.create_tables(epoch)
+            self.checkers[epoch] = self.create_checker(epoch)
         return self.checkers[epoch]
 
     def check_sent_frame(self, signer: int, to: int | None, frame: bytes, durable: bytes | None, final: dict[int, bytes]) -> None:  # fmt: skip

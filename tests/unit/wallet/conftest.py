@@ -13,7 +13,7 @@ import pytest
 from tests.pauses import ignore_process_pauses
 from tests.unit.wallet.desk import CliHarness
 
-SERVER_FIXTURES = {"desk", "world", "stage"}
+SERVER_FIXTURES = {"desk", "world", "cluster", "stage", "harness"}
 """Fixtures that run fake nodes or a books service in this process. Async tests also start
 servers.
 """

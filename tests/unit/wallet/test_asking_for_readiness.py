@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import msgspec
 import pytest
-from tests.unit.wallet.test_level_above_matches_python import make_status
+from tests.unit.wallet.test_levels import make_status
 
 from tallystick.wallet.core.upgrade_readiness import ReadyAnswer
 from tallystick.wallet.reads import protocol_level

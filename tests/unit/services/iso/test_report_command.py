@@ -78,7 +78,7 @@ def test_statement_writes_one_file_per_currency(config: Path, tmp_path: Path) ->
     [
         (("--day", "23.12.2026"), 2, "23.12.2026 is not a date such as 2026-12-23"),
         (("--kind", "camt.060"), 2, "camt.060 is not one of camt.052, camt.053, camt.054"),
-        (("--bic", "bankdeff"), 2, "bankdeff is not a BIC"),
+        (("--bic", "bankde"), 2, "bankde is not a BIC"),
         (("--account", "12"), 1, "'12' is not an account (40 hex digits)"),
         (("--account", "ab" * 20), 1, f"Account {'ab' * 20} was not found"),
         (
