@@ -5,7 +5,7 @@ they cover between 24 and 25 hours. The same funds can circulate many times, so 
 the supply cap. Totals therefore saturate instead of overflowing.
 
 Only settled payments are counted. The limit is enforced in
-`tallystick.contracts.aml.rules.rolling_total`.
+`tallystick.contracts.aml.rules.check_rolling_total`.
 """
 
 from typing import Annotated

@@ -2,7 +2,7 @@
 service's key.
 
 Example:
-    held = balances_in(
+    held = read_cached_balances(
         redis_address(config.cache, folder), seal_of(config.tls_key.read_bytes(), genesis)
     )
 """

@@ -3,7 +3,7 @@ and an intraday report (camt.052) for the current day. Days are business dates w
 calendar, so they can differ between an account's currencies.
 
     reporter = Reporter(books, bank=2, by=Writer("BANKDEFF", …), zone=zone, known=source)
-    async for file in reporter.day(CLOSED_DAY, account, date(2026, 12, 23), now): …
+    async for file in reporter.day(STATEMENT, account, date(2026, 12, 23), now): …
 
 Each page is a separate query, so memory use and transactions stay small on a busy day. Final blocks
 never change, so the pages are consistent and a repeated report has the same ids.

@@ -1,6 +1,6 @@
 """A bank's payee directory, which maps names, IBANs and account numbers to ledger accounts.
 
-    account_for(connection, vault, bank, iban="DE89 3704 …")  # the ledger account, or None
+    find_account(connection, vault, bank, iban="DE89 3704 …")  # the ledger account, or None
 
 Each bank has a separate directory. Entries are never edited, only ended and replaced, so every
 change has an author and a time. They are encrypted, and found by search tokens of their

@@ -1,6 +1,6 @@
 """Runs a complete books server over TLS on loopback, with a test ledger in a real database.
 
-with BooksStage(folder, everyday().town) as stage:
+with BooksHarness(folder, everyday().town) as stage:
     stage.get("/v1/payments", stage.supervisor).document
     town.seal(town.pays(alice, bob, 1_00))
     stage.take()  # index the new block, as if a node had served it

@@ -1,8 +1,8 @@
 """A test client for the books service's web pages. It keeps cookies, submits forms and extracts
 page text without a browser.
 
-with PagesStage(folder, everyday().town) as stage:
-    treasurer = Visitor(stage).signed_in(stage.bank(alice))
+with PagesHarness(folder, everyday().town) as stage:
+    treasurer = Visitor(stage).sign_in(stage.bank(alice))
     assert "Rejected" in treasurer.open("/payments").text
 """
 

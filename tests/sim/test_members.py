@@ -52,7 +52,7 @@ def pick_replaced_node(plan: Plan) -> int:
 
 
 class SpareWorld(World):
-    """A world with one extra node, the spare for `replaced_in(plan)`."""
+    """A world with one extra node, the spare for `pick_replaced_node(plan)`."""
 
     def __init__(self, plan: Plan, make_replica: kernel.MakeReplica = Replica) -> None:
         spare = SpareEntry(NodeId(plan.members), ParticipantId(pick_replaced_node(plan) % BANKS))

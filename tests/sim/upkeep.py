@@ -42,15 +42,15 @@ class TransferTuning:
         with ExitStack() as stack:
             for module, name, value in (
                 (bounds, "STATE_CHUNK_BYTES", self.state_chunk_bytes),
-                (block_outlines, "RUN_READ_BYTES", self.outlines_bytes),
+                (block_outlines, "RANGE_READ_BYTES_MAX", self.outlines_bytes),
                 (snapshot_server, "READ_BYTES_PER_MS", self.read_bytes_per_ms),
                 (snapshot_server, "STATES_MAX", self.states_max),
                 (snapshot_server, "IDLE_MS", self.state_idle_ms),
-                (snapshot_download, "WAITED_MS_MAX", 2_000),
+                (snapshot_download, "RETRY_WAIT_MS_MAX", 2_000),
                 (pruner, "SEGMENT_BYTES", 5_000),
                 (pruner, "STEP_ROWS", 5),
                 (peer_client, "PEER_TIMEOUT_SECONDS", self.peer_timeout_ms / 1_000),
-                (peer_client, "GATHER_SECONDS", self.peer_timeout_ms / 5_000),
+                (peer_client, "CONNECT_GRACE_SECONDS", self.peer_timeout_ms / 5_000),
             ):
                 stack.enter_context(patch.object(module, name, value))
             yield

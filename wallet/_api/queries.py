@@ -444,7 +444,7 @@ class QueriesMixin:
             fails or refuses is named in `OutdatedClients.gaps` instead of raising an error.
 
         Raises:
-            WalletError: The wallet is closed.
+            Closed: The wallet is closed.
         """
         self._check_open()
         return await read_outdated_clients(self.endpoints, self.network, level)

@@ -2,7 +2,7 @@
 moment.
 
     then = as_of(look, day.to_ms)
-    near_limits(then, viewer)  # accounts near a limit at the end of that day
+    find_accounts_near_limit(then, viewer)  # accounts near a limit at the end of that day
 
 Every query reads only up to the snapshot's block. Values that the tables store only in their
 current form, such as an account's tier, are reconstructed for that height (`tier_expression`).

@@ -35,7 +35,10 @@ def list_stage_files(stage):
     ],
 )
 def test_each_file_is_in_exactly_one_stage(words, left_out):
-    stages = [SCRIPT["BACKGROUND"], *SCRIPT["stages"](SCRIPT["_build_parser"]().parse_args(words))]
+    stages = [
+        SCRIPT["BACKGROUND"],
+        *SCRIPT["select_stages"](SCRIPT["_build_parser"]().parse_args(words)),
+    ]
     expected = set(iter_test_files(["tests"])) - set(iter_test_files(left_out))
     assert Counter(file for stage in stages for file in list_stage_files(stage)) == Counter(
         expected
@@ -58,5 +61,5 @@ def test_every_slow_entry_names_existing_test():
 @pytest.mark.parametrize("option", ["--all", "--long"])
 def test_complete_runs_include_slow_tests(option):
     options = SCRIPT["_build_parser"]().parse_args([option])
-    for stage in [SCRIPT["BACKGROUND"], *SCRIPT["stages"](options)]:
-        assert "slow" not in " ".join(SCRIPT["chosen"](stage, options))
+    for stage in [SCRIPT["BACKGROUND"], *SCRIPT["select_stages"](options)]:
+        assert "slow" not in " ".join(SCRIPT["build_marker_args"](stage, options))

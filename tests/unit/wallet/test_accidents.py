@@ -110,7 +110,9 @@ def test_internal_error_after_sending_exits_as_unknown(
     desk: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def break_wallet_and_hang(node: FakeNode, raws: list[bytes]) -> Any:
-        monkeypatch.setattr("tallystick.wallet.submission.retry.RetryingSubmission._hear", None)
+        monkeypatch.setattr(
+            "tallystick.wallet.submission.retry.RetryingSubmission._parse_response", None
+        )
         return never_respond(node, raws)
 
     desk.node.manner = break_wallet_and_hang

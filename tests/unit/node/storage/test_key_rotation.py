@@ -256,7 +256,7 @@ first = int(sys.argv[2])
 def rekey():
     while True:
         time.sleep(0.03)
-        store.rekey(NEW if store.ring.key_encryption is OLD else OLD)
+        store.rekey(NEW if store.keyring.key_encryption is OLD else OLD)
 
 threading.Thread(target=rekey, daemon=True).start()
 number = first

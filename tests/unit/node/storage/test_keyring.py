@@ -296,7 +296,7 @@ store.close()
 store = open_store(folder / "data", [first, copy])
 assert store.get(b"a1") == b"1"
 store.rekey(copy)
-list(store.rewrite_all())
+list(store.reencrypt_all())
 store.close()
 store = open_store(folder / "data", [in_file])
 assert store.get(b"a1") == b"1"

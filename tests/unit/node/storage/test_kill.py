@@ -33,7 +33,7 @@ async def main(folder):
         name = token.to_bytes(8, "big")
         pairs = {b"a/" + name: bytes(700), b"b/" + name: name, b"newest": name}
         store.stage(pairs)
-        writer.hand_over(DiskBatch(token, pairs, b"guard %d" % token))
+        writer.enqueue(DiskBatch(token, pairs, b"guard %d" % token))
 
     def on_written(written):
         print(written.tokens[-1], flush=True)

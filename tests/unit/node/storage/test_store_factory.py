@@ -181,6 +181,6 @@ def test_height_tables_list_is_complete() -> None:
     package_dir = Path(str(store_factory.__file__)).parents[1]
     sources = [path.read_text("utf-8") for path in sorted(package_dir.rglob("*.py"))]
     tables = {
-        name for text in sources for name in re.findall(r"at_height\(\s*schema\.([A-Z]+)", text)
+        name for text in sources for name in re.findall(r"height_key\(\s*schema\.([A-Z]+)", text)
     }
     assert {getattr(schema, name) for name in tables} == store_factory.HEIGHT_TABLES

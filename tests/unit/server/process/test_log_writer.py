@@ -102,7 +102,7 @@ def test_exit_code_is_kept_when_output_is_blocked_or_closed(reads: bool) -> None
         "log = LogOutput()\n"
         "log.write('x' * 500_000 + chr(10))\n"
         "sys.stdout.write('left in the buffer')\n"
-        "log.finish(0.01)\n"
+        "log.drain(0.01)\n"
         "detach_output()\n"
         "sys.exit(70)\n"
     )

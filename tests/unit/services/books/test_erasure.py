@@ -189,7 +189,7 @@ async def test_interrupted_erasure_is_completed_on_retry(bank, vault):
     [person] = vault.search_persons("Erika Mustermann")
     subject = (await load_subject_data(books, KINDS, person)).subject
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(vault, "drop_secrets", raise_disk_full)
+        patch.setattr(vault, "drop_old_search_secrets", raise_disk_full)
         with pytest.raises(OperationalError):
             await erase_subject(books, KINDS, subject, wait_s=0)
     assert vault.search_persons("Erika Mustermann") == [person]
