@@ -221,13 +221,13 @@ class FakeLedger:
                 return Place(1, index, NETWORK.digest(TRANSACTION.decode(raw)))
         return None
 
-    def at_hand(self, height: int, /) -> bool:
+    def is_block_cached(self, height: int, /) -> bool:
         return True
 
     def receipt(self, height: int, index: int, /) -> Receipt:
         return Receipt(1, self.raws[index], self._outcome(index), (), (), self._block_proof())
 
-    def bundle(self, height: int, indexes: Sequence[int], /) -> bytes:
+    def build_bundle(self, height: int, indexes: Sequence[int], /) -> bytes:
         items = tuple(BundleItem(self._outcome(index), (), ()) for index in indexes)
         return BUNDLE.encode(Bundle(self._block_proof(), items))
 
@@ -248,7 +248,7 @@ class FakeLedger:
         )
         return CheckpointDocument("tallystick/checkpoint", 1, checkpoint), note
 
-    def links(self, first: int, count: int, /) -> bytes:
+    def read_block_hashes(self, first: int, count: int, /) -> bytes:
         return self.link * 2
 
     def prove_consistency(self, first: int, second: int, /) -> tuple[bytes, bytes, list[bytes]]:

@@ -26,7 +26,7 @@ def test_submission_response_includes_findings_only_for_bank(
     expected = full_receipt if is_told else strip_findings(full_receipt)
     with NodeApiHarness(tmp_path) as harness:
         raw, ledger = harness.settled, harness.node.ledger
-        ledger.receipt, ledger.bundle = reader.receipt, reader.build_bundle
+        ledger.receipt, ledger.build_bundle = reader.receipt, reader.build_bundle
         harness.node.answers[raw] = Answer("final", body_id(raw), height=height)
         token = harness.issuer.token(scopes, 2, accounts=[OWN.hex()])
         as_json = harness.edge.submit(token, raw)

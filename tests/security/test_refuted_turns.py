@@ -27,16 +27,16 @@ class UncachedLedger(FakeLedger):
     yielded_before_read: tuple[bool, ...] = ()
     _loop_ran = True
 
-    def at_hand(self, height: int, /) -> bool:
+    def is_block_cached(self, height: int, /) -> bool:
         return False
 
     def receipt(self, height: int, index: int, /) -> Receipt:
         self._record_read()
         return super().receipt(1, height - 1)
 
-    def bundle(self, height: int, indexes: Sequence[int], /) -> bytes:
+    def build_bundle(self, height: int, indexes: Sequence[int], /) -> bytes:
         self._record_read()
-        return super().bundle(1, (height - 1,))
+        return super().build_bundle(1, (height - 1,))
 
     def _record_read(self) -> None:
         self.yielded_before_read += (self._loop_ran,)
