@@ -26,7 +26,7 @@ pytestmark = pytest.mark.campaign
 MUTANTS = {
     "a-vote-is-checked-with-the-cofactor": (
         "keys.js",
-        "return equal(Point.BASE.multiplyUnsafe(s).subtract(point.multiplyUnsafe(k)).toBytes(), R);",
+        "return bytesEqual(Point.BASE.multiplyUnsafe(s).subtract(point.multiplyUnsafe(k)).toBytes(), R);",
         "return ed25519.verify(signature, message, key, { zip215: false });",
         "a vote that holds only with the cofactor",
     ),
@@ -38,7 +38,7 @@ MUTANTS = {
     ),
     "one-vote-counts-twice": (
         "members.js",
-        "if (!ascending)",
+        "if (!isSorted)",
         "if (false)",
         "one member signs twice",
     ),
@@ -50,31 +50,31 @@ MUTANTS = {
     ),
     "the-new-members-may-certify-the-block-that-names-them": (
         "verify.js",
-        "checkSigned(certificate, header, network, members);\n      members = memberSet(step.members.epoch, step.members.members, network.genesis.engine);",
-        "members = memberSet(step.members.epoch, step.members.members, network.genesis.engine);",
+        "checkCommitCertificate(certificate, header, network, members);\n      members = buildValidatorSet(step.members.epoch, step.members.members, network.genesis.engine);",
+        "members = buildValidatorSet(step.members.epoch, step.members.members, network.genesis.engine);",
         "the new members sign themselves in",
     ),
     "an-epoch-reaches-back": (
         "verify.js",
-        'expect(block.header.height > after, "the block is older than its epoch");',
+        'assertProof(block.header.height > previousEndHeight, "the block is older than its epoch");',
         "",
         "a block that is older than its epoch",
     ),
     "a-payment-that-waits-is-taken-for-final": (
         "verify.js",
-        "WAITS_FOR.has(status) ? EXIT_INTERIM : EXIT_VERIFIED",
+        "INTERIM_REASONS.has(status) ? EXIT_INTERIM : EXIT_VERIFIED",
         "EXIT_VERIFIED",
         "a payment waits for money",
     ),
     "numbers-are-doubles": (
         "json.js",
-        "BigInt(found[0])",
-        "BigInt(Number(found[0]))",
+        "BigInt(match[0])",
+        "BigInt(Number(match[0]))",
         "numbers that no double holds",
     ),
     "the-text-is-not-compared": (
         "document.js",
-        "if (`${write(written, 2)}\\n` !== textOf(data))",
+        "if (`${stringifyJson(serialized, 2)}\\n` !== decodeUtf8(data))",
         "if (false)",
         "two spaces after a colon",
     ),
