@@ -176,7 +176,7 @@ def _temporary_object(token_object: Any) -> Iterator[Any]:
         yield token_object
     finally:
         with suppress(pkcs11.PKCS11Error):
-            token_object.destroy_keys()
+            token_object.destroy()
 
 
 def open_token_key(source: str, folder: Path) -> TokenKey:

@@ -21,7 +21,7 @@ LARGE_BYTES = 16 * 1024 * 1024
 
 
 class LargeResponseLedger(FakeLedger):
-    def links(self, first: int, count: int, /) -> bytes:
+    def read_block_hashes(self, first: int, count: int, /) -> bytes:
         return bytes(LARGE_BYTES)
 
 

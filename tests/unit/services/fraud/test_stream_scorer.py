@@ -136,7 +136,7 @@ async def test_results_survive_database_write_failures(bank, monkeypatch):
     async def failing_write(*arguments):
         if errors:
             raise OperationalError(errors.pop())
-        assert bank.stream.progress.missing == ["the disk is full"]
+        assert bank.stream.progress.not_ready_reasons == ["the disk is full"]
         await write(*arguments)
         raise asyncio.CancelledError
 

@@ -142,7 +142,7 @@ def test_only_intraday_deadline_counts_as_timed_obligation(treasurer):
     chain.seal(chain.make_issue(alder, 20 * MILLION))
     ledger.wait(5, 19)
     chain.seal()
-    pages, supervisor = treasurer.stage, Viewer("supervisor", everything=True)
+    pages, supervisor = treasurer.pages, Viewer("supervisor", everything=True)
     pages.index_new_blocks()
     flows = pages.run(
         pages.books.ask(

@@ -249,7 +249,7 @@ async def test_database_failure_never_clears_payment_or_loses_hit(bank, parties,
     await bank.name(parties.payee, "Oskel Varnik")
     await bank.publish_list(VARNIK)
     with monkeypatch.context() as patch:
-        patch.setattr(bank.database, "keep", raise_database_down)
+        patch.setattr(bank.database, "write_durably", raise_database_down)
         assert await bank.is_hit(parties.own, parties.payee)
         patch.setattr(bank.database, "read", raise_database_down)
         assert await bank.is_hit(parties.own, parties.twin) is None

@@ -9,7 +9,7 @@ from tallystick.services.iso import store
 from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
 from tests.unit.services.iso.gateway.stage import Killed, make_uetrs, payment_xml, running_gateway
 
-STEPS = ("add", "release", "end", "published")
+STEPS = ("add_messages", "release_file", "add_final_responses", "mark_published")
 """The transactions of `store`, in order."""
 
 

@@ -124,7 +124,7 @@ async def test_replacement_file_is_not_deleted_unread(gateway, monkeypatch):
             newer.rename(gateway.file)
         await repeat(numbers)
 
-    monkeypatch.setattr(gateway.answers, "repeat", replace_then_repeat)
+    monkeypatch.setattr(gateway.answers, "republish", replace_then_repeat)
     await process_after(gateway)
     assert gateway.read_statuses() == BOTH_PAID
 
