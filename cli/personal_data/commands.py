@@ -262,7 +262,7 @@ async def _erase_person(
     as_json: bool,
 ) -> None:
     from tallystick.cli.operator_support.record_kinds import KINDS
-    from tallystick.cli.personal_data.report import NOT_ERASABLE, format_subject_data
+    from tallystick.cli.personal_data.report import format_subject_data
     from tallystick.network.wire.genesis import genesis_hash
     from tallystick.services.books.people import erasure
     from tallystick.services.personal_data.erasure_certificate import (
@@ -285,9 +285,8 @@ async def _erase_person(
     signing_credentials = settings.tls_key.read_bytes(), settings.tls_certificate.read_bytes()
     network = genesis_hash(books.genesis).hex()
     certificate = ErasureStatement(settings.name, network, request, "", settings.keep_years, 0, {})
-    sign_erasure_certificate(
-        certificate, *signing_credentials
-    )  # check the signing key before erasing anything
+    # Check the signing key before erasing anything.
+    sign_erasure_certificate(certificate, *signing_credentials)
     if not skip_confirmation:
         typer.echo("\n".join(format_subject_data(data, settings.keep_years, now.date())), err=True)
         typer.confirm("Permanently erase this person?", abort=True, err=True)
@@ -309,6 +308,14 @@ async def _erase_person(
         raise CommandError(
             "ERASURE_INCOMPLETE", str(scrub_error), f"the erasure certificate was written to {file}"
         )
+    _print_erasure_result(file, keys, deleted_records, namesakes, as_json)
+
+
+def _print_erasure_result(
+    file: Path, keys: int, deleted_records: dict[str, int], namesakes: list[str], as_json: bool
+) -> None:
+    from tallystick.cli.personal_data.report import NOT_ERASABLE
+
     document: dict[str, object] = {
         "certificate": str(file),
         "records": deleted_records,

@@ -182,10 +182,8 @@ def build_invalid_absences(network: ExampleNetwork) -> dict[str, tuple[str, Abse
     window = require_present(between.proof.window, "no window")
     transfer_entry = entries[1][:84] + TOOK_ID + body_id(encode(transfer))
     state_with_transfer = make_closed_window_state(network, [*entries, transfer_entry])
-    false_absence, index = (
-        state_with_transfer.prove_absence(transfer),
-        sorted([*entries, transfer_entry]).index(transfer_entry),
-    )
+    false_absence = state_with_transfer.prove_absence(transfer)
+    index = sorted([*entries, transfer_entry]).index(transfer_entry)
     later_ms = state.start_ms + network.genesis.parameters.window_ms
     later_transfer = replace(transfer, valid_until_ms=later_ms)
 

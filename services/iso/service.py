@@ -15,6 +15,7 @@ from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
+from zoneinfo import ZoneInfo
 
 from aiohttp import web
 from prometheus_client import CollectorRegistry
@@ -189,11 +190,9 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         wallet = await stack.enter_async_context(_open_wallet(config, settings))
         genesis = wallet.network.genesis
         await write_when_reachable(database, prepare_store, vault, genesis)
-        books, writer, zone = (
-            Books(database, genesis),
-            _build_writer(config),
-            load_time_zone(settings.time_zone),
-        )
+        books = Books(database, genesis)
+        writer = _build_writer(config)
+        zone = load_time_zone(settings.time_zone)
         _check_periods(config, wallet)
         bank, holder = await stack.enter_async_context(_hold_lease(config, database, wallet))
         await database.write_durably(adopt_shard, genesis, settings.banks)
@@ -209,10 +208,8 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         registry = CollectorRegistry()
         ProcessMetrics(registry)
         metrics = GatewayMetrics(registry, database, unix_ms)
-        out_folder, pain_002 = (
-            AtomicFolder(config.folder / "out"),
-            config.order_status == "pain.002",
-        )
+        out_folder = AtomicFolder(config.folder / "out")
+        pain_002 = config.order_status == "pain.002"
         responses = GatewayResponses(
             database, vault, writer, out_folder, metrics, unix_ms, pain_002
         )
@@ -222,18 +219,8 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         inquiries = _build_inquiry_handler(
             config, wallet, vault, reporter, responses, sender, screening
         )
-        ledger, paying = inquiries.ledger, inquiries.finder.paying
-        attempts = PaymentAttempts(ledger.before, ledger.refusals, database, vault)
-        parts = WorkerParts(database, vault, paying, attempts, responses, inquiries, unix_ms)
-        worker = GatewayWorker(parts, config.open_after_s * 1_000)
-        intake = Intake(
-            database,
-            vault,
-            unix_ms,
-            zone,
-            ledger.claims.find_reused_msg_id,
-            paying.should_accept_early,
-        )
+        worker = _build_worker(config, database, vault, responses, inquiries)
+        intake = _build_intake(database, vault, zone, inquiries)
         await intake.begin()
         await responses.begin()
         inbox = Inbox(config.folder / "in", intake, responses, worker.call)
@@ -251,7 +238,7 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
             await _start_notifier(config, reporter, wallet.account),
             _build_server(settings, config, source, api_parts, genesis, interbank_handler),
             Monitor(database, wallet, worker, holder, unix_ms),
-            ledger.rules,
+            inquiries.ledger.rules,
             PendingWatch(books, wallet.account, worker.call, unix_ms),
             None if interbank is None else interbank.lost_messages,
             MessageIndexer(database, vault),
@@ -276,6 +263,27 @@ def _build_inquiry_handler(
     )
     finder = PaymentFinder(books.database, vault, responses, ledger.before, processor)
     return InquiryHandler(vault, finder, reporter, ledger, sender, writer, wallet.account)
+
+
+def _build_worker(
+    config: IsoConfig,
+    database: Database,
+    vault: Vault,
+    responses: GatewayResponses,
+    inquiries: InquiryHandler,
+) -> GatewayWorker:
+    ledger, paying = inquiries.ledger, inquiries.finder.paying
+    attempts = PaymentAttempts(ledger.before, ledger.refusals, database, vault)
+    parts = WorkerParts(database, vault, paying, attempts, responses, inquiries, unix_ms)
+    return GatewayWorker(parts, config.open_after_s * 1_000)
+
+
+def _build_intake(
+    database: Database, vault: Vault, zone: ZoneInfo, inquiries: InquiryHandler
+) -> Intake:
+    find_reused_msg_id = inquiries.ledger.claims.find_reused_msg_id
+    should_accept_early = inquiries.finder.paying.should_accept_early
+    return Intake(database, vault, unix_ms, zone, find_reused_msg_id, should_accept_early)
 
 
 def _open_store(

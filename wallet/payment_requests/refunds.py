@@ -97,11 +97,8 @@ async def refund(
     earlier_outcomes: list[ReceiptOutcome] = []
 
     async def fetch_refundable_minor() -> int:
-        return (
-            received_minor
-            - refunded_total_minor
-            - sum(await fetch_returned_amount(wallet, payment, earlier_outcomes, timeout_s))
-        )
+        returned_amounts = await fetch_returned_amount(wallet, payment, earlier_outcomes, timeout_s)
+        return received_minor - refunded_total_minor - sum(returned_amounts)
 
     while attempt < REFUNDS_MAX:
         id_ = refund_id(height, index, attempt)
@@ -113,12 +110,9 @@ async def refund(
             if isinstance(earlier, Settled | Interim) and _is_same_leg(earlier, payment):
                 earlier_minor = _read_refund_amount_minor(earlier)
                 if _has_label(earlier, payment, name, labels):
-                    return _replay_earlier_refund(
-                        _check_same_amount(
-                            earlier, requested_minor or await fetch_refundable_minor(), name
-                        ),
-                        may_wait,
-                    )
+                    expected_minor = requested_minor or await fetch_refundable_minor()
+                    same_refund = _check_same_amount(earlier, expected_minor, name)
+                    return _replay_earlier_refund(same_refund, may_wait)
                 refunded_total_minor += earlier_minor
                 last_refund = last_refund if isinstance(last_refund, Interim) else earlier
             elif isinstance(earlier, Rejected) and _is_cancelled_refund(
@@ -128,15 +122,10 @@ async def refund(
             continue
         if cancelled is not None:
             return cancelled  # A late retry must not undo the cancellation.
-        if (
-            last_refund is not None
-            and refunded_total_minor >= received_minor
-            and requested_minor is None
-            and not name
-        ):
-            return _replay_earlier_refund(
-                last_refund, may_wait
-            )  # Named refunds already cover the full amount.
+        is_fully_refunded = refunded_total_minor >= received_minor
+        if last_refund is not None and is_fully_refunded and requested_minor is None and not name:
+            # Named refunds already cover the full amount.
+            return _replay_earlier_refund(last_refund, may_wait)
         refund_minor = _resolve_refund_amount(
             wallet, payment, requested_minor, await fetch_refundable_minor()
         )

@@ -250,9 +250,8 @@ async def _submit_lines(
             ended=record_result,
             wait="ordered",
         )
-        for position, result in enumerate(
-            batch_results
-        ):  # includes transactions without a final outcome
+        # The results include transactions without a final outcome.
+        for position, result in enumerate(batch_results):
             record_result(position, result)
 
     if overdue:
@@ -264,8 +263,29 @@ async def _submit_lines(
         if index not in signed_earlier and 0 < line.settle_by_ms < now_ms:
             sentence = "not sent: settle_by has passed"
             run_progress.ended[index] = NotAccepted(RejectReason.SETTLE_BY_PASSED, sentence)
-    valid_for_ms = None if loader.job.valid_for_s is None else loader.job.valid_for_s * 1_000
     remaining = [index for index in range(len(lines)) if index not in run_progress.ended]
+    to_send = _sign_and_journal_lines(loader, lines, remaining, signed_earlier, now_ms)
+    await submit_batch(to_send, len(lines) - len(remaining))
+    id_taken = [index for index, result in run_progress.ended.items() if _is_id_taken(result)]
+    original_results = await _resolve_duplicate_ids(
+        wallet,
+        [lines[index] for index in id_taken],
+        [run_progress.ended[index] for index in id_taken],
+    )
+    run_progress.ended |= dict(zip(id_taken, original_results, strict=True))
+    run_progress.ended |= await _find_paid_retries(wallet, lines, run_progress.ended)
+
+
+def _sign_and_journal_lines(
+    loader: PaymentFileLoader,
+    lines: Sequence[Line],
+    remaining: Sequence[int],
+    signed_earlier: Mapping[int, Signed],
+    now_ms: int,
+) -> dict[int, Signed]:
+    """Return a journaled transaction for each remaining line, reusing those signed earlier."""
+    wallet = loader.wallet
+    valid_for_ms = None if loader.job.valid_for_s is None else loader.job.valid_for_s * 1_000
     build_draft = build_holdable_payment if loader.job.may_wait else build_transfer
     to_send = {
         index: signed_earlier.get(index)
@@ -280,15 +300,7 @@ async def _submit_lines(
     id_texts = {line_key(lines[index]): lines[index].id_text for index in newly_signed}
     loader.journal.note([to_send[index] for index in newly_signed], id_texts)
     register_journal(loader.journal.path, loader.who.folder)
-    await submit_batch(to_send, len(lines) - len(remaining))
-    id_taken = [index for index, result in run_progress.ended.items() if _is_id_taken(result)]
-    original_results = await _resolve_duplicate_ids(
-        wallet,
-        [lines[index] for index in id_taken],
-        [run_progress.ended[index] for index in id_taken],
-    )
-    run_progress.ended |= dict(zip(id_taken, original_results, strict=True))
-    run_progress.ended |= await _find_paid_retries(wallet, lines, run_progress.ended)
+    return to_send
 
 
 async def _find_paid_retries(

@@ -82,16 +82,7 @@ def show_preview(
         results: For each line, the outcome reported by the network, if any.
         directory: The payees resolved through the bank's directory.
     """
-    rows = [
-        build_payment_row(line, terms)
-        | _payee_name_field(line)
-        | (
-            _state_from_journal(earlier_signed, settled)
-            if result is None
-            else _state_from_result(result)
-        )
-        for line, earlier_signed, result in zip(payments.lines, signed, results, strict=True)
-    ]
+    rows = _build_preview_rows(payments, signed, settled, results, terms)
     new_lines = [
         line for line, row in zip(payments.lines, rows, strict=True) if row["state"] == NEW
     ]
@@ -144,6 +135,26 @@ def show_preview(
     for error in payments.faults[:SHOWN_MAX]:
         typer.secho(f"would be skipped: {escape_controls(error)}", fg="yellow", err=True)
     typer.echo("This was a dry run: nothing was signed or sent.")
+
+
+def _build_preview_rows(
+    payments: PaymentFile,
+    signed: Sequence[Signed | None],
+    settled: Mapping[bytes, int],
+    results: Sequence[PaymentResult | None],
+    terms: Terms,
+) -> list[dict[str, Any]]:
+    """Build a row for each line, with its state from the network or else from the journal."""
+    return [
+        build_payment_row(line, terms)
+        | _payee_name_field(line)
+        | (
+            _state_from_journal(earlier_signed, settled)
+            if result is None
+            else _state_from_result(result)
+        )
+        for line, earlier_signed, result in zip(payments.lines, signed, results, strict=True)
+    ]
 
 
 def _show_rows(rows: Sequence[dict[str, Any]], columns: Sequence[str]) -> None:

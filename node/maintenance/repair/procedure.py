@@ -169,13 +169,7 @@ async def repair_locked_folder(
                 commitments = recover_commitments(
                     source, node.genesis.engine, min_height, node.guard_record
                 )
-        if commitments.lost_batches and not give_up_held:
-            raise OperationalError(
-                f"{commitments.lost_batches[0]}. Repairing the ledger would discard this node's "
-                "copies of these payments, which it had promised to store. Nothing was "
-                "changed. To repair anyway, add --give-up-held: f other validators also store "
-                "each payment (f is the number of faulty validators tolerated)"
-            )
+        _check_lost_batches(commitments, give_up_held)
         local_blocks, fetched_heights = LocalBlocks(source, _open_archived_blocks(node)), []
         if sources is not None and (snapshot or _lacks_blocks(source)):
             fetched_heights = await _initialize_from_snapshot(
@@ -210,6 +204,17 @@ async def repair_locked_folder(
         outline_heights,
         unarchived_heights,
     )
+
+
+def _check_lost_batches(commitments: Commitments, give_up_held: bool) -> None:
+    """Refuse to discard payments that the node promised to store, unless the operator allows it."""
+    if commitments.lost_batches and not give_up_held:
+        raise OperationalError(
+            f"{commitments.lost_batches[0]}. Repairing the ledger would discard this node's "
+            "copies of these payments, which it had promised to store. Nothing was "
+            "changed. To repair anyway, add --give-up-held: f other validators also store "
+            "each payment (f is the number of faulty validators tolerated)"
+        )
 
 
 def _open_damaged_ledger(folder: Folder, node: RepairTarget) -> WritableStore | None:
