@@ -5,9 +5,9 @@ This module never writes.
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from sqlalchemy import ColumnElement, func, select
+from sqlalchemy import ColumnElement, Select, func, select
 
 from tallystick.network.proofs.governance_records import Limit
 from tallystick.network.proofs.outcome_checks import UNAUTHORISED
@@ -75,39 +75,8 @@ def fetch_payments_after(snapshot: ReadSnapshot, position: int, payments_max: in
 
     Each leg is one payment. A batch is longer if it would otherwise end between two legs.
     """
-    payments, blocks = snapshot.tables.payments, snapshot.tables.blocks
-    payer, payee = (
-        snapshot.tables.accounts.alias("payers"),
-        snapshot.tables.accounts.alias("payees"),
-    )
-    assets, columns, last_position = (
-        snapshot.tables.assets,
-        payments.c,
-        last_position_in(snapshot.as_of.height),
-    )
-    query = (
-        select(
-            columns.position, blocks.c.time_ms, payer.c.account, payee.c.account, assets.c.code,
-            columns.amount_minor, columns.status, columns.cause, _tier_at_payment(snapshot, payer.c.number, payer.c.tier),
-            payer.c.participant, columns.digest_end, func.coalesce(payee.c.participant, UNSPECIFIED),
-            func.coalesce(_tier_at_payment(snapshot, payee.c.number, payee.c.tier), UNSPECIFIED), columns.leg,
-        )
-        .join_from(payments, blocks, blocks.c.height == height_expression(columns.position))
-        .join(payer, payer.c.number == columns.payer)
-        .join(payee, payee.c.number == columns.payee)
-        .join(assets, assets.c.number == columns.asset)
-        .where(
-            columns.position > position,
-            columns.position <= last_position,
-            columns.kind.not_in(_NOT_BY_PAYER),
-            known_row_condition(payments),
-            ~marker_condition(payments),
-            columns.reason.not_in([*_UNAUTHORISED_REASONS, _NO_ASSET, _SELF_TRANSFER]),
-            payer.c.participant.is_not(None),
-            assets.c.exponent.is_not(None),
-        )
-        .order_by(columns.position, columns.leg)
-    )  # fmt: skip
+    columns, last_position = snapshot.tables.payments.c, last_position_in(snapshot.as_of.height)
+    query = _select_payments(snapshot, position, last_position)
     rows_found = list(snapshot.connection.execute(query.limit(payments_max)))
     if len(rows_found) == payments_max:
         remaining_legs = query.where(
@@ -145,6 +114,41 @@ def fetch_payments_after(snapshot: ReadSnapshot, position: int, payments_max: in
     return PaymentBatch(
         observed, until, snapshot.as_of, get_caps(snapshot.as_of.height + 1), last_change
     )
+
+
+def _select_payments(
+    snapshot: ReadSnapshot, position: int, last_position: int
+) -> Select[*tuple[Any, ...]]:
+    """Build the query for the legs after `position` and up to `last_position`, in ledger order."""
+    payments, blocks = snapshot.tables.payments, snapshot.tables.blocks
+    payer, payee = (
+        snapshot.tables.accounts.alias("payers"),
+        snapshot.tables.accounts.alias("payees"),
+    )
+    assets, columns = snapshot.tables.assets, payments.c
+    return (
+        select(
+            columns.position, blocks.c.time_ms, payer.c.account, payee.c.account, assets.c.code,
+            columns.amount_minor, columns.status, columns.cause, _tier_at_payment(snapshot, payer.c.number, payer.c.tier),
+            payer.c.participant, columns.digest_end, func.coalesce(payee.c.participant, UNSPECIFIED),
+            func.coalesce(_tier_at_payment(snapshot, payee.c.number, payee.c.tier), UNSPECIFIED), columns.leg,
+        )
+        .join_from(payments, blocks, blocks.c.height == height_expression(columns.position))
+        .join(payer, payer.c.number == columns.payer)
+        .join(payee, payee.c.number == columns.payee)
+        .join(assets, assets.c.number == columns.asset)
+        .where(
+            columns.position > position,
+            columns.position <= last_position,
+            columns.kind.not_in(_NOT_BY_PAYER),
+            known_row_condition(payments),
+            ~marker_condition(payments),
+            columns.reason.not_in([*_UNAUTHORISED_REASONS, _NO_ASSET, _SELF_TRANSFER]),
+            payer.c.participant.is_not(None),
+            assets.c.exponent.is_not(None),
+        )
+        .order_by(columns.position, columns.leg)
+    )  # fmt: skip
 
 
 def poll_payments(snapshot: ReadSnapshot, position: int, payments_max: int) -> PaymentBatch | None:

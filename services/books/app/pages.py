@@ -178,42 +178,7 @@ def add_pages(
     ]
     if submitter is not None:
         app[payment_form.SUBMITTER] = submitter
-        routes += [
-            (hdrs.METH_GET, "/pay", require_sign_in(payment_form.show_payment_form)),
-            (hdrs.METH_POST, "/pay", require_sign_in(payment_form.prepare_payment)),
-            (hdrs.METH_GET, "/pay/send", require_sign_in(payment_form.show_payment_form)),
-            (hdrs.METH_POST, "/pay/send", require_sign_in(payment_form.submit_payment)),
-            (hdrs.METH_POST, "/waiting/{digest}", require_sign_in(hold_review.prepare_decision)),
-            (hdrs.METH_GET, "/waiting/{digest}/send", require_sign_in(hold_review.show_case_page)),
-            (
-                hdrs.METH_POST,
-                "/waiting/{digest}/send",
-                require_sign_in(hold_review.submit_decision),
-            ),
-            (hdrs.METH_GET, "/pay/request", require_sign_in(payment_form.show_payment_form)),
-            (
-                hdrs.METH_POST,
-                "/pay/request",
-                require_sign_in(payment_requests.show_payment_request),
-            ),
-            (hdrs.METH_GET, "/pay/request/sign", require_sign_in(payment_form.show_payment_form)),
-            (
-                hdrs.METH_POST,
-                "/pay/request/sign",
-                require_sign_in(payment_requests.prepare_request_payment),
-            ),
-        ]
-        for path, show, submit in _SIGNING_FORMS:
-            routes.append((hdrs.METH_GET, path, require_sign_in(show)))
-            routes.append((hdrs.METH_POST, path, require_sign_in(submit)))
-        routes.append(
-            (
-                hdrs.METH_POST,
-                "/pending/{digest}",
-                require_sign_in(pending_payments.prepare_pending_action),
-            )
-        )
-        routes += [(hdrs.METH_POST, path, require_sign_in(page)) for path, page in _CONTROL_FORMS]
+        routes += _build_signing_routes()
     routes += [
         (hdrs.METH_GET, "/sign-in", login.show_sign_in_page),
         (hdrs.METH_POST, "/sign-in", login.sign_in),
@@ -231,6 +196,47 @@ def add_pages(
     app.setdefault(PAGES, set()).update(page_routes)  # exempts these routes from API authentication
     app.middlewares.append(_render_not_found)
     app.on_response_prepare.append(partial(_set_page_headers, page_routes))
+
+
+def _build_signing_routes() -> list[tuple[str, str, Handler]]:
+    """Return the routes of the pages that sign and submit transactions."""
+    routes: list[tuple[str, str, Handler]] = [
+        (hdrs.METH_GET, "/pay", require_sign_in(payment_form.show_payment_form)),
+        (hdrs.METH_POST, "/pay", require_sign_in(payment_form.prepare_payment)),
+        (hdrs.METH_GET, "/pay/send", require_sign_in(payment_form.show_payment_form)),
+        (hdrs.METH_POST, "/pay/send", require_sign_in(payment_form.submit_payment)),
+        (hdrs.METH_POST, "/waiting/{digest}", require_sign_in(hold_review.prepare_decision)),
+        (hdrs.METH_GET, "/waiting/{digest}/send", require_sign_in(hold_review.show_case_page)),
+        (
+            hdrs.METH_POST,
+            "/waiting/{digest}/send",
+            require_sign_in(hold_review.submit_decision),
+        ),
+        (hdrs.METH_GET, "/pay/request", require_sign_in(payment_form.show_payment_form)),
+        (
+            hdrs.METH_POST,
+            "/pay/request",
+            require_sign_in(payment_requests.show_payment_request),
+        ),
+        (hdrs.METH_GET, "/pay/request/sign", require_sign_in(payment_form.show_payment_form)),
+        (
+            hdrs.METH_POST,
+            "/pay/request/sign",
+            require_sign_in(payment_requests.prepare_request_payment),
+        ),
+    ]
+    for path, show, submit in _SIGNING_FORMS:
+        routes.append((hdrs.METH_GET, path, require_sign_in(show)))
+        routes.append((hdrs.METH_POST, path, require_sign_in(submit)))
+    routes.append(
+        (
+            hdrs.METH_POST,
+            "/pending/{digest}",
+            require_sign_in(pending_payments.prepare_pending_action),
+        )
+    )
+    routes += [(hdrs.METH_POST, path, require_sign_in(page)) for path, page in _CONTROL_FORMS]
+    return routes
 
 
 @web.middleware

@@ -156,12 +156,7 @@ def get_cached_page(
     cache_key = _cache_key(snapshot, viewer, listing.name, accounts, query)
 
     def cache_and_build_page(result: FoundRows, names: ResolvedNames) -> Page[T]:
-        cached_at = CachedAt(snapshot.as_of.height, snapshot.as_of.time_ms)
-        filled_immediately = not accounts and result.searched_to is None and result.next is not None
-        if filled_immediately and not _is_page_final(cached_at, result.next, query):
-            # a search that fills its page immediately costs no more than checking for new rows
-            pass
-        elif _is_cacheable(snapshot, result.rows, names):
+        if _should_cache_page(snapshot, accounts, query, result, names):
             cache.store(cache_key, _encode_page(snapshot, result, names))
         return build_page(result, (result.rows, names))
 
@@ -169,27 +164,14 @@ def get_cached_page(
         cached = _decode_page(listing, encoded)
         if cached is None or cached.since.height > snapshot.as_of.height:
             return None
-        cursors = (
-            None if position is None else decode_position(position)
-            for position in (cached.next, cached.searched_to)
-        )
-        cached_rows, cached_names = (
-            FoundRows(cached.rows, *cursors),
-            ResolvedNames(cached.people, cached.codes),
-        )
+        cached_rows, cached_names = _unpack_cached_page(cached)
         height = snapshot.as_of.height
-        is_final = cached.since.height == height or _is_page_final(
-            cached.since, cached_rows.next, query
-        )
-        # Search results can change without a new payment, but an account's history cannot.
-        is_valid = (
-            True
-            if is_final and (accounts or cached.since.height == height)
-            else is_cache_valid(cached.since)
+        is_valid = _validate_cached_page(
+            height, accounts, query, cached.since, cached_rows.next, is_cache_valid
         )
         if is_valid is False:
             return None
-        if is_valid or is_final:
+        if is_valid:
             return build_page(cached_rows, (cached_rows.rows, cached_names))
         if not accounts and height - cached.since.height > REFRESH_AFTER_BLOCKS:
             return None
@@ -214,6 +196,48 @@ def get_cached_page(
         result = find_rows(query)
         page = cache_and_build_page(result, resolve_names(snapshot, result.rows, listing.parties))
     return page
+
+
+def _should_cache_page(
+    snapshot: ReadSnapshot,
+    accounts: Sequence[bytes],
+    query: PaymentQuery,
+    result: FoundRows,
+    names: ResolvedNames,
+) -> bool:
+    """Return whether a page can be cached and is worth caching."""
+    cached_at = CachedAt(snapshot.as_of.height, snapshot.as_of.time_ms)
+    filled_immediately = not accounts and result.searched_to is None and result.next is not None
+    if filled_immediately and not _is_page_final(cached_at, result.next, query):
+        # A search that fills its page immediately costs no more than checking for new rows.
+        return False
+    return _is_cacheable(snapshot, result.rows, names)
+
+
+def _unpack_cached_page(cached: CachedPage[AnyRow]) -> tuple[FoundRows, ResolvedNames]:
+    """Return a cached page's rows, and the accounts and assets that they refer to."""
+    cursors = (
+        None if position is None else decode_position(position)
+        for position in (cached.next, cached.searched_to)
+    )
+    return FoundRows(cached.rows, *cursors), ResolvedNames(cached.people, cached.codes)
+
+
+def _validate_cached_page(
+    height: int,
+    accounts: Sequence[bytes],
+    query: PaymentQuery,
+    cached_at: CachedAt,
+    next_cursor: Place | None,
+    is_cache_valid: Callable[[CachedAt], bool | None],
+) -> bool | None:
+    """Return True if a page is complete, None if newer rows may exist, and False if it is stale."""
+    is_final = cached_at.height == height or _is_page_final(cached_at, next_cursor, query)
+    # Search results can change without a new payment, but an account's history cannot.
+    if is_final and (accounts or cached_at.height == height):
+        return True
+    is_valid = is_cache_valid(cached_at)
+    return True if is_valid is None and is_final else is_valid
 
 
 def _cache_key(

@@ -96,24 +96,13 @@ def find_notified_accounts(snapshot: ReadSnapshot, after: Place) -> set[bytes]:
 
 
 def _build_events(snapshot: ReadSnapshot, rows: Sequence[Any]) -> Iterator[PendingEvent]:
-    bodies, payments, blocks = (
-        snapshot.tables.pending.bodies,
-        snapshot.tables.payments,
-        snapshot.tables.blocks,
-    )
+    bodies = snapshot.tables.pending.bodies
     bodies_query = select(bodies).where(bodies.c.digest.in_({row.digest for row in rows}))
     instructions = {
         digest: decode_instruction(body)
         for digest, body in snapshot.connection.execute(bodies_query)
     }
-    outcomes_query = (
-        select(*payments.c["position", "status", "amount_minor"], blocks.c.time_ms)
-        .join_from(payments, blocks, blocks.c.height == height_expression(payments.c.position))
-        .where(payments.c.position.in_({row.position for row in rows}))
-    )
-    outcomes = {
-        outcome.position: outcome for outcome in snapshot.connection.execute(outcomes_query)
-    }
+    outcomes = _load_outcomes(snapshot, {row.position for row in rows})
     accounts = (
         account
         for signed_instruction in instructions.values()
@@ -167,6 +156,17 @@ def _build_events(snapshot: ReadSnapshot, rows: Sequence[Any]) -> Iterator[Pendi
             "captured_minor": str(outcome.amount_minor) if is_capture else None,
         }
         yield PendingEvent(cursor, type_, outcome.time_ms, account, document)
+
+
+def _load_outcomes(snapshot: ReadSnapshot, positions: set[int]) -> dict[int, Any]:
+    """Return the status, amount and block time of the outcome at each position."""
+    payments, blocks = snapshot.tables.payments, snapshot.tables.blocks
+    outcomes_query = (
+        select(*payments.c["position", "status", "amount_minor"], blocks.c.time_ms)
+        .join_from(payments, blocks, blocks.c.height == height_expression(payments.c.position))
+        .where(payments.c.position.in_(positions))
+    )
+    return {outcome.position: outcome for outcome in snapshot.connection.execute(outcomes_query)}
 
 
 def _party_fields(party: Party) -> dict[str, Any]:

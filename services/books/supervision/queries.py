@@ -49,13 +49,8 @@ def compute_review_statistics(
         return ()
     since_ms = at_ms - WINDOW_DAYS * 86_400_000
     tables, end = snapshot.tables, last_position_in(snapshot.as_of.height)
-    waits, bank, cases = tables.waits.c, tables.accounts.c.participant, CASES.c
-    holds = (
-        select(bank)
-        .select_from(tables.waits)
-        .join(tables.accounts, tables.accounts.c.number == waits.payer)
-        .where(review_case_condition(snapshot), waits.position <= end)
-    )
+    waits, cases = tables.waits.c, CASES.c
+    holds = _select_holds(snapshot, end)
     ended_holds = holds.where(
         waits.ended.between(first_position_in(find_height_at(snapshot, since_ms) + 1), end)
     )
@@ -91,6 +86,7 @@ def compute_review_statistics(
     hold_ms = _median_by_bank(snapshot.connection.execute(hold_durations.limit(SAMPLE_MAX)))
     latest_durations = case_durations.order_by(cases.closed_ms.desc()).limit(SAMPLE_MAX)
     case_ms = _median_by_bank(snapshot.connection.execute(latest_durations))
+    bank_ids = {bank_id for counter in (*counts, restricted_counts) for bank_id in counter}
     return tuple(
         BankReviews(
             participant=bank_id,
@@ -105,9 +101,19 @@ def compute_review_statistics(
             case_median_ms=case_ms.get(bank_id),
             restrictions=restricted_counts.get(bank_id, 0),
         )
-        for bank_id in sorted(
-            {bank_id for counter in (*counts, restricted_counts) for bank_id in counter}
-        )
+        for bank_id in sorted(bank_ids)
+    )
+
+
+def _select_holds(snapshot: ReadSnapshot, end: int) -> Select[Any]:
+    """Build the query for the payer's bank of each hold that began at or before position `end`."""
+    tables = snapshot.tables
+    waits, bank = tables.waits.c, tables.accounts.c.participant
+    return (
+        select(bank)
+        .select_from(tables.waits)
+        .join(tables.accounts, tables.accounts.c.number == waits.payer)
+        .where(review_case_condition(snapshot), waits.position <= end)
     )
 
 

@@ -138,14 +138,7 @@ def replay_change(
             period, row or asset.
     """
     bank = _validate_replay_request(snapshot, viewer, change, days)
-    affected_codes = {limit_set.asset for limit_set in change.limit_sets} | {
-        limit.asset for limit in change.limits
-    }
-    affected_codes = affected_codes.union(list_asset_codes(snapshot) if change.tiers else ())
-    asset_numbers = {
-        lookup_asset_number(snapshot, code)
-        for code in affected_codes - {new_asset.code for new_asset in change.assets}
-    }
+    asset_numbers = _find_affected_assets(snapshot, change)
     replayed_assets = assets_by_number(snapshot, asset_numbers)
     first_height = (
         first_height or find_height_at(snapshot, snapshot.as_of.time_ms - days * 86_400_000) + 1
@@ -170,11 +163,8 @@ def replay_change(
     changed_rows, replayed_count = list[Any](), 0
     stopped, passed, skipped = Counter[int](), Counter[int](), Counter[str]()
     for row, payment in ledger.payments(assessments):
-        old_result, new_result, replayed_count = (
-            before.apply(payment),
-            after.apply(payment),
-            replayed_count + 1,
-        )
+        old_result, new_result = before.apply(payment), after.apply(payment)
+        replayed_count += 1
         skipped.update(new_result.skipped)
         if old_result.action != new_result.action:
             amount_minor = sum(leg.amount_minor for leg in payment.sent or payment.received)
@@ -201,6 +191,18 @@ def replay_change(
         stopped=stopped,
         passed=passed,
     )
+
+
+def _find_affected_assets(snapshot: ReadSnapshot, change: ChangePolicy) -> set[int]:
+    """Return the numbers of the existing assets that a change affects."""
+    affected_codes = {limit_set.asset for limit_set in change.limit_sets} | {
+        limit.asset for limit in change.limits
+    }
+    affected_codes = affected_codes.union(list_asset_codes(snapshot) if change.tiers else ())
+    return {
+        lookup_asset_number(snapshot, code)
+        for code in affected_codes - {new_asset.code for new_asset in change.assets}
+    }
 
 
 def _build_simulations(

@@ -172,19 +172,15 @@ class BlockRows:
             raw_outcome.id,
             *id_suffixes([raw_outcome.id, raw_outcome.digest]),
         )
-        findings, reference = (
-            encode_notable_findings(raw_outcome.findings),
-            get_payment_reference(transaction) or None,
-        )
+        findings = encode_notable_findings(raw_outcome.findings)
+        reference = get_payment_reference(transaction) or None
         is_settled, moves = raw_outcome.status == _SETTLED, list[Move]()
         has_deadline = self._has_intraday_deadline(transaction, raw_outcome.digest)
         for leg in legs:
             payer, payer_bank = cache.accounts[leg.payer]
             payee, payee_bank = (None, None) if leg.payee is None else cache.accounts[leg.payee]
-            asset_number, amount_minor = (
-                cache.existing_assets.get(leg.asset, NO_ASSET),
-                leg.amount_minor,
-            )
+            asset_number = cache.existing_assets.get(leg.asset, NO_ASSET)
+            amount_minor = leg.amount_minor
             payer_minor = 0 if kind == ISSUE else -leg.debit_minor
             if not (is_settled and kind == ISSUE):
                 self._add_entry((payer, asset_number, position, 2 * leg.number), payee, payer_minor)
