@@ -57,7 +57,16 @@ async def read_due_rows(bank):
 
 
 @pytest.mark.parametrize(
-    "steps", ["add", "release", "release drop", "stage", "end", "publish", "published"]
+    "steps",
+    [
+        "add_messages",
+        "release_file",
+        "release_file drop_file",
+        "stage",
+        "add_final_responses",
+        "publish",
+        "mark_published",
+    ],
 )
 async def test_temporary_full_disk_loses_no_payment_or_response(bank, steps):
     write_input_file(bank, "day.xml", make_uetrs(3))

@@ -39,7 +39,7 @@ async def test_receiver_crash_after_storing_returns_same_root(town, tmp_path, mo
         assert root in stored_responses[0]
 
 
-@pytest.mark.parametrize("dies_at", ["stage", "ready", "publish", "end"])
+@pytest.mark.parametrize("dies_at", ["stage", "mark_ready", "publish", "mark_delivered"])
 async def test_message_is_delivered_once_despite_crash(town, tmp_path, monkeypatch, dies_at):
     """The bank's system collects the file immediately, and would treat a second file as a second
     payment.
