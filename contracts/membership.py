@@ -165,7 +165,9 @@ def _are_keys_unused(current: Membership, joining: tuple[MemberEntry, ...]) -> b
     return True
 
 
-def _are_checkpoint_keys_valid(current: Membership, new_checkpoint_keys: tuple[CheckpointKey, ...], joining_count: int) -> bool:  # fmt: skip
+def _are_checkpoint_keys_valid(
+    current: Membership, new_checkpoint_keys: tuple[CheckpointKey, ...], joining_count: int
+) -> bool:
     """Return whether each joining validator has a new checkpoint key with a proof of possession.
 
     Always True in a network without checkpoint keys. Call this last, because verifying a proof

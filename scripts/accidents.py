@@ -183,7 +183,9 @@ def read_log_tail(child: ChildProcess) -> str:
     return "(its log cannot be read)"
 
 
-def run_campaign(folder: Path, minutes: float, seed: int, engine: str = "pbft", base_port: int = 0) -> Campaign:  # fmt: skip
+def run_campaign(
+    folder: Path, minutes: float, seed: int, engine: str = "pbft", base_port: int = 0
+) -> Campaign:
     """Create a network in `folder`, inject failures for `minutes`, and return the campaign with its
     counters.
     """

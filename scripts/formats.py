@@ -127,15 +127,21 @@ def build_invalid_vectors(raw: bytes) -> dict[str, Any]:
     amount = b"\xce\x00\x01\xe8\x93"
     without_witnesses = msgspec.msgpack.encode(msgspec.msgpack.decode(raw)[:-1])
     return {
-        "an amount in eight bytes where four do": ["NON_CANONICAL", raw.replace(amount, b"\xcf\x00\x00\x00\x00" + amount[1:])],
-        "a text with a length byte where none is needed": ["NON_CANONICAL", raw.replace(b"\xa3USD", b"\xd9\x03USD")],
+        "an amount in eight bytes where four do": [
+            "NON_CANONICAL",
+            raw.replace(amount, b"\xcf\x00\x00\x00\x00" + amount[1:]),
+        ],
+        "a text with a length byte where none is needed": [
+            "NON_CANONICAL",
+            raw.replace(b"\xa3USD", b"\xd9\x03USD"),
+        ],
         "witnesses left out": ["NON_CANONICAL", without_witnesses],
         "an amount of zero": ["MALFORMED", raw.replace(amount, b"\x00")],
         "an asset that ends in a line feed": ["MALFORMED", raw.replace(b"\xa3USD", b"\xa4USD\n")],
         "an unknown kind": ["MALFORMED", raw[:1] + b"\x7f" + raw[2:]],
         "a byte too many": ["MALFORMED", raw + b"\x00"],
         "a byte too few": ["MALFORMED", raw[:-1]],
-    }  # fmt: skip
+    }
 
 
 def build_state_vectors() -> tuple[dict[str, Any], bytes]:

@@ -76,11 +76,19 @@ def summarize_verdict(verdict: Verdict | Refused) -> str:
 SPELLINGS: Final[dict[str, tuple[str, str, str]]] = {
     "two spaces after a colon": ('"version": 1', '"version":  1', "NON_CANONICAL"),
     "a tab in the indent": ('  "version"', '\t"version"', "NON_CANONICAL"),
-    "an escaped digit in hex": ('"payload_root": "b0', '"payload_root": "b\\u0030', "NON_CANONICAL"),
+    "an escaped digit in hex": (
+        '"payload_root": "b0',
+        '"payload_root": "b\\u0030',
+        "NON_CANONICAL",
+    ),
     "an escaped letter": ('"asset": "USD"', '"asset": "\\u0055SD"', "NON_CANONICAL"),
     "an escaped key": ('"lane"', '"l\\u0061ne"', "NON_CANONICAL"),
     "a key that stands twice": ('"version": 1,', '"version": 2, "version": 1,', "NON_CANONICAL"),
-    "a hidden value under a key that stands twice": ('"lane": 0,', '"lane": [[{}]], "lane": 0,', "NON_CANONICAL"),
+    "a hidden value under a key that stands twice": (
+        '"lane": 0,',
+        '"lane": [[{}]], "lane": 0,',
+        "NON_CANONICAL",
+    ),
     "a minus before zero": ('"lane": 0', '"lane": -0', "NON_CANONICAL"),
     "a zero before a minor unit": ('"amount_minor": "', '"amount_minor": "0', "NON_CANONICAL"),
     "spaces inside hex": ('"payload_root": "b0', '"payload_root": "b0 ', "NON_CANONICAL"),
@@ -89,7 +97,11 @@ SPELLINGS: Final[dict[str, tuple[str, str, str]]] = {
     "a number in a text": ('"version": 1', '"version": "1"', "MALFORMED"),
     "true for one": ('"version": 1', '"version": true', "MALFORMED"),
     "a minor unit as a number": ('"amount_minor": "125075"', '"amount_minor": 125075', "MALFORMED"),
-    "digits that are not ASCII": ('"amount_minor": "125075"', '"amount_minor": "\\u0661"', "MALFORMED"),
+    "digits that are not ASCII": (
+        '"amount_minor": "125075"',
+        '"amount_minor": "\\u0661"',
+        "MALFORMED",
+    ),
     "2^63": ('"lane": 0', '"lane": 9223372036854775808', "MALFORMED"),
     "2^64": ('"lane": 0', '"lane": 18446744073709551616', "MALFORMED"),
     "a number below zero": ('"lane": 0', '"lane": -1', "MALFORMED"),
@@ -110,8 +122,12 @@ SPELLINGS: Final[dict[str, tuple[str, str, str]]] = {
     "a comma too many": ('"epochs": []', '"epochs": [],', "MALFORMED"),
     "no lists but a text": ('"epochs": []', '"epochs": ""', "MALFORMED"),
     "one nested deeply": ('"epochs": []', '"epochs": ' + "[" * 500 + "]" * 500, "MALFORMED"),
-    "more brackets than a receipt has": ('"epochs": []', '"epochs": [' + "[]," * 8_200 + "[]]", "MALFORMED"),
-}  # fmt: skip
+    "more brackets than a receipt has": (
+        '"epochs": []',
+        '"epochs": [' + "[]," * 8_200 + "[]]",
+        "MALFORMED",
+    ),
+}
 
 
 def generate_malformed_variants(valid_file: bytes) -> Iterator[tuple[str, bytes, str]]:

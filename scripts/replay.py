@@ -20,10 +20,20 @@ def main() -> int:
     parser.add_argument("seed", type=int)
     parser.add_argument("--engine", choices=("pbft", "raft"), default="pbft")
     parser.add_argument(
-        "--with", dest="changes", action="append", default=[], metavar="CHANGE",
+        "--with",
+        dest="changes",
+        action="append",
+        default=[],
+        metavar="CHANGE",
         help="reduce the plan: members=N, chaos=MS, without=FAULT, no-hostile, ...; may be repeated",
-    )  # fmt: skip
-    parser.add_argument("--last", type=int, default=80, metavar="N", help="print the last N log lines, or 0 for all (default: 80)")  # fmt: skip
+    )
+    parser.add_argument(
+        "--last",
+        type=int,
+        default=80,
+        metavar="N",
+        help="print the last N log lines, or 0 for all (default: 80)",
+    )
     parser.add_argument("--node", help="print only the lines of this host, such as node-2")
     options = parser.parse_args()
 

@@ -78,7 +78,9 @@ def _check_spare_approved(old_config: NodeConfig, spare_id: int) -> None:
             )
 
 
-def prepare_spare(old_config: NodeConfig, spare_id: int, folder: Path, peer_port: int, api_port: int) -> PreparedSpare:  # fmt: skip
+def prepare_spare(
+    old_config: NodeConfig, spare_id: int, folder: Path, peer_port: int, api_port: int
+) -> PreparedSpare:
     """Create the replacement node in `folder`, an empty or absent sibling of the old node's
     directory. A port of 0 reuses the old node's port.
     """

@@ -57,8 +57,10 @@ def diagnose_clock(
         return error_finding("clock", "not synchronized with a time server", install_command)
     if error_us > precision_ms * 1_000:
         return error_finding(
-            "clock", f"may be off by {error_us / 1e6:.1f} s; validators allow {precision_ms} ms", install_command
-        )  # fmt: skip
+            "clock",
+            f"may be off by {error_us / 1e6:.1f} s; validators allow {precision_ms} ms",
+            install_command,
+        )
     return ok_finding(
         "clock", f"synchronized with a time server to within {max(1, error_us // 1_000)} ms"
     )

@@ -64,10 +64,15 @@ def doctor(
     document = {
         "verdict": worst.name.lower(),
         "findings": [
-            {"about": finding.about, "verdict": finding.verdict.name.lower(), "says": finding.says, "do": finding.do}
+            {
+                "about": finding.about,
+                "verdict": finding.verdict.name.lower(),
+                "says": finding.says,
+                "do": finding.do,
+            }
             for finding in findings
         ],
-    }  # fmt: skip
+    }
     print_result(as_json, document, *map(_format_finding, findings))
     raise typer.Exit(EXIT_CODES[worst])
 

@@ -43,7 +43,9 @@ RISKY_OPTIONS: Final = ("nobarrier", "barrier=0", "data=writeback")
 """Mount options with which a power failure can lose acknowledged writes."""
 
 
-def diagnose_disk(folder: Path, measure: Callable[[Path], list[float]] | None = None) -> Iterator[Finding]:  # fmt: skip
+def diagnose_disk(
+    folder: Path, measure: Callable[[Path], list[float]] | None = None
+) -> Iterator[Finding]:
     """Yield the findings for the disk that holds `folder`, which may not exist yet."""
     existing_folder = next(path for path in (folder, *folder.parents) if _is_visible(path))
     yield _check_file_system(existing_folder)
@@ -92,17 +94,29 @@ def _check_file_system(folder: Path) -> Finding:
             "file system", f"{folder} is in memory ({fs_type}): a reboot would delete the ledger"
         )
     if fs_type in CONTAINER_FILE_SYSTEMS:
-        return warning_finding("file system", f"{folder} is in the container's writable layer ({fs_type}) and would be deleted with it: " "mount a volume")  # fmt: skip
+        return warning_finding(
+            "file system",
+            f"{folder} is in the container's writable layer ({fs_type}) and would be deleted with it: "
+            "mount a volume",
+        )
     if detect_network_file_system(folder):
-        return error_finding("file system", f"{folder} is on a network file system ({fs_type}), whose locks and syncs are not " "reliable enough for a ledger")  # fmt: skip
+        return error_finding(
+            "file system",
+            f"{folder} is on a network file system ({fs_type}), whose locks and syncs are not "
+            "reliable enough for a ledger",
+        )
     risky_options = [
         option
         for option in _parse_mount_options(folder.stat().st_dev, mounts)
         if option in RISKY_OPTIONS
     ]
     if risky_options:
-        return error_finding("file system", f"{fs_type} is mounted with {', '.join(risky_options)}: a power failure could lose acknowledged " "writes",
-                    "remove the option from /etc/fstab and reboot")  # fmt: skip
+        return error_finding(
+            "file system",
+            f"{fs_type} is mounted with {', '.join(risky_options)}: a power failure could lose acknowledged "
+            "writes",
+            "remove the option from /etc/fstab and reboot",
+        )
     return ok_finding("file system", f"{fs_type} under {folder}")
 
 
@@ -136,11 +150,17 @@ def _check_sync_latency(folder: Path, measure: Callable[[Path], list[float]]) ->
     try:
         durations = measure(folder)
     except OSError as error:
-        return unchecked_finding("synced writes", f"{folder}: {error.strerror}", "run this as root or as the node's user")  # fmt: skip
+        return unchecked_finding(
+            "synced writes", f"{folder}: {error.strerror}", "run this as root or as the node's user"
+        )
     median_s = median(durations)
     summary = f"median {median_s * 1e3:.2f} ms, slowest of {len(durations)} writes {max(durations) * 1e3:.1f} ms"
     if median_s < IMPLAUSIBLE_SYNC_S:
-        return warning_finding("synced writes", f"{median_s * 1e6:.0f} µs is implausibly fast. Check that acknowledged writes survive a " "power failure")  # fmt: skip
+        return warning_finding(
+            "synced writes",
+            f"{median_s * 1e6:.0f} µs is implausibly fast. Check that acknowledged writes survive a "
+            "power failure",
+        )
     if median_s > SYNC_ERROR_S:
         return error_finding("synced writes", f"{summary}: this disk is too slow for a validator")
     if median_s > SYNC_WARNING_S:

@@ -88,7 +88,9 @@ def diagnose_node(settings: NodeConfig) -> Iterator[Finding]:
         if os.geteuid() not in (0, uid):
             raise PermissionError(f"the node's files belong to another user, {_get_user_name(uid)}")
     except OSError as error:
-        yield unchecked_finding("node's files", error.strerror or str(error), "run this as root or as the node's user")  # fmt: skip
+        yield unchecked_finding(
+            "node's files", error.strerror or str(error), "run this as root or as the node's user"
+        )
         yield _check_certificate_expiry(settings.tls_certificate)
         return
     yield ownership_finding
@@ -129,7 +131,11 @@ def _check_ownership(settings: NodeConfig, uid: int) -> Finding:
     group = "observer" if settings.role == "observer" else "node"
     install_command = f"tallystick {group} install --config {quote(str(settings.source))}"
     if foreign_path is not None:
-        return error_finding("owner", f"the data belongs to {_get_user_name(uid)}, but {foreign_path} belongs to {_get_user_name(_get_file_uid(foreign_path, uid))}", install_command)  # fmt: skip
+        return error_finding(
+            "owner",
+            f"the data belongs to {_get_user_name(uid)}, but {foreign_path} belongs to {_get_user_name(_get_file_uid(foreign_path, uid))}",
+            install_command,
+        )
     if uid == 0:
         return warning_finding(
             "owner",

@@ -101,7 +101,11 @@ def _explain_connection_failure(subject: str, address: str, error: Exception) ->
                 subject, f"{address} does not accept this node's certificate: {reason}"
             )
         case OSError(strerror=reason):
-            return warning_finding(subject, f"{address} does not respond: {reason or error}. Check that it is running and not " "blocked by a firewall")  # fmt: skip
+            return warning_finding(
+                subject,
+                f"{address} does not respond: {reason or error}. Check that it is running and not "
+                "blocked by a firewall",
+            )
     return warning_finding(subject, f"{address}: {error}")
 
 
@@ -116,5 +120,9 @@ def _check_peer_clock(
     skew_s = max(peer_time - response.ended, response.began - (peer_time + 1), 0.0)
     if skew_s * 1_000 > precision_ms:
         direction = "ahead of" if peer_time > response.ended else "behind"
-        return error_finding(subject, f"{address} answers, but its clock is at least {skew_s:.1f} s {direction} ours", "timedatectl")  # fmt: skip
+        return error_finding(
+            subject,
+            f"{address} answers, but its clock is at least {skew_s:.1f} s {direction} ours",
+            "timedatectl",
+        )
     return ok_finding(subject, f"{address} answers, and its clock is within a second of ours")

@@ -36,8 +36,16 @@ def run_check_as_user(
     command = tallystick_command("node", "check", "--json", "--config", str(config), python=program)
     try:
         process = subprocess.run(  # noqa: S603  # our own program
-            command, user=uid, group=gid, extra_groups=(), cwd="/", capture_output=True, text=True, check=False, timeout=CHECK_SECONDS_MAX
-        )  # fmt: skip
+            command,
+            user=uid,
+            group=gid,
+            extra_groups=(),
+            cwd="/",
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=CHECK_SECONDS_MAX,
+        )
     except OSError as error:
         return NodeCheckResult((f"the node's user cannot run {program}: {error.strerror}",))
     except subprocess.TimeoutExpired:
@@ -49,5 +57,7 @@ def run_check_as_user(
         startup_errors, peer_errors = document["stops_the_start"], document["costs_a_link"]
         return NodeCheckResult(tuple(startup_errors), tuple(peer_errors), bool(document["running"]))
     except (ValueError, KeyError, TypeError):
-        last_lines = (process.stderr or process.stdout).strip().splitlines()[-1:] or [f"exit code {process.returncode}"]  # fmt: skip
+        last_lines = (process.stderr or process.stdout).strip().splitlines()[-1:] or [
+            f"exit code {process.returncode}"
+        ]
         return NodeCheckResult((f"the check could not be run: {last_lines[0]}",))

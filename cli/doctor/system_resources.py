@@ -117,8 +117,11 @@ def _check_overcommit(root: Path) -> Finding:
     except OSError as error:
         return unchecked_finding("overcommit", str(error))
     if mode == "2":
-        return warning_finding("overcommit", "overcommit is disabled: a database may fail to reserve memory that it would never use",
-                    "sysctl vm.overcommit_memory=0")  # fmt: skip
+        return warning_finding(
+            "overcommit",
+            "overcommit is disabled: a database may fail to reserve memory that it would never use",
+            "sysctl vm.overcommit_memory=0",
+        )
     return ok_finding("overcommit", "enabled")
 
 
@@ -136,7 +139,11 @@ def _check_open_file_limits(root: Path) -> Finding:
     except (OSError, ValueError) as error:
         return unchecked_finding("open files", str(error))
     if system_max - used < OPEN_FILES_TARGET:
-        return error_finding("open files", f"{used:,} of the system-wide limit of {system_max:,} are in use", f"sysctl fs.file-max={system_max * 4}")  # fmt: skip
+        return error_finding(
+            "open files",
+            f"{used:,} of the system-wide limit of {system_max:,} are in use",
+            f"sysctl fs.file-max={system_max * 4}",
+        )
     return ok_finding("open files", f"a process can open {OPEN_FILES_TARGET:,} files")
 
 

@@ -398,7 +398,10 @@ def replay(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
         (str(decode_position(mismatch.after + 1)), str(decode_position(mismatch.until)))
         for mismatch in result.differ
     ]
-    lines = [f"The features or scores of payments {first} to {last} differ from the recorded ones." for first, last in mismatches]  # fmt: skip
+    lines = [
+        f"The features or scores of payments {first} to {last} differ from the recorded ones."
+        for first, last in mismatches
+    ]
     success_message = (
         f"{result.payments:,} payments have the same features and scores as recorded, bit for bit."
     )
@@ -458,8 +461,14 @@ def _format_health(health: "Health") -> list[str]:
 
 
 def _record_decision(
-    kind: "DecisionKind", model: str, name: str, keystore: Path, config: Path, password_file: Path | None, as_json: bool
-) -> None:  # fmt: skip
+    kind: "DecisionKind",
+    model: str,
+    name: str,
+    keystore: Path,
+    config: Path,
+    password_file: Path | None,
+    as_json: bool,
+) -> None:
     from tallystick.services.fraud.model_approval import record_decision
     from tallystick.services.fraud.models.model_store import load_model
 
@@ -478,7 +487,11 @@ def _record_decision(
         try:
             load_model(settings.models, state.active)
         except OperationalError as error:
-            fail(as_json, f"the model was rolled back, but the previous one cannot be loaded: {error}. " "Restore its directory, or roll back again")  # fmt: skip
+            fail(
+                as_json,
+                f"the model was rolled back, but the previous one cannot be loaded: {error}. "
+                "Restore its directory, or roll back again",
+            )
     print_result(as_json, _approval_state_to_json(state), *_format_approval_state(state))
 
 

@@ -66,7 +66,10 @@ def export_tiles(folder: Path, client: NodeClient, genesis: Genesis) -> ExportRe
     if log.root() != head.root:
         raise OperationalError("the block hashes do not match the checkpoint's root")
     folder.mkdir(parents=True, exist_ok=True)
-    files_written = sum(_write_tile(folder, tile, tile.build_content(log, block_hashes)) for tile in iter_tiles(head.size, previous_size))  # fmt: skip
+    files_written = sum(
+        _write_tile(folder, tile, tile.build_content(log, block_hashes))
+        for tile in iter_tiles(head.size, previous_size)
+    )
     _write_atomically(folder / CHECKPOINT_JSON_FILE, encoded)
     _write_atomically(
         folder / CHECKPOINT_FILE, _merge_existing_signatures(folder, note).text().encode()
@@ -167,7 +170,10 @@ def _read_exported_hashes(folder: Path, genesis: Genesis) -> tuple[list[bytes], 
         ) from None
     root = Log(map(leaf_hash, block_hashes)).root()
     if len(block_hashes) != size or (size == head.size and root != head.root):
-        raise OperationalError(f"the export in {folder} is damaged: its block hashes do not match its signed " "checkpoint; export to a new directory")  # fmt: skip
+        raise OperationalError(
+            f"the export in {folder} is damaged: its block hashes do not match its signed "
+            "checkpoint; export to a new directory"
+        )
     return block_hashes, size
 
 

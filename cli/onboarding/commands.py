@@ -35,7 +35,11 @@ def invite(
     settings = load_node_settings(config, as_json)
     host = host or settings.peer_host
     if settings.role == "member" and host in UNREACHABLE_HOSTS:
-        fail(as_json, f"{settings.name} listens on {host}; use --host to give the address at which other " "nodes can reach it")  # fmt: skip
+        fail(
+            as_json,
+            f"{settings.name} listens on {host}; use --host to give the address at which other "
+            "nodes can reach it",
+        )
     nodes = [
         (settings.id, settings.name, settings.tls_certificate, host, settings.peer_port),
         *((peer.id, peer.name, peer.certificate, peer.host, peer.port) for peer in settings.peers),
@@ -74,16 +78,41 @@ def invite(
 
 
 def prepare(
-    invitation: Annotated[Path, typer.Argument(help="The file written by `tallystick node invite`.")],
-    id_: Annotated[int, typer.Option("--id", min=0, max=65_535, help="The node's id, agreed with the governor. Observer ids start at 1000.")],
+    invitation: Annotated[
+        Path, typer.Argument(help="The file written by `tallystick node invite`.")
+    ],
+    id_: Annotated[
+        int,
+        typer.Option(
+            "--id",
+            min=0,
+            max=65_535,
+            help="The node's id, agreed with the governor. Observer ids start at 1000.",
+        ),
+    ],
     name: Annotated[str, typer.Option(help="Display name of the node.")],
-    host: Annotated[str, typer.Option(help="Address at which other banks' nodes can reach this one. Not needed for an observer.")] = "",
-    participant: Annotated[str, typer.Option(help="Name or number of the node's bank in the genesis document (default: the node's name).")] = "",
+    host: Annotated[
+        str,
+        typer.Option(
+            help="Address at which other banks' nodes can reach this one. Not needed for an observer."
+        ),
+    ] = "",
+    participant: Annotated[
+        str,
+        typer.Option(
+            help="Name or number of the node's bank in the genesis document (default: the node's name)."
+        ),
+    ] = "",
     peer_port: Annotated[int, typer.Option(min=1, max=65_535, help="Port for other nodes.")] = 7600,
     api_port: Annotated[int, typer.Option(min=1, max=65_535, help="Port for API clients.")] = 7601,
-    folder: Annotated[Path | None, typer.Option(help="Put all files here instead of in /etc/tallystick/NAME and /var/lib/tallystick/NAME.")] = None,
+    folder: Annotated[
+        Path | None,
+        typer.Option(
+            help="Put all files here instead of in /etc/tallystick/NAME and /var/lib/tallystick/NAME."
+        ),
+    ] = None,
     as_json: Json = False,
-) -> None:  # fmt: skip
+) -> None:
     """Create a new node's keys and configuration from an invitation, and the node descriptor for
     the other banks and the governor.
     """
@@ -197,5 +226,7 @@ def _resolve_participant(genesis: Genesis, name_or_id: str) -> int:
     ]
     if not matches:
         names = ", ".join(entry.name for entry in genesis.participants[:20])
-        raise OperationalError(f"genesis lists no participant {name_or_id!r}; use --participant with one of: {names}")  # fmt: skip
+        raise OperationalError(
+            f"genesis lists no participant {name_or_id!r}; use --participant with one of: {names}"
+        )
     return matches[0]

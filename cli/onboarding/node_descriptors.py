@@ -94,14 +94,18 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 def read_card(path: Path) -> Card:
     """Read a node descriptor from a file. Raise `OperationalError` if it is invalid."""
-    card = _read_json_file(path, Card, CARD_BYTES_MAX, "a node descriptor from `tallystick node prepare`")  # fmt: skip
+    card = _read_json_file(
+        path, Card, CARD_BYTES_MAX, "a node descriptor from `tallystick node prepare`"
+    )
     check_card(card, str(path))
     return card
 
 
 def read_invitation(path: Path) -> Invitation:
     """Read an invitation from a file. Raise `OperationalError` if it is invalid."""
-    invitation = _read_json_file(path, Invitation, INVITATION_BYTES_MAX, "an invitation from `tallystick node invite`")  # fmt: skip
+    invitation = _read_json_file(
+        path, Invitation, INVITATION_BYTES_MAX, "an invitation from `tallystick node invite`"
+    )
     for card in invitation.peers:
         check_card(card, f"{path}: peer {card.id}")
     return invitation
@@ -112,7 +116,9 @@ def check_card(card: Card, context: str) -> None:
     configuration.
     """
     if not is_valid_name(card.name):
-        raise OperationalError(f"{context}: the name contains non-printable characters, or a leading or trailing space")  # fmt: skip
+        raise OperationalError(
+            f"{context}: the name contains non-printable characters, or a leading or trailing space"
+        )
     check_node_address(card.host, card.port, context)
     if (card.role == "member") != bool(card.host):
         raise OperationalError(

@@ -187,7 +187,9 @@ def _validate_new_node(genesis: Genesis, invitation: Invitation, settings: NewNo
         int(spare.id) for spare in genesis.spares
     }
     if settings.id in used_ids:
-        raise OperationalError(f"id {settings.id} is already in use; {_find_unused_id(used_ids, settings.id)} is available")  # fmt: skip
+        raise OperationalError(
+            f"id {settings.id} is already in use; {_find_unused_id(used_ids, settings.id)} is available"
+        )
     if ":" in settings.name or not is_valid_name(settings.name):
         raise OperationalError(
             f"{settings.name!r} is not a valid node name; use printable characters and no colon"
@@ -209,7 +211,11 @@ def _find_unused_id(used_ids: set[int], requested_id: int) -> int:
     """Return the lowest unused node id in the same range (validator or observer) as the given
     id.
     """
-    return next(node_id for node_id in range(OBSERVER_ID_MIN if requested_id >= OBSERVER_ID_MIN else 0, 2**16) if node_id not in used_ids)  # fmt: skip
+    return next(
+        node_id
+        for node_id in range(OBSERVER_ID_MIN if requested_id >= OBSERVER_ID_MIN else 0, 2**16)
+        if node_id not in used_ids
+    )
 
 
 def _create_keys(settings: NewNodeSettings) -> str:

@@ -131,10 +131,16 @@ def show(
             show_json(document)
             return
         rows = [
-            (payment["priority"], payment["amount"], payment["payee"], format_timestamp(payment["from_ms"]),
-             format_timestamp(payment["latest_ms"]), payment["uetr"] or payment["id"])
+            (
+                payment["priority"],
+                payment["amount"],
+                payment["payee"],
+                format_timestamp(payment["from_ms"]),
+                format_timestamp(payment["latest_ms"]),
+                payment["uetr"] or payment["id"],
+            )
             for payment in document["payments"]
-        ]  # fmt: skip
+        ]
         if rows:
             show_table(("priority", "amount", "payee", "due from", "expires", "id"), rows)
         typer.echo(

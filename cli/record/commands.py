@@ -35,15 +35,22 @@ if TYPE_CHECKING:
 
 FIELDS = {
     b"account": (
-        "participant", "serial", "tier", "threshold", "keys", "balances", "sent",
-        "holds_begun", "holds_ended",
+        "participant",
+        "serial",
+        "tier",
+        "threshold",
+        "keys",
+        "balances",
+        "sent",
+        "holds_begun",
+        "holds_ended",
     ),
     b"asset": ("exponent", "issuer", "supply_cap_minor", "supply_minor"),
     b"assets": ("added",),
     b"role": ("holder", "after_ms", "since_height", "account", "id"),
     b"tier": ("tier", "since_height", "account", "id"),
     b"members": ("epoch", "governor", "members", "spares", "retired", "checkpoint_keys"),
-}  # fmt: skip
+}
 """Field names of state records in format 1 or 2, by key prefix. The leading format number is not
 included.
 """

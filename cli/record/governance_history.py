@@ -128,9 +128,17 @@ def _build_change_rows(change: "ChangeAnswer") -> list[tuple[object, ...]]:
     signed_by = f"{escape_controls(change.account.bank)} ({len(change.keys)} {'key' if len(change.keys) == 1 else 'keys'})"
     receipt_args = f"{change.account.account} {change.id}"
     return [
-        (format_timestamp(change.time_ms)[:16], _describe_decision(decision), _format_decision_value(decision, decision.before), _format_decision_value(decision, decision.after), decision.from_height, signed_by, receipt_args)
+        (
+            format_timestamp(change.time_ms)[:16],
+            _describe_decision(decision),
+            _format_decision_value(decision, decision.before),
+            _format_decision_value(decision, decision.after),
+            decision.from_height,
+            signed_by,
+            receipt_args,
+        )
         for decision in change.decisions
-    ]  # fmt: skip
+    ]
 
 
 def _describe_decision(decision: "DecisionAnswer") -> str:

@@ -63,7 +63,10 @@ def replay(
     """
     try:
         if (books is None) == (config is None):
-            raise OperationalError("specify either --books books.toml, or --config with the node.toml of a stopped " "node")  # fmt: skip
+            raise OperationalError(
+                "specify either --books books.toml, or --config with the node.toml of a stopped "
+                "node"
+            )
         if chart is not None:
             check_writable(chart)
         limits, rules = _read_limits_and_rules(file)

@@ -322,7 +322,11 @@ def code() -> tuple[Path, ...]:
 
 def _list_storage_key_files(settings: NodeConfig) -> list[Path]:
     """Return the paths of the storage keys that are kept in files."""
-    sources = [source.removeprefix("file:") for source in settings.storage.sources if source.startswith("file:")]  # fmt: skip
+    sources = [
+        source.removeprefix("file:")
+        for source in settings.storage.sources
+        if source.startswith("file:")
+    ]
     return [settings.source.parent / source for source in sources]
 
 

@@ -7,10 +7,24 @@ from typer.core import TyperGroup
 
 SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "Payers and apps": (
-        "pay", "request", "request-status", "request-cancel", "refund", "watch", "account", "payees", "keys", "approval",
+        "pay",
+        "request",
+        "request-status",
+        "request-cancel",
+        "refund",
+        "watch",
+        "account",
+        "payees",
+        "keys",
+        "approval",
     ),
     "Authorizations and deals": (
-        "authorize", "capture", "void", "authorizations", "split", "deal",
+        "authorize",
+        "capture",
+        "void",
+        "authorizations",
+        "split",
+        "deal",
     ),
     "Treasury": ("queue", "calendar", "liquidity"),
     "Compliance": ("waiting", "controls", "rules", "fraud", "hits", "cases", "people"),
@@ -18,7 +32,7 @@ SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "Node operators": ("network", "node", "observer", "status", "why-stalled", "doctor", "ledger"),
     "Services and integrations": ("books", "iso", "relay", "web3"),
     "Auditors": ("receipt", "record", "checkpoint", "evidence", "audit"),
-}  # fmt: skip
+}
 """Command names by section heading, in display order. Add every new top-level command here."""
 
 FALLBACK_SECTION: Final = "Other commands"

@@ -71,11 +71,16 @@ def report_double_vote(state: PbftState, sender: NodeId, earlier: Vote, later: V
         build_block_statement(earlier.link, earlier.parent_link, earlier.signature),
         build_block_statement(later.link, later.parent_link, later.signature),
     )
-    if not _report_equivocation(state, sender, kind, later.view, later.height, pair) and sender != state.setup.me:  # fmt: skip
+    if (
+        not _report_equivocation(state, sender, kind, later.view, later.height, pair)
+        and sender != state.setup.me
+    ):
         state.trace("forged-vote", sender=sender)
 
 
-def report_double_proposal(state: PbftState, sender: NodeId, later: Proposal, height: Height, link: Link, parent_link: Link) -> None:  # fmt: skip
+def report_double_proposal(
+    state: PbftState, sender: NodeId, later: Proposal, height: Height, link: Link, parent_link: Link
+) -> None:
     """Report a leader that proposed two different blocks at the same height."""
     earlier_block = state.blocks.get(state.proposals[height])
     signature = state.proposal_signatures.get(height)
@@ -96,7 +101,14 @@ def report_double_view_change(state: PbftState, change: ViewChange) -> None:
         return
     if certificate_digest(earlier.certificate) == certificate_digest(change.certificate):
         return
-    _report_equivocation(state, change.signer, Kind.VIEW_CHANGE, change.view, Height(0), (_to_signed_message(earlier), _to_signed_message(change)))  # fmt: skip
+    _report_equivocation(
+        state,
+        change.signer,
+        Kind.VIEW_CHANGE,
+        change.view,
+        Height(0),
+        (_to_signed_message(earlier), _to_signed_message(change)),
+    )
 
 
 def _to_signed_message(change: ViewChange) -> SignedMessage:
@@ -119,7 +131,10 @@ def report_double_new_view(state: PbftState, sender: NodeId, later: NewView) -> 
         return
     digests = changes_digest(earlier.changes), changes_digest(later.changes)
     if digests[0] != digests[1]:
-        pair = build_new_view_statement(digests[0], earlier.signature), build_new_view_statement(digests[1], later.signature)  # fmt: skip
+        pair = (
+            build_new_view_statement(digests[0], earlier.signature),
+            build_new_view_statement(digests[1], later.signature),
+        )
         if not _report_equivocation(state, leader, Kind.NEW_VIEW, later.view, Height(0), pair):
             state.trace("forged-new-view", sender=sender, view=later.view)
 

@@ -180,7 +180,9 @@ def certificate_digest(certificate: Certificate | None) -> bytes:
     """Return a 32-byte digest of a certificate's contents, excluding its signatures."""
     if certificate is None:
         return bytes(32)
-    return certificate_content_digest(certificate.phase, certificate.epoch, certificate.view, certificate.height, certificate.link)  # fmt: skip
+    return certificate_content_digest(
+        certificate.phase, certificate.epoch, certificate.view, certificate.height, certificate.link
+    )
 
 
 def changes_digest(changes: tuple[ViewChange, ...]) -> bytes:

@@ -25,7 +25,13 @@ def describe_wait(state: PbftState) -> WaitStatus:
     if not state.has_quorum_connected:
         disconnected = find_missing_nodes(members, {state.setup.me, *state.connected})
         needed = quorum - 1 - len(state.connected)
-        return _build_waiting(state, Phase.CONNECTIONS, disconnected, needed, f"a connection to {format_required_members(needed, disconnected)}")  # fmt: skip
+        return _build_waiting(
+            state,
+            Phase.CONNECTIONS,
+            disconnected,
+            needed,
+            f"a connection to {format_required_members(needed, disconnected)}",
+        )
     if state.asking is not None:
         return _build_waiting(state, *state.asking.describe_wait(state.setup))
     return _describe_active_view_wait(state) if state.active else _describe_view_change_wait(state)
@@ -114,7 +120,13 @@ def _describe_proposal_wait(state: PbftState) -> WaitStatus:
     )
     if state.leads and is_tip_missing:
         others = find_missing_nodes(state.members, {state.setup.me})
-        return _build_waiting(state, Phase.TIP, others, 1, f"the contents of the certified block, from one of {format_members(others)}")  # fmt: skip
+        return _build_waiting(
+            state,
+            Phase.TIP,
+            others,
+            1,
+            f"the contents of the certified block, from one of {format_members(others)}",
+        )
     if state.leads and state.building_on is not None:
         return _build_waiting(
             state, Phase.OWN_BLOCK, (leader,), 1, "the block that this node is building"

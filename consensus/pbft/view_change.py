@@ -126,7 +126,11 @@ def on_view_change(state: PbftState, sender: NodeId, change: ViewChange, now_ms:
         return None
     previous = state.changes.get(sender)
     if previous is not None and previous.view >= change.view:
-        if previous.view == change.view and previous.signature != change.signature and state.allow_signature_check(sender, now_ms):  # fmt: skip
+        if (
+            previous.view == change.view
+            and previous.signature != change.signature
+            and state.allow_signature_check(sender, now_ms)
+        ):
             equivocation.report_double_view_change(state, change)
         return None
     if sender != state.setup.me:

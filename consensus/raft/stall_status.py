@@ -25,7 +25,13 @@ def describe_wait(state: RaftState) -> WaitStatus:
         present = {state.me, *state.connected}
         disconnected = find_missing_nodes(_list_voters(state), present)
         needed = _count_needed_for_majority(state, present)
-        return _build_waiting(state, Phase.CONNECTIONS, disconnected, needed, f"a connection to {format_required_members(needed, disconnected)}")  # fmt: skip
+        return _build_waiting(
+            state,
+            Phase.CONNECTIONS,
+            disconnected,
+            needed,
+            f"a connection to {format_required_members(needed, disconnected)}",
+        )
     if state.asking is not None:
         return _build_waiting(state, *state.asking.describe_wait(state.setup))
     if state.pending_restore is not None:
@@ -65,7 +71,9 @@ def _describe_leader_wait(state: RaftState) -> WaitStatus:
     height = state.final_height + 1
     if state.log.last_height < height or not state.opened:
         if state.building_on is not None:
-            return _build_waiting(state, Phase.OWN_BLOCK, (state.me,), 1, "the block that this node is building")  # fmt: skip
+            return _build_waiting(
+                state, Phase.OWN_BLOCK, (state.me,), 1, "the block that this node is building"
+            )
         if not state.is_tail_executed:
             return _describe_validation_wait(state)
         return _build_waiting(

@@ -71,7 +71,19 @@ class RowVerdict(Struct, gc=False):
 class Profile:
     """One account's controls in one asset during a block. Implements `definition.Inputs`."""
 
-    __slots__ = ("_around", "_slot", "asset", "bank", "blocked_minor", "customer", "flags", "name", "own", "rules", "scopes")  # fmt: skip
+    __slots__ = (
+        "_around",
+        "_slot",
+        "asset",
+        "bank",
+        "blocked_minor",
+        "customer",
+        "flags",
+        "name",
+        "own",
+        "rules",
+        "scopes",
+    )
 
     def __init__(
         self,

@@ -124,7 +124,13 @@ def build_report_file(servicer: Agent, report: Report, header: str = "") -> byte
         else ""
     )
     original_query = report.asked
-    query = "" if original_query is None else text_element("MsgId", original_query.message_id) + text_element("MsgNmId", original_query.name) + text_element("CreDtTm", original_query.created)  # fmt: skip
+    query = (
+        ""
+        if original_query is None
+        else text_element("MsgId", original_query.message_id)
+        + text_element("MsgNmId", original_query.name)
+        + text_element("CreDtTm", original_query.created)
+    )
     content = parent_element(
         message_tag,
         parent_element(

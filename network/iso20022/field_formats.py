@@ -206,17 +206,33 @@ FORMATS: Final = {
     "time": FieldFormat(_find_time_error, None, _normalize_time),
     "moment": FieldFormat(_find_datetime_error, None, _normalize_time),
     "yes": FieldFormat(
-        _find_boolean_error, None, lambda text: "true" if text.strip(_WHITESPACE) in ("true", "1") else "false"
+        _find_boolean_error,
+        None,
+        lambda text: "true" if text.strip(_WHITESPACE) in ("true", "1") else "false",
     ),
     "bic": FieldFormat(
-        _make_pattern_rule("[A-Z0-9]{4}[A-Z]{2}[A-Z0-9]{2}(?:[A-Z0-9]{3})?", "a BIC such as BANKDEFF or BANKDEFF500"),
+        _make_pattern_rule(
+            "[A-Z0-9]{4}[A-Z]{2}[A-Z0-9]{2}(?:[A-Z0-9]{3})?",
+            "a BIC such as BANKDEFF or BANKDEFF500",
+        ),
         identifier_codes.find_bic_error,
     ),
-    "bic_2009": FieldFormat(_make_pattern_rule(BIC_2009, "a BIC such as BANKDEFF or BANKDEFF500"), identifier_codes.find_bic_error),
+    "bic_2009": FieldFormat(
+        _make_pattern_rule(BIC_2009, "a BIC such as BANKDEFF or BANKDEFF500"),
+        identifier_codes.find_bic_error,
+    ),
     "binary": FieldFormat(_find_binary_error),
-    "lei": FieldFormat(_make_pattern_rule("[A-Z0-9]{18}[0-9]{2}", "an LEI: expected 18 uppercase letters or digits, then 2 digits"), identifier_codes.find_lei_error),
+    "lei": FieldFormat(
+        _make_pattern_rule(
+            "[A-Z0-9]{18}[0-9]{2}", "an LEI: expected 18 uppercase letters or digits, then 2 digits"
+        ),
+        identifier_codes.find_lei_error,
+    ),
     "iban": FieldFormat(
-        _make_pattern_rule("[A-Z]{2}[0-9]{2}[a-zA-Z0-9]{1,30}", "an IBAN in electronic format (without spaces)"), identifier_codes.find_iban_error
+        _make_pattern_rule(
+            "[A-Z]{2}[0-9]{2}[a-zA-Z0-9]{1,30}", "an IBAN in electronic format (without spaces)"
+        ),
+        identifier_codes.find_iban_error,
     ),
     "uetr": FieldFormat(
         _make_pattern_rule(
@@ -224,13 +240,23 @@ FORMATS: Final = {
             "a UETR: expected a lowercase version 4 UUID",
         )
     ),
-    "country": FieldFormat(_make_pattern_rule("[A-Z]{2}", "a country code such as DE"), identifier_codes.find_country_error),
-    "currency": FieldFormat(
-        _make_pattern_rule("[A-Z]{3}", "a currency code such as EUR"), lambda text: identifier_codes.find_currency_error(text, allow_withdrawn=True)
+    "country": FieldFormat(
+        _make_pattern_rule("[A-Z]{2}", "a country code such as DE"),
+        identifier_codes.find_country_error,
     ),
-    "count": FieldFormat(_make_pattern_rule("[0-9]{1,15}", "a count of at most 15 digits"), None, lambda text: text.lstrip("0") or "0"),
+    "currency": FieldFormat(
+        _make_pattern_rule("[A-Z]{3}", "a currency code such as EUR"),
+        lambda text: identifier_codes.find_currency_error(text, allow_withdrawn=True),
+    ),
+    "count": FieldFormat(
+        _make_pattern_rule("[0-9]{1,15}", "a count of at most 15 digits"),
+        None,
+        lambda text: text.lstrip("0") or "0",
+    ),
     "digits2": FieldFormat(_make_pattern_rule("[0-9]{2}", "two digits")),
     "alnum4": FieldFormat(_make_pattern_rule("[a-zA-Z0-9]{4}", "four letters or digits")),
-    "phone": FieldFormat(_make_pattern_rule(r"\+[0-9]{1,3}-[0-9()+\-]{1,30}", "a phone number such as +49-301234567")),
-}  # fmt: skip
+    "phone": FieldFormat(
+        _make_pattern_rule(r"\+[0-9]{1,3}-[0-9()+\-]{1,30}", "a phone number such as +49-301234567")
+    ),
+}
 """The formats, by their names in `structure_notation`."""

@@ -25,7 +25,7 @@ __all__ = [
     "mod_97",
     "normalize_bic",
     "parse_typed_bic",
-]  # fmt: skip
+]
 
 
 _TYPED_BIC: Final = re.compile(
@@ -71,19 +71,65 @@ CURRENCIES_PAST: Final = _parse_code_list(
 _IBAN_STRUCTURES: Final = {
     country: structure
     for structure, countries in {
-        "11n": "NO", "12n": "BE", "14n": "AX DK FI FO GL SD", "16n": "AT BA EE LT MN XK", "17n": "HR",
-        "18n": "CR DE ME RS VA", "15n": "SI", "19n": "AE IL SO TL", "20n": "CZ ES SE SK TN",
-        "21n": "AO CV LY MZ PT ST", "22n": "DZ IR IS", "23n": "BI CF CG CM DJ GA GQ KM MG MR TD", "24n": "HU MA PL",
-        "25n": "EG", "8n12c": "AD", "8n16c": "AL CY", "4a20c": "AZ", "2c22n": "BF BJ ML", "4a6n8c": "BG", "4a14c": "BH",
-        "10n11c2n": "BL FR GF GP MC MF MQ NC PF PM RE TF WF YT", "23n1a1c": "BR", "4c4n16c": "BY", "5n12c": "CH LI",
-        "2a22n": "CI NE SN TG", "4c20n": "DO", "2a12n": "FK", "4a14n": "GB GG IE IM JE", "2a16n": "GE", "4a15c": "GI",
-        "7n16c": "GR", "24c": "GT", "2c19n": "GW", "4a20n": "HN NI SV", "4a15n": "IQ", "1a10n12c": "IT SM",
-        "4a4n18c": "JO YE", "4a22c": "KW", "3n13c": "KZ LU", "4n20c": "LB", "4a24c": "LC", "4a13c": "LV", "20c": "MD",
-        "3n10c2n": "MK", "4a5n18c": "MT", "4a19n3a": "MU", "4a10n": "NL", "3n16c": "OM", "4a16c": "PK RO",
-        "4a21c": "PS QA", "14n15c": "RU", "2n18c": "SA", "4a20n3a": "SC", "6n16c": "TR", "6n19c": "UA", "4a16n": "VG",
+        "11n": "NO",
+        "12n": "BE",
+        "14n": "AX DK FI FO GL SD",
+        "16n": "AT BA EE LT MN XK",
+        "17n": "HR",
+        "18n": "CR DE ME RS VA",
+        "15n": "SI",
+        "19n": "AE IL SO TL",
+        "20n": "CZ ES SE SK TN",
+        "21n": "AO CV LY MZ PT ST",
+        "22n": "DZ IR IS",
+        "23n": "BI CF CG CM DJ GA GQ KM MG MR TD",
+        "24n": "HU MA PL",
+        "25n": "EG",
+        "8n12c": "AD",
+        "8n16c": "AL CY",
+        "4a20c": "AZ",
+        "2c22n": "BF BJ ML",
+        "4a6n8c": "BG",
+        "4a14c": "BH",
+        "10n11c2n": "BL FR GF GP MC MF MQ NC PF PM RE TF WF YT",
+        "23n1a1c": "BR",
+        "4c4n16c": "BY",
+        "5n12c": "CH LI",
+        "2a22n": "CI NE SN TG",
+        "4c20n": "DO",
+        "2a12n": "FK",
+        "4a14n": "GB GG IE IM JE",
+        "2a16n": "GE",
+        "4a15c": "GI",
+        "7n16c": "GR",
+        "24c": "GT",
+        "2c19n": "GW",
+        "4a20n": "HN NI SV",
+        "4a15n": "IQ",
+        "1a10n12c": "IT SM",
+        "4a4n18c": "JO YE",
+        "4a22c": "KW",
+        "3n13c": "KZ LU",
+        "4n20c": "LB",
+        "4a24c": "LC",
+        "4a13c": "LV",
+        "20c": "MD",
+        "3n10c2n": "MK",
+        "4a5n18c": "MT",
+        "4a19n3a": "MU",
+        "4a10n": "NL",
+        "3n16c": "OM",
+        "4a16c": "PK RO",
+        "4a21c": "PS QA",
+        "14n15c": "RU",
+        "2n18c": "SA",
+        "4a20n3a": "SC",
+        "6n16c": "TR",
+        "6n19c": "UA",
+        "4a16n": "VG",
     }.items()
     for country in countries.split()
-}  # fmt: skip
+}
 """The IBAN format after the check digits, by country: n digits, a uppercase, c alphanumeric."""
 
 _CLASSES: Final = {"n": "[0-9]", "a": "[A-Z]", "c": "[A-Za-z0-9]"}

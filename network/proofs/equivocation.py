@@ -131,7 +131,11 @@ def check_evidence(evidence: Evidence, chain: int, lane: int, key: bytes, verify
         raise Refused(RejectReason.WRONG_CHAIN, "the evidence belongs to a different network")
     first, second = evidence.first, evidence.second
     if not first.statement < second.statement:
-        raise Refused(RejectReason.BAD_PROOF, "invalid equivocation evidence: the two signed statements are identical or in the " "wrong order")  # fmt: skip
+        raise Refused(
+            RejectReason.BAD_PROOF,
+            "invalid equivocation evidence: the two signed statements are identical or in the "
+            "wrong order",
+        )
     for message in (first, second):
         _check_unused_fields(evidence, message)
         if not verify(key, signed_bytes(evidence, message), message.signature):

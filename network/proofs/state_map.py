@@ -31,8 +31,15 @@ from tallystick.network.proofs.state_proof import (
 from tallystick.network.wire.errors import fail_invariant, invariant
 
 __all__ = [
-    "EMPTY_ROOT", "Layer", "StateMap", "StateProof", "blind_of", "blinded_leaves", "leaf_hash", "verify_state_proof",
-]  # fmt: skip
+    "EMPTY_ROOT",
+    "Layer",
+    "StateMap",
+    "StateProof",
+    "blind_of",
+    "blinded_leaves",
+    "leaf_hash",
+    "verify_state_proof",
+]
 
 # A node id is an integer: a marker bit followed by the nibbles of the node's prefix. The root is 1,
 # and the children of n are 16n to 16n+15. A node is stored exactly as it is hashed, including the

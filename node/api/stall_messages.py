@@ -11,13 +11,19 @@ from tallystick.consensus.stall_status import Phase, WaitStatus, format_count
 _TEMPLATES: Final[dict[Phase, tuple[str, str]]] = {
     Phase.PROPOSAL: ("a proposal from {whom}", "a proposal from {whom}"),
     Phase.OWN_BLOCK: ("the block that {whom} is building", "the block that {whom} is building"),
-    Phase.JUDGEMENT: ("{whom} to validate the proposed block", "{whom} to validate the proposed block"),
+    Phase.JUDGEMENT: (
+        "{whom} to validate the proposed block",
+        "{whom} to validate the proposed block",
+    ),
     Phase.PREPARES: ("a prepare vote from {whom}", "prepare votes from {whom}"),
     Phase.COMMITS: ("a commit vote from {whom}", "commit votes from {whom}"),
     Phase.VIEW_CHANGES: ("a view-change message from {whom}", "view-change messages from {whom}"),
     Phase.NEW_VIEW: ("the new-view message from {whom}", "the new-view message from {whom}"),
     Phase.TIP: ("the view's latest block from {whom}", "the view's latest block from {whom}"),
-    Phase.APPEND_ACKS: ("an append acknowledgement from {whom}", "append acknowledgements from {whom}"),
+    Phase.APPEND_ACKS: (
+        "an append acknowledgement from {whom}",
+        "append acknowledgements from {whom}",
+    ),
     Phase.COUNTERSIGNATURES: ("a countersignature from {whom}", "countersignatures from {whom}"),
     Phase.ELECTION_VOTES: ("an election vote from {whom}", "election votes from {whom}"),
     Phase.LEADER: ("{whom} to become the leader", "{whom} to become the leader"),
@@ -34,7 +40,7 @@ _TEMPLATES: Final[dict[Phase, tuple[str, str]]] = {
         "the proposed block's time, which is ahead of this node's clock",
     ),
     Phase.DISK: ("the disk of {whom}", "the disk of {whom}"),
-}  # fmt: skip
+}
 """Singular and plural message templates for each phase. Other phases use `WaitStatus.unblocks`."""
 
 

@@ -115,7 +115,11 @@ class DiskHealth:
         write in progress if that is greater.
         """
         now_s, started_s = self._steady_s(), self._write_started_s
-        durations = [duration_s for ended_s, duration_s in tuple(self._writes) if now_s - ended_s < RECENT_SECONDS]  # fmt: skip
+        durations = [
+            duration_s
+            for ended_s, duration_s in tuple(self._writes)
+            if now_s - ended_s < RECENT_SECONDS
+        ]
         median_s = median(durations) if durations else 0.0
         return max(median_s, 0.0 if started_s is None else now_s - started_s)
 

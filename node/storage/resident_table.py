@@ -62,7 +62,17 @@ class ResidentTable:
     methods on the writer thread.
     """
 
-    __slots__ = ("_journal_end", "_journal_start", "_legacy_pages", "_next_cost_bytes", "_next_page", "_page_journal_numbers", "_pages", "_unpaged_bytes", "table")  # fmt: skip
+    __slots__ = (
+        "_journal_end",
+        "_journal_start",
+        "_legacy_pages",
+        "_next_cost_bytes",
+        "_next_page",
+        "_page_journal_numbers",
+        "_pages",
+        "_unpaged_bytes",
+        "table",
+    )
 
     def __init__(self, table: bytes, read: TableReader) -> None:
         """Load the table with the prefix `table` from disk. Raises `OperationalError` if a journal

@@ -200,7 +200,10 @@ def start_books_server(network: LocalNetwork, name: str, port: int, **settings: 
         if not line.startswith(("api_port", "database"))
     ]
     settings = {"api_port": port, "requests_per_s": 1_000_000, **settings}
-    setting_lines = (f'{key} = "{value}"' if isinstance(value, str) else f"{key} = {value}" for key, value in settings.items())  # fmt: skip
+    setting_lines = (
+        f'{key} = "{value}"' if isinstance(value, str) else f"{key} = {value}"
+        for key, value in settings.items()
+    )
     config.write_text("\n".join([*base_lines, *setting_lines]) + "\n")
     command = tallystick_command("books", "run", "--no-follow", "--config", str(config))
     network.launch(name, command, log, announces=True).wait_for_announcement()
@@ -331,7 +334,16 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def build_table(result: dict[str, Any]) -> Table:
-    result_table = Table("query", "server", "p50", "p95", "responses/s", "CPU time", title="books service, repeated queries", title_justify="left")  # fmt: skip
+    result_table = Table(
+        "query",
+        "server",
+        "p50",
+        "p95",
+        "responses/s",
+        "CPU time",
+        title="books service, repeated queries",
+        title_justify="left",
+    )
     for kind, servers in result["answers"].items():
         for name, stats in servers.items():
             result_table.add_row(
@@ -344,7 +356,14 @@ def build_table(result: dict[str, Any]) -> Table:
             )
             kind = ""
     fairness = result["crowded"]
-    result_table.add_row("a bank, while another sends 10 times its quota", "keeps", "", f"{fairness['beside_p95_ms']:.1f} ms", f"{fairness['kept']:.0%}", "")  # fmt: skip
+    result_table.add_row(
+        "a bank, while another sends 10 times its quota",
+        "keeps",
+        "",
+        f"{fairness['beside_p95_ms']:.1f} ms",
+        f"{fairness['kept']:.0%}",
+        "",
+    )
     return result_table
 
 

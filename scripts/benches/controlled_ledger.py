@@ -49,10 +49,14 @@ NETWORK: Final = ExampleNetwork()
 SIX_ROWS: Final = tuple(
     LimitRow(measure, int(period), False, 10**12, 3)
     for measure, period in (
-        (1, Period.HOUR), (1, Period.DAY), (1, Period.MONTH), (2, Period.DAY),
-        (3, Period.DAY), (3, Period.MONTH),
+        (1, Period.HOUR),
+        (1, Period.DAY),
+        (1, Period.MONTH),
+        (2, Period.DAY),
+        (3, Period.DAY),
+        (3, Period.MONTH),
     )
-)  # fmt: skip
+)
 """The amount sent per hour, day and month, the payments sent per day, and the amount received per
 day and month. No payment exceeds them.
 """

@@ -60,10 +60,19 @@ def _generate_history(folder: Path, begin_ms: int, sizes: list[int]) -> LocalNet
             for written_count in range(0, count, BLOCK_PAYMENTS):
                 press.now_ms = begin_ms + day * DAY_MS + written_count * DAY_MS // count
                 pairs = [rng.sample(customer_list, 2) for _ in range(BLOCK_PAYMENTS)]
-                blocks.seal([
-                    press.transfer(payer.signer, payer.account, payee.account, ASSET, rng.randint(1, 500), token_bytes(32))
-                    for payer, payee in pairs
-                ])  # fmt: skip
+                blocks.seal(
+                    [
+                        press.transfer(
+                            payer.signer,
+                            payer.account,
+                            payee.account,
+                            ASSET,
+                            rng.randint(1, 500),
+                            token_bytes(32),
+                        )
+                        for payer, payee in pairs
+                    ]
+                )
         press.now_ms = begin_ms + len(sizes) * DAY_MS
         blocks.seal([])
 
@@ -150,12 +159,15 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
 def build_table(result: dict[str, Any]) -> Table:
     """Return the export rate and the peak memory for each size of day."""
     table = Table(
-        "payments that day", "exported per CPU second", "export, MB", "verify, MB",
+        "payments that day",
+        "exported per CPU second",
+        "export, MB",
+        "verify, MB",
         caption="Peak allocated memory, with resident memory in brackets. Per CPU second, "
         f"{result['verify_per_cpu_second']:,.0f} payments are verified and "
         f"{result['replay_per_cpu_second']:,.0f} replayed. The largest day takes "
         f"{result['bytes_per_payment']:.0f} bytes per payment.",
-    )  # fmt: skip
+    )
     for day in result["days"]:
         peaks = ("{:.0f} ({:.0f})".format(*day[name]) for name in ("export_mb", "verify_mb"))
         rate = day["payments"] / day["export_cpu_seconds"]

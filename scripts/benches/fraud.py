@@ -111,8 +111,11 @@ def measure_throughput(load: BenchProcess, seconds: int) -> float:
 
 
 def compare_throughput(
-    network: ScoredNetwork, load: BenchProcess, options: argparse.Namespace, set_rule: Callable[[bool], None] | None
-) -> dict[str, Any]:  # fmt: skip
+    network: ScoredNetwork,
+    load: BenchProcess,
+    options: argparse.Namespace,
+    set_rule: Callable[[bool], None] | None,
+) -> dict[str, Any]:
     """Measure throughput with and without the fraud service.
 
     `set_rule` turns scoring before ordering on or off. If it is None, the load consists of
@@ -139,7 +142,12 @@ def compare_throughput(
         else:
             with suspend_fraud_service(network):
                 rates[service_on].append(measure_throughput(load, options.seconds))
-    scored, missing = (sum_scoring_metrics(network)[key] - before[key] for key in (f'tallystick_scores_total{{result="{label}"}}' for label in ("scored", "missing")))  # fmt: skip
+    scored, missing = (
+        sum_scoring_metrics(network)[key] - before[key]
+        for key in (
+            f'tallystick_scores_total{{result="{label}"}}' for label in ("scored", "missing")
+        )
+    )
     return {
         "with": [round(rate) for rate in rates[True]],
         "without": [round(rate) for rate in rates[False]],
@@ -230,7 +238,10 @@ def build_table(result: dict[str, Any]) -> Table:
             f"{stats['payments']:,} not scored",
             "p99 ≤ 20 ms",
         )
-    for name, key, target in (("Transfers", "transfers", "≥ 0.9"), ("payments scored before ordering", "scored_first", "")):  # fmt: skip
+    for name, key, target in (
+        ("Transfers", "transfers", "≥ 0.9"),
+        ("payments scored before ordering", "scored_first", ""),
+    ):
         stats = result[key]
         rates = f"{fmean(stats['with']):,.0f} / {fmean(stats['without']):,.0f}"
         table.add_row(
@@ -238,7 +249,9 @@ def build_table(result: dict[str, Any]) -> Table:
             f"{stats['kept']:.2f} ({rates})",
             target,
         )
-    table.add_row("share of these scored in time", f"{result['scored_first']['scored_first']:.0%}", "")  # fmt: skip
+    table.add_row(
+        "share of these scored in time", f"{result['scored_first']['scored_first']:.0%}", ""
+    )
     scoring_rates = f"{result['transfers']['taken_in_per_s']:,} / {result['caught_up_per_s']:,}"
     table.add_row("Transfers scored per second, during / after full load", scoring_rates, "")
     return table

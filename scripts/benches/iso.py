@@ -209,7 +209,18 @@ def build_table(result: dict[str, Any]) -> Table:
         "gateway memory, MB",
     )
     for file in result["files"]:
-        figures = (file[name] for name in ("size_mb", "seconds", "per_s", "seconds_until_told", "hub_ms_per_payment", "all_ms_per_payment", "memory_mb"))  # fmt: skip
+        figures = (
+            file[name]
+            for name in (
+                "size_mb",
+                "seconds",
+                "per_s",
+                "seconds_until_told",
+                "hub_ms_per_payment",
+                "all_ms_per_payment",
+                "memory_mb",
+            )
+        )
         table.add_row(f"{file['payments']:,}", *map(str, figures))
     return table
 

@@ -275,7 +275,10 @@ class LoadGenerator:
             if not reply.bundles:
                 raise ScriptError(f"a payment has no receipt (HTTP {reply.status}): {reply.rows}")
             bundle = BUNDLE.decode(reply.bundles[0])
-            verifier, receipt = Verifier(self.factory.genesis), build_receipt(bodies[0], bundle.block, bundle.items[0])  # fmt: skip
+            verifier, receipt = (
+                Verifier(self.factory.genesis),
+                build_receipt(bodies[0], bundle.block, bundle.items[0]),
+            )
             started_s = time.perf_counter()
             verdict = verifier.receipt(receipt)
             times_ms.append(1000 * (time.perf_counter() - started_s))

@@ -41,11 +41,18 @@ def backtest_starter_rules(month: Month) -> tuple[Backtest, dict[str, set[str]]]
     backtest = Backtest(rules, None, month.test_start_ms, record_finding)
     for row, payment in enumerate(payments):
         observed = ObservedPayment(
-            row, payment.time_ms, parse_account(payment.payer), parse_account(payment.payee), "USD",
-            payment.amount_minor, PaymentResult.SETTLED, bank=_BANK, payee_bank=_BANK,
+            row,
+            payment.time_ms,
+            parse_account(payment.payer),
+            parse_account(payment.payee),
+            "USD",
+            payment.amount_minor,
+            PaymentResult.SETTLED,
+            bank=_BANK,
+            payee_bank=_BANK,
             payer_kind=CustomerKind[payment.payer_kind.upper()],
             payee_kind=CustomerKind[payment.payee_kind.upper()],
-        )  # fmt: skip
+        )
         backtest.add(
             LabelledPayment(observed, payment.pattern * payment.is_fraud, row=row, id=payment.id)
         )

@@ -143,7 +143,11 @@ def main(words: list[str]) -> int:
     checker = BodyChecker(ExampleNetwork().genesis)
     blocks = {}
     for name, case_payments in payments.items():
-        bodies = [body for body in checker.check_all(case_payments, body_ids(case_payments)) if isinstance(body, CheckedBody)]  # fmt: skip
+        bodies = [
+            body
+            for body in checker.check_all(case_payments, body_ids(case_payments))
+            if isinstance(body, CheckedBody)
+        ]
         blocks[name] = states[name].block(bodies)
     admission_us: dict[str, list[float]] = {name: [] for name in CASES}
     execution_us: dict[str, list[float]] = {name: [] for name in CASES}

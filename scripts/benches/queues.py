@@ -71,7 +71,10 @@ def fill_queues(
     for index, root in [*enumerate(roots)] * 2:
         payees = [*roots[index + 1 :], bench.account_ids[0]]
         legs = [Leg(root, rng.choice(payees), "USD", draw_amount(rng)) for _ in range(batch_size)]  # type: ignore[arg-type]  # the ids are plain bytes
-        bodies = [build_checked_body(Instruction, root, rng.randbytes(32), now_ms, legs=(leg,), **terms) for leg in legs]  # fmt: skip
+        bodies = [
+            build_checked_body(Instruction, root, rng.randbytes(32), now_ms, legs=(leg,), **terms)
+            for leg in legs
+        ]
         outcomes = bench.append_block(bodies, now_ms)[1].outcomes
         if any(OUTCOME.decode_trusted(encoded).status != Status.QUEUED for encoded in outcomes):
             raise SystemExit("a payment was not queued")
@@ -103,7 +106,9 @@ def print_report(
     benches: dict[str, BenchLedger], costs: dict[str, list[float]], admission_us: float
 ) -> None:
     print(f"CPU time per Transfer in µs. Admission costs {admission_us:.1f} in every case.")
-    print(f"{'case':30}{'ledger':>8}{'rate':>8}{'with admission':>16}{'passes':>8}{'slowest block':>15}")  # fmt: skip
+    print(
+        f"{'case':30}{'ledger':>8}{'rate':>8}{'with admission':>16}{'passes':>8}{'slowest block':>15}"
+    )
     base_us = statistics.fmean(costs[BASELINE])
     for name, round_costs in costs.items():
         case_us, passes = statistics.fmean(round_costs), benches[name].ledger.state.netting_totals

@@ -90,12 +90,17 @@ def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
 def build_table(result: dict[str, Any]) -> Table:
     """Return the rates, and their ratios to those of `ledger verify`."""
     table = Table(
-        "command", "per second", "ratio", "per CPU second", "CPU ratio", "cores used",
+        "command",
+        "per second",
+        "ratio",
+        "per CPU second",
+        "CPU ratio",
+        "cores used",
         title=f"Re-executing {result['runs'][VERIFY]['transactions']:,} transactions",
         caption=f"Two workers are {result['speed_up']:.2f} times as fast as one, and "
         f"{result['speed_up_after_startup']:.2f} times after {result['startup_seconds']:.1f} s of startup. "
         f"The same segments take {result['contention']:.2f} times the CPU on two busy cores.",
-    )  # fmt: skip
+    )
     for name, run in result["runs"].items():
         table.add_row(
             name,

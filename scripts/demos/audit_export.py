@@ -66,7 +66,7 @@ def _run_guide_queries(console: DemoConsole, folder: Path) -> int:
     """Run three of the guide's questions, and return how many have an answer."""
     console.begin_chapter("Ask in SQL", "DuckDB reads the files as they are.")
     questions = re.findall(r"### \d+\. (.*?)\n.*?```sql\n(.*?);\n```", GUIDE.read_text(), re.DOTALL)
-    peak_query = "SELECT * FROM ({}) QUALIFY largest_negative_minor = max(largest_negative_minor) OVER (PARTITION BY bank) ORDER BY bank"  # fmt: skip
+    peak_query = "SELECT * FROM ({}) QUALIFY largest_negative_minor = max(largest_negative_minor) OVER (PARTITION BY bank) ORDER BY bank"
     answered_count = 0
     for number, wrapper in ((2, "{}"), (4, peak_query), (7, "{}")):
         question, sql = questions[number - 1]

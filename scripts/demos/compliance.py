@@ -252,7 +252,9 @@ class ComplianceDemo:
             *BANK,
             last=1,
         )
-        self.summary["cleared namesake"] = second_status = self.pay("namesake", self.month.town.shops[0], 42_00)  # fmt: skip
+        self.summary["cleared namesake"] = second_status = self.pay(
+            "namesake", self.month.town.shops[0], 42_00
+        )
         self.officer.wait_for_books()
         blocked_payments = self.cli.ask("fraud", "screening", "payments", *OWN_BANK_ARGS)[
             "payments"
@@ -369,7 +371,9 @@ class ComplianceDemo:
         for name, key in (("ben", "ben"), ("attester", "attester"), ("blocked", "anna")):
             cli.accounts[name] = cli.ask("account", "open", "--key", keys[key], *BANK)["opened"]
         scopes = "--scope", "compliance", "--scope", "read:own", "--scope", "submit"
-        token = cli.ask("network", "token", ".", "--subject", "anna", "--participant", "bank-a", *scopes)  # fmt: skip
+        token = cli.ask(
+            "network", "token", ".", "--subject", "anna", "--participant", "bank-a", *scopes
+        )
         ids = {name: customer.account.hex() for name, customer in self.customers.items()}
         payees = [f"{NAMES[role]},{ids[name]}" for role, name in month.parts.items()]
         kinds = [

@@ -72,9 +72,15 @@ class CustomerDemo:
     def signing_options(self, name: str) -> tuple[str, ...]:
         """Return the CLI options with which a customer of bank-a signs."""
         return (
-            "--keystore", f"{name}.json", "--password-file", self.password(name),
-            "--account", self.accounts[name], "--token-file", "tokens/bank-a.jwt",
-        )  # fmt: skip
+            "--keystore",
+            f"{name}.json",
+            "--password-file",
+            self.password(name),
+            "--account",
+            self.accounts[name],
+            "--token-file",
+            "tokens/bank-a.jwt",
+        )
 
     def password(self, name: str) -> str:
         path = self.network.folder / f"{name}.password"

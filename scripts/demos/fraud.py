@@ -108,8 +108,14 @@ class FraudDemo:
         payments = sorted(
             (payment for day in days for payment in day), key=lambda payment: payment.time_ms
         )
-        payments = [attempt for attempt in payments if attempt.time_ms < start_ms + DAYS * DAY_MS and attempt.payer != attempt.payee]  # fmt: skip
-        self.ring = sorted(BLIND_PATTERNS["layered mules"](rng, self.town, 0), key=lambda payment: payment.time_ms)  # fmt: skip
+        payments = [
+            attempt
+            for attempt in payments
+            if attempt.time_ms < start_ms + DAYS * DAY_MS and attempt.payer != attempt.payee
+        ]
+        self.ring = sorted(
+            BLIND_PATTERNS["layered mules"](rng, self.town, 0), key=lambda payment: payment.time_ms
+        )
         self.usual = [attempt for attempt in payments if attempt.payer not in self.town.limits][-5:]
         accounts = {
             account
@@ -119,7 +125,9 @@ class FraudDemo:
         create_backdated_network(folder, DAYS + 1)
         self.network = ScoredNetwork(folder, self.keep)
         self.network.ask_for_scores()
-        self.stage.print_line(f"history: {len(payments):,} payments by {len(accounts):,} customers in the last {DAYS} days")  # fmt: skip
+        self.stage.print_line(
+            f"history: {len(payments):,} payments by {len(accounts):,} customers in the last {DAYS} days"
+        )
         self.customers = write_history(self.network, self.town, accounts, payments)
         self.terminal, self.factory = (
             Terminal(self.stage, folder),
@@ -150,7 +158,9 @@ class FraudDemo:
             "Anna trains a model on two months of simulated payments from other towns. It is not "
             "used until a second person has reviewed its model card and approved it.",
         )
-        (self.network.folder / "scores.toml").write_text(RULE.format(account=self.network.set_up_service()))  # fmt: skip
+        (self.network.folder / "scores.toml").write_text(
+            RULE.format(account=self.network.set_up_service())
+        )
         code, output = self.terminal.run("fraud", "train", "--features", "2", *signer_args("anna"))
         if code != 0:
             return self.stage.check(False, "the model could not be trained")
@@ -190,12 +200,17 @@ class FraudDemo:
             outcome, payer = self.pay(payment), self.customers[payment.payer]
             label = "[yellow]held for review[/]" if outcome.status == Status.HELD else "settled"
             payee = self.customers[payment.payee].account
-            self.stage.print_line(f"{payer.account.hex()[:6]} → {payee.hex()[:6]} {format_money(payment.amount_minor):>10} {ASSET}  {label}")  # fmt: skip
+            self.stage.print_line(
+                f"{payer.account.hex()[:6]} → {payee.hex()[:6]} {format_money(payment.amount_minor):>10} {ASSET}  {label}"
+            )
             self.waits += [(payer, outcome)] * (outcome.status == Status.HELD)
         self.network.wait_until_scored()
         self.facts["payments of the ring"] = len(self.ring)
         self.facts["of them, waiting"] = len(self.waits)
-        return self.stage.check(bool(self.waits), f"{len(self.waits)} of the ring's {len(self.ring)} payments were held for review")  # fmt: skip
+        return self.stage.check(
+            bool(self.waits),
+            f"{len(self.waits)} of the ring's {len(self.ring)} payments were held for review",
+        )
 
     def officer(self) -> bool:
         payer, outcome = self.waits[0]
@@ -215,8 +230,13 @@ class FraudDemo:
         for reason in shown_reasons:
             self.stage.print_line(f"• {reason}")
         self.facts["reasons on the page"] = len(shown_reasons)
-        code, _ = self.terminal.run("waiting", "deny", outcome.digest.hex(), "--as", payer.bank, last=1)  # fmt: skip
-        return self.stage.check(bool(shown_reasons) and code == 0, "the officer denied the payment; the next training run will use this decision")  # fmt: skip
+        code, _ = self.terminal.run(
+            "waiting", "deny", outcome.digest.hex(), "--as", payer.bank, last=1
+        )
+        return self.stage.check(
+            bool(shown_reasons) and code == 0,
+            "the officer denied the payment; the next training run will use this decision",
+        )
 
     def detect_drift(self) -> bool:
         self.stage.begin_chapter(
@@ -224,8 +244,19 @@ class FraudDemo:
             f"A new savings scheme causes {DRIFT_PAYMENTS:,} large transfers between strangers. The "
             "model does not adapt automatically; it reports that the payments have drifted.",
         )
-        rng, accounts = Random(SEED), [person.account for person in self.town.people if person.account in self.customers]  # fmt: skip
-        payments = [replace(self.usual[0], payer=payer, payee=payee, amount_minor=rng.randint(1_000_00, 4_000_00)) for payer, payee in (rng.sample(accounts, 2) for _ in range(DRIFT_PAYMENTS))]  # fmt: skip
+        rng, accounts = (
+            Random(SEED),
+            [person.account for person in self.town.people if person.account in self.customers],
+        )
+        payments = [
+            replace(
+                self.usual[0],
+                payer=payer,
+                payee=payee,
+                amount_minor=rng.randint(1_000_00, 4_000_00),
+            )
+            for payer, payee in (rng.sample(accounts, 2) for _ in range(DRIFT_PAYMENTS))
+        ]
         for bank in self.network.members:
             bank_payments = [
                 payment for payment in payments if self.customers[payment.payer].bank == bank
@@ -239,7 +270,10 @@ class FraudDemo:
             lambda: self.network.fetch_metrics(FRAUD)["tallystick_fraud_feature_drift"]
         )
         code, _ = self.terminal.run("fraud", "status")
-        passed = self.stage.check(bool(drift_count) and code == 1, "drift was detected, and the metric for the drift alert is raised")  # fmt: skip
+        passed = self.stage.check(
+            bool(drift_count) and code == 1,
+            "drift was detected, and the metric for the drift alert is raised",
+        )
         self.terminal.run("fraud", "rollback", *signer_args("ben"))
         is_rolled_back = self.poll_until(
             lambda: not self.network.run_json_command("fraud", "status")["is_approved"]
@@ -251,7 +285,11 @@ class FraudDemo:
         )
 
     def replay_scores(self) -> bool:
-        self.stage.begin_chapter("Reproduce the scores", "Every payment in the ledger is scored again with the model that was active at the " "time.")  # fmt: skip
+        self.stage.begin_chapter(
+            "Reproduce the scores",
+            "Every payment in the ledger is scored again with the model that was active at the "
+            "time.",
+        )
         for payment in self.usual:
             self.pay(payment)
         self.network.wait_until_scored()
@@ -270,7 +308,9 @@ class FraudDemo:
         score.
         """
         payer, payee = self.customers[payment.payer], self.customers[payment.payee].account
-        raw = self.factory.payment(payer.signer, payer.account, payee, ASSET, payment.amount_minor, token_bytes(32))  # fmt: skip
+        raw = self.factory.payment(
+            payer.signer, payer.account, payee, ASSET, payment.amount_minor, token_bytes(32)
+        )
         return self.send(payer.bank, [raw])[0]
 
     def send(self, bank: str, raws: Sequence[bytes]) -> list[Outcome]:

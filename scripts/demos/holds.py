@@ -152,15 +152,27 @@ class HeldPaymentsDemo(CustomerDemo):
         passed = self.stage.check(
             first_code == 0 and interim_outcome == "interim", "one approval was not enough"
         )
-        passed &= self.stage.check(second_code == 0 and self.facts["let go"] == "settled", "the second approval released the payment")  # fmt: skip
-        return self.stage.check(deny_code == 0 and self.facts["refused"] == "rejected", "the second payment was denied") and passed  # fmt: skip
+        passed &= self.stage.check(
+            second_code == 0 and self.facts["let go"] == "settled",
+            "the second approval released the payment",
+        )
+        return (
+            self.stage.check(
+                deny_code == 0 and self.facts["refused"] == "rejected",
+                "the second payment was denied",
+            )
+            and passed
+        )
 
     def wait_for_expiry(self) -> bool:
         deadline_s = time.monotonic() + SECONDS_MAX
         while (outcome := self.state("lapsed")) == "interim" and time.monotonic() < deadline_s:
             time.sleep(0.5)
         self.facts["lapsed"] = outcome
-        return self.stage.check(outcome == "expired", "the third payment expired without a decision, and its funds are available again")  # fmt: skip
+        return self.stage.check(
+            outcome == "expired",
+            "the third payment expired without a decision, and its funds are available again",
+        )
 
     def explain_rejection(self) -> bool:
         self.stage.begin_chapter(

@@ -167,9 +167,19 @@ class ServicesDemo:
         network_file = str(self.back_end.balancer.network_file)
         terminal.run("issue", roots[BANK], "1000.00", "USD", "--as", "central-bank", last=1)
         exit_code, _ = terminal.run(
-            "pay", roots["bank-b"], AMOUNT, "USD", "--network", network_file, "--token-file", str(self.sign_on.app),
-            "--keystore", f"wallets/{BANK}.keystore.json", "--password-file", f"wallets/{BANK}.password",
-        )  # fmt: skip
+            "pay",
+            roots["bank-b"],
+            AMOUNT,
+            "USD",
+            "--network",
+            network_file,
+            "--token-file",
+            str(self.sign_on.app),
+            "--keystore",
+            f"wallets/{BANK}.keystore.json",
+            "--password-file",
+            f"wallets/{BANK}.password",
+        )
         passed = self.stage.check(
             exit_code == 0, "paid through HAProxy, with a token from Keycloak"
         )
@@ -177,7 +187,12 @@ class ServicesDemo:
         self.stage.print_output(
             json.dumps({name: event[name] for name in PRINTED_FIELDS}, indent=1)
         )
-        return self.stage.check(event["moved_minor"] == "1250", "the payee's credit was published to Kafka") and passed  # fmt: skip
+        return (
+            self.stage.check(
+                event["moved_minor"] == "1250", "the payee's credit was published to Kafka"
+            )
+            and passed
+        )
 
     def wait_for_event(self, account: str) -> dict[str, Any]:
         """Wait until Kafka has an event for `account`, and return the latest one."""
@@ -221,7 +236,9 @@ class ServicesDemo:
             self.facts["settled_after_ms"][name] = round(1000 * (time.monotonic() - started_s))
             _, seconds = time_call(partial(self.back_end.start, name))
             settled_count = load.confirm_settled()
-            self.stage.print_success(f"{name:10} killed, recovered in {seconds:3.0f} s; {settled_count:6,} payments settled")  # fmt: skip
+            self.stage.print_success(
+                f"{name:10} killed, recovered in {seconds:3.0f} s; {settled_count:6,} payments settled"
+            )
 
     def reconcile_balances(self, network: LocalNetwork, accounts: list[str]) -> bool:
         self.stage.begin_chapter(
@@ -247,7 +264,9 @@ class ServicesDemo:
         passed = True
         for source, balances in balances_by_source.items():
             total = format_money(sum(balances.values()))
-            passed &= self.stage.check(balances == ledger_balances, f"{source:11} {total} USD in {len(balances)} accounts")  # fmt: skip
+            passed &= self.stage.check(
+                balances == ledger_balances, f"{source:11} {total} USD in {len(balances)} accounts"
+            )
         return passed
 
     def build_summary_rows(self) -> list[tuple[str, str]]:

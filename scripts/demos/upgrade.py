@@ -157,7 +157,13 @@ class UpgradeDemo:
         passed = self.stage.check(
             replay_exit_code == 0, "the new limit was tested against past payments"
         )
-        return self.stage.check(change_exit_code == 0 and LIMITS.shown in output, "the new limit is now in force on the whole network") and passed  # fmt: skip
+        return (
+            self.stage.check(
+                change_exit_code == 0 and LIMITS.shown in output,
+                "the new limit is now in force on the whole network",
+            )
+            and passed
+        )
 
 
 def build_summary_rows(summary: Summary) -> list[tuple[str, str]]:

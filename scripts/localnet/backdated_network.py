@@ -118,7 +118,9 @@ def sign_transfer(
 ) -> bytes:
     """Return a simulated payment as a signed `Transfer`."""
     payer, payee = customers[payment.payer], customers[payment.payee].account
-    return factory.transfer(payer.signer, payer.account, payee, ASSET, payment.amount_minor, token_bytes(32))  # fmt: skip
+    return factory.transfer(
+        payer.signer, payer.account, payee, ASSET, payment.amount_minor, token_bytes(32)
+    )
 
 
 def copy_ledger(source: Path, folder: Path) -> None:
@@ -161,7 +163,10 @@ class BlockWriter:
         self._keys = {
             member.id: network.node_folder(member.name) / "keys" for member in genesis.members
         }
-        self._vote_signers = {id_: FileVoteSigner(id_, key_folder / "vote.key") for id_, key_folder in self._keys.items()}  # fmt: skip
+        self._vote_signers = {
+            id_: FileVoteSigner(id_, key_folder / "vote.key")
+            for id_, key_folder in self._keys.items()
+        }
         self._last_certificate: Certificate | None = None
 
     def seal(self, raw_bodies: Sequence[bytes]) -> list[Outcome]:
@@ -177,7 +182,9 @@ class BlockWriter:
         if len(layer.bodies) < len(bodies):
             raise ScriptError(f"backdated block {ledger.height + 1} exceeds its budget")
         position = ledger.members.epoch, View(0), Height(layer.header.height)
-        message = vote_message(ledger.chain, ledger.genesis.lane, *position, Phase.COMMIT, layer.link, parent)  # fmt: skip
+        message = vote_message(
+            ledger.chain, ledger.genesis.lane, *position, Phase.COMMIT, layer.link, parent
+        )
         votes = tuple(
             CertVote(id_, voter.sign(message)) for id_, voter in self._vote_signers.items()
         )
@@ -214,9 +221,14 @@ class BlockWriter:
         after the last block.
         """
         ledger = self.ledger
-        records = {write_guard_file(key_folder / "guard", ledger.height, ledger.link) for key_folder in self._keys.values()}  # fmt: skip
+        records = {
+            write_guard_file(key_folder / "guard", ledger.height, ledger.link)
+            for key_folder in self._keys.values()
+        }
         engine_record = RECORD.encode(EngineRecord(View(0), self._last_certificate, None))
-        self.store.write([ledger.rows.drain(), {schema.GUARD: records.pop(), schema.ENGINE: engine_record}])  # fmt: skip
+        self.store.write(
+            [ledger.rows.drain(), {schema.GUARD: records.pop(), schema.ENGINE: engine_record}]
+        )
 
 
 def _open_customer_accounts(
@@ -239,13 +251,26 @@ def _open_customer_accounts(
         ]
         outcomes = writer.seal(
             [
-                factory.open_account(bank, root_signers[bank], signer.key, FIRM_TIER if customer_id in town.limits else PERSON_TIER, token_bytes(32))
+                factory.open_account(
+                    bank,
+                    root_signers[bank],
+                    signer.key,
+                    FIRM_TIER if customer_id in town.limits else PERSON_TIER,
+                    token_bytes(32),
+                )
                 for customer_id, bank, signer in batch
             ]
-        )  # fmt: skip
+        )
         accounts = [AccountId(outcome.opened) for outcome in outcomes]
         issuer = root_signers["central-bank"]
-        writer.seal([factory.issue("central-bank", issuer, account_id, ASSET, FUNDS_MINOR, token_bytes(32)) for account_id in accounts])  # fmt: skip
+        writer.seal(
+            [
+                factory.issue(
+                    "central-bank", issuer, account_id, ASSET, FUNDS_MINOR, token_bytes(32)
+                )
+                for account_id in accounts
+            ]
+        )
         for (customer_id, bank, signer), account in zip(batch, accounts, strict=True):
             customers[customer_id] = Customer(bank, account, signer)
     return customers

@@ -79,8 +79,15 @@ class BankServices:
         """Generate keys and write the configuration for both services."""
         root = self.network.folder
         books = create_books_folder(
-            BooksPlan(self.folder, self.network_file, root / "tokens" / "books.jwt", root / "tokens" / "jwks.json", self.port, name=f"{self.bank}-books")
-        )  # fmt: skip
+            BooksPlan(
+                self.folder,
+                self.network_file,
+                root / "tokens" / "books.jwt",
+                root / "tokens" / "jwks.json",
+                self.port,
+                name=f"{self.bank}-books",
+            )
+        )
         self.network_file.write_text(
             json.dumps(self.network.document | {"books": [books]}, indent=1)
         )

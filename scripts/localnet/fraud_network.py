@@ -48,9 +48,11 @@ class ScoredNetwork(LocalNetwork):
         (self.folder / "password").write_text("for trying out\n")
         (self.folder / "password").chmod(0o600)
         keys = {
-            name: self.run_json_command("keys", "new", f"{name}.json", "--fast", "--password-file", "password")["public_key"]
+            name: self.run_json_command(
+                "keys", "new", f"{name}.json", "--fast", "--password-file", "password"
+            )["public_key"]
             for name in (*PEOPLE, "score")
-        }  # fmt: skip
+        }
         account: str = self.run_json_command(
             "account", "open", "--key", keys.pop("score"), *GOVERNOR
         )["opened"]

@@ -49,18 +49,33 @@ def ray_cluster(cpus: int = 2) -> Iterator[RayCluster]:
             "PYTHONUNBUFFERED": "1",
         }
         command = [
-            str(Path(sys.executable).with_name("ray")), "start", "--head", "--block",
-            "--node-ip-address=127.0.0.1", f"--port={port}", f"--num-cpus={cpus}", "--num-gpus=0",
-            "--min-worker-port=0", "--max-worker-port=0", "--include-dashboard=false",
-            "--disable-usage-stats", "--no-monitor", "--object-store-memory=100000000",
+            str(Path(sys.executable).with_name("ray")),
+            "start",
+            "--head",
+            "--block",
+            "--node-ip-address=127.0.0.1",
+            f"--port={port}",
+            f"--num-cpus={cpus}",
+            "--num-gpus=0",
+            "--min-worker-port=0",
+            "--max-worker-port=0",
+            "--include-dashboard=false",
+            "--disable-usage-stats",
+            "--no-monitor",
+            "--object-store-memory=100000000",
             f"--temp-dir={home / 'ray'}",
-        ]  # fmt: skip
+        ]
         log_path = home / "head.log"
         with log_path.open("wb") as output:
             head = subprocess.Popen(
-                command, cwd=home, env=environment, stdin=subprocess.DEVNULL, stdout=output,
-                stderr=output, start_new_session=True,
-            )  # fmt: skip
+                command,
+                cwd=home,
+                env=environment,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+            )
         try:
             wait_until(
                 lambda: head.poll() is not None or "runtime started" in log_path.read_text(),

@@ -206,10 +206,17 @@ def _build_class_path() -> str:
 
 def _java_command(class_path: str) -> list[str]:
     return [
-        "java", f"-Xmx{HEAP_MB}m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:+ExitOnOutOfMemoryError",
-        "-Djava.net.preferIPv4Stack=true", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
-        "-Dorg.slf4j.simpleLogger.showDateTime=true", "-cp", class_path,
-    ]  # fmt: skip
+        "java",
+        f"-Xmx{HEAP_MB}m",
+        "-XX:+UseSerialGC",
+        "-XX:TieredStopAtLevel=1",
+        "-XX:+ExitOnOutOfMemoryError",
+        "-Djava.net.preferIPv4Stack=true",
+        "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
+        "-Dorg.slf4j.simpleLogger.showDateTime=true",
+        "-cp",
+        class_path,
+    ]
 
 
 def _initialize_storage(directory: ServerDirectory, class_path: str, settings: Path) -> None:
@@ -233,15 +240,21 @@ def _initialize_storage(directory: ServerDirectory, class_path: str, settings: P
     cluster_id = base64.urlsafe_b64encode(secrets.token_bytes(16)).decode().rstrip("=")
     process = subprocess.run(
         [
-            *_java_command(class_path), "kafka.tools.StorageTool", "format", "--config", str(settings),
-            f"--cluster-id={cluster_id}", "--add-scram", f"SCRAM-SHA-512=[name={USER},password={password}]",
+            *_java_command(class_path),
+            "kafka.tools.StorageTool",
+            "format",
+            "--config",
+            str(settings),
+            f"--cluster-id={cluster_id}",
+            "--add-scram",
+            f"SCRAM-SHA-512=[name={USER},password={password}]",
         ],
         capture_output=True,
         text=True,
         check=False,
         cwd=folder,
         **subprocess_user_args(USER),
-    )  # fmt: skip
+    )
     if process.returncode:
         raise ScriptError(
             f"Kafka could not format its data directory: {process.stderr.strip()[-500:]}"

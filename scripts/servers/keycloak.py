@@ -153,24 +153,43 @@ def _build_start_command(server: KeycloakServer) -> list[str]:
     """
     folder = server.kept.folder
     return [
-        *_build_java_command(folder / "home"), "start", "--optimized",
-        "--cache=local", "--http-host=127.0.0.1", f"--https-port={server.port}", f"--hostname={server.url}",
-        f"--https-certificate-file={folder}/server.crt", f"--https-certificate-key-file={folder}/server.key",
+        *_build_java_command(folder / "home"),
+        "start",
+        "--optimized",
+        "--cache=local",
+        "--http-host=127.0.0.1",
+        f"--https-port={server.port}",
+        f"--hostname={server.url}",
+        f"--https-certificate-file={folder}/server.crt",
+        f"--https-certificate-key-file={folder}/server.key",
         f"--truststore-paths={folder}/authority.crt",
-    ]  # fmt: skip
+    ]
 
 
 def _build_java_command(home: Path) -> list[str]:
-    add_opens = [f"--add-opens=java.base/java.{name}=ALL-UNNAMED" for name in ("util", "util.concurrent", "security", "lang")]  # fmt: skip
+    add_opens = [
+        f"--add-opens=java.base/java.{name}=ALL-UNNAMED"
+        for name in ("util", "util.concurrent", "security", "lang")
+    ]
     factory = "io.quarkus.bootstrap.forkjoin.QuarkusForkJoinWorkerThreadFactory"
     return [
-        "java", f"-Xmx{HEAP_MB}m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:+ExitOnOutOfMemoryError",
-        "-Dfile.encoding=UTF-8", "-Djava.net.preferIPv4Stack=true", *add_opens,
+        "java",
+        f"-Xmx{HEAP_MB}m",
+        "-XX:+UseSerialGC",
+        "-XX:TieredStopAtLevel=1",
+        "-XX:+ExitOnOutOfMemoryError",
+        "-Dfile.encoding=UTF-8",
+        "-Djava.net.preferIPv4Stack=true",
+        *add_opens,
         f"-Djava.util.concurrent.ForkJoinPool.common.threadFactory={factory}",
-        f"-Dkc.home.dir={home}", f"-Djboss.server.config.dir={home}/conf",
-        "-Djava.util.logging.manager=org.jboss.logmanager.LogManager", "-Dpicocli.disable.closures=true",
-        "-cp", f"{home}/lib/quarkus-run.jar", "io.quarkus.bootstrap.runner.QuarkusEntryPoint",
-    ]  # fmt: skip
+        f"-Dkc.home.dir={home}",
+        f"-Djboss.server.config.dir={home}/conf",
+        "-Djava.util.logging.manager=org.jboss.logmanager.LogManager",
+        "-Dpicocli.disable.closures=true",
+        "-cp",
+        f"{home}/lib/quarkus-run.jar",
+        "io.quarkus.bootstrap.runner.QuarkusEntryPoint",
+    ]
 
 
 def _ensure_installation() -> Path:

@@ -59,11 +59,19 @@ def download_artifact(
         _PROJECT.format(group=group, artifact=artifact, version=version, more=extra_xml)
     )
     result = subprocess.run(
-        ["mvn", "-q", "-B", "-f", project, "dependency:copy-dependencies", f"-DoutputDirectory={staging}"],
+        [
+            "mvn",
+            "-q",
+            "-B",
+            "-f",
+            project,
+            "dependency:copy-dependencies",
+            f"-DoutputDirectory={staging}",
+        ],
         capture_output=True,
         text=True,
         check=False,
-    )  # fmt: skip
+    )
     if result.returncode:
         raise ScriptError(
             f"Maven could not fetch {artifact} {version}: {result.stdout.strip()[-500:]}"

@@ -166,14 +166,30 @@ def _start_etcd(cluster: PatroniCluster, credentials: Secrets) -> None:
         directory.start(
             ETCD,
             [
-                PACKAGES["etcd-server"], "--name", ETCD, "--data-dir", str(directory.folder / ETCD),
-                "--listen-client-urls", client_url, "--advertise-client-urls", client_url,
-                "--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url,
-                "--initial-cluster", f"{ETCD}={peer_url}", "--logger", "zap", "--log-level", "warn",
-                "--auto-compaction-retention", "1h",
+                PACKAGES["etcd-server"],
+                "--name",
+                ETCD,
+                "--data-dir",
+                str(directory.folder / ETCD),
+                "--listen-client-urls",
+                client_url,
+                "--advertise-client-urls",
+                client_url,
+                "--listen-peer-urls",
+                peer_url,
+                "--initial-advertise-peer-urls",
+                peer_url,
+                "--initial-cluster",
+                f"{ETCD}={peer_url}",
+                "--logger",
+                "zap",
+                "--log-level",
+                "warn",
+                "--auto-compaction-retention",
+                "1h",
             ],
             USER,
-        )  # fmt: skip
+        )
 
     def is_responding() -> bool:
         url = f"http://127.0.0.1:{cluster.port + 6}/health"

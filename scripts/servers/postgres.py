@@ -64,9 +64,18 @@ class Cluster:
 
     def execute_sql(self, statements: str, database: str = "postgres") -> str:
         return self.run(
-            "psql", "-h", str(self.kept.folder), "-p", str(self.port), "-d", database,
-            "-v", "ON_ERROR_STOP=1", "-qAt", said=statements,
-        )  # fmt: skip
+            "psql",
+            "-h",
+            str(self.kept.folder),
+            "-p",
+            str(self.port),
+            "-d",
+            database,
+            "-v",
+            "ON_ERROR_STOP=1",
+            "-qAt",
+            said=statements,
+        )
 
     def start(self) -> None:
         """Start the server if it is not running, and wait until it responds."""
@@ -115,9 +124,19 @@ def start(directory: ServerDirectory, port: int = 0, _network: Path | None = Non
     if not (replica.data / "standby.signal").exists():
         shutil.rmtree(replica.data, ignore_errors=True)
         primary.run(
-            "pg_basebackup", "-h", str(folder), "-p", str(port), "-D", str(replica.data),
-            "-R", "-X", "stream", "-c", "fast",
-        )  # fmt: skip
+            "pg_basebackup",
+            "-h",
+            str(folder),
+            "-p",
+            str(port),
+            "-D",
+            str(replica.data),
+            "-R",
+            "-X",
+            "stream",
+            "-c",
+            "fast",
+        )
     replica.start()
     url = "postgresql://{user}@127.0.0.1:{port}/books?passfile=" + str(passwords)
     return [

@@ -60,21 +60,40 @@ class ExampleTransactions:
         self.customer, self.seller = customer, seller = network.account(2, 1), network.account(3, 1)
         rows = (LimitRow(1, 4, True, 250_000, 3, visible=True), LimitRow(2, 0, False, 9, 2, 1, 300))
         self.policy = self._build_signed(
-            ChangePolicy, 0xB4, for_bank=True, limits=(), tiers=(), assets=(),
+            ChangePolicy,
+            0xB4,
+            for_bank=True,
+            limits=(),
+            tiers=(),
+            assets=(),
             roles=(NewRole("attester", customer, 0, ZERO),),
             limit_sets=(LimitSet("USD", 1, NO_ACCOUNT, rows, ZERO),),
-        )  # fmt: skip
+        )
         self.customer_link = self._build_signed(
             LinkCustomer, 0xB5, customer=b"\xc5" * 32, holders=(customer,)
         )
         self.restriction = self._build_signed(
-            Restrict, 0xB6, holder=customer, whole_customer=False, by_authority=False,
-            reference=LEGAL_ORDER_HASH, add=18, lift=1, asset="USD", amount_minor=50_000,
-        )  # fmt: skip
+            Restrict,
+            0xB6,
+            holder=customer,
+            whole_customer=False,
+            by_authority=False,
+            reference=LEGAL_ORDER_HASH,
+            add=18,
+            lift=1,
+            asset="USD",
+            amount_minor=50_000,
+        )
         self.seizure = self._build_signed(
-            Seize, 0xB7, holder=customer, creditor=central_bank, asset="USD", amount_minor=50_000,
-            by_authority=True, reference=LEGAL_ORDER_HASH,
-        )  # fmt: skip
+            Seize,
+            0xB7,
+            holder=customer,
+            creditor=central_bank,
+            asset="USD",
+            amount_minor=50_000,
+            by_authority=True,
+            reference=LEGAL_ORDER_HASH,
+        )
         shares = Leg(bank_a, seller, "USD", 9_000), Leg(bank_a, bank_b, "USD", 1_000)
         self.split = self._build_signed(Instruction, 0xB8, legs=shares, request=b"\xb0" * 32)
         self.reviewable_split = self.with_changes(self.split, options=1, settle_by_ms=SETTLE_BY_MS)
@@ -87,21 +106,37 @@ class ExampleTransactions:
         deal_legs = Leg(bank_b, bank_a, "BOND27", 100_000), Leg(bank_a, bank_b, "USD", 99_850_000)
         self.side = self.with_changes(self.split, legs=deal_legs, settle_by_ms=SETTLE_BY_MS)
         self.capture = self._build_signed(
-            Resolve, 0xB9, payer=bank_a, payment_id=self.authorization.id, action=4, asset="USD",
-            payment=network.digester.digest(self.authorization), amount_minor=9_500,
-        )  # fmt: skip
+            Resolve,
+            0xB9,
+            payer=bank_a,
+            payment_id=self.authorization.id,
+            action=4,
+            asset="USD",
+            payment=network.digester.digest(self.authorization),
+            amount_minor=9_500,
+        )
         self.redemption = self._build_signed(Redeem, 0xBA, asset="USD", amount_minor=70_000)
         self.reordering = self._build_signed(
-            ManageQueue, 0xBB, payer=bank_a, payment_id=self.queued.id, action=1, priority=2,
+            ManageQueue,
+            0xBB,
+            payer=bank_a,
+            payment_id=self.queued.id,
+            action=1,
+            priority=2,
             payment=network.digester.digest(self.queued),
-        )  # fmt: skip
+        )
         self.calendar = self._build_signed(
             SetCalendar, 0xBC, asset="USD", days=(BUSINESS_DAY,), replaces=ZERO
         )
         self.extension = self._build_signed(
-            ExtendDay, 0xBD, asset="USD", date=BUSINESS_DAY.date, customer_cutoff_ms=BUSINESS_DAY.close_ms,
-            interbank_cutoff_ms=BUSINESS_DAY.close_ms, close_ms=BUSINESS_DAY.close_ms + 3_600_000,
-        )  # fmt: skip
+            ExtendDay,
+            0xBD,
+            asset="USD",
+            date=BUSINESS_DAY.date,
+            customer_cutoff_ms=BUSINESS_DAY.close_ms,
+            interbank_cutoff_ms=BUSINESS_DAY.close_ms,
+            close_ms=BUSINESS_DAY.close_ms + 3_600_000,
+        )
         self.seed_replacement = self._build_signed(
             ReplaceSeed, 0xBE, holder=bank_a, seed=b"\x5e" * 16
         )
@@ -155,31 +190,66 @@ def build_valid_receipts(builder: ReceiptBuilder) -> dict[str, Receipt2]:
         "a restriction": make_receipt_v2(builder, examples.restriction),
         "a seizure": make_receipt_v2(builder, examples.seizure, moved_minor=(50_000,)),
         "a redemption": make_receipt_v2(builder, examples.redemption, moved_minor=(70_000,)),
-        "a declined transfer": make_receipt_v2(builder, builder.transfer(), **make_unsettled_fields(rejected, "DECLINED")),
+        "a declined transfer": make_receipt_v2(
+            builder, builder.transfer(), **make_unsettled_fields(rejected, "DECLINED")
+        ),
         "a split": make_receipt_v2(builder, split, ALLOW_FINDINGS, moved_minor=(9_000, 1_000)),
-        "a split over a limit": make_receipt_v2(builder, split, **make_unsettled_fields(rejected, "LIMIT_EXCEEDED")),
-        "a split in review": make_receipt_v2(builder, examples.reviewable_split, OVER_LIMIT_FINDINGS, **IN_REVIEW),
-        "a released split": make_receipt_v2(builder, examples.reviewable_split, (), A_DAY_LATER, cause=Cause.RELEASED, moved_minor=(9_000, 1_000)),
+        "a split over a limit": make_receipt_v2(
+            builder, split, **make_unsettled_fields(rejected, "LIMIT_EXCEEDED")
+        ),
+        "a split in review": make_receipt_v2(
+            builder, examples.reviewable_split, OVER_LIMIT_FINDINGS, **IN_REVIEW
+        ),
+        "a released split": make_receipt_v2(
+            builder,
+            examples.reviewable_split,
+            (),
+            A_DAY_LATER,
+            cause=Cause.RELEASED,
+            moved_minor=(9_000, 1_000),
+        ),
         "an authorization": make_receipt_v2(builder, authorization, ALLOW_FINDINGS, **AUTHORIZED),
         "the transaction that captures": make_receipt_v2(builder, examples.capture),
-        "a partial capture": make_receipt_v2(builder, authorization, (), A_DAY_LATER, cause=Cause.POSTED, moved_minor=(9_500,)),
-        "a voided authorization": make_receipt_v2(builder, authorization, (), A_DAY_LATER, **VOIDED),
-        "an expired authorization": make_receipt_v2(builder, authorization, (), TOO_LATE, **NOT_CAPTURED),
-        "an authorization that ends for an unknown reason": make_receipt_v2(builder, authorization, **(VOIDED | {"reason": 65_535})),
-        "an authorization that ends for an unknown cause": make_receipt_v2(builder, authorization, cause=255, moved_minor=(1,)),
+        "a partial capture": make_receipt_v2(
+            builder, authorization, (), A_DAY_LATER, cause=Cause.POSTED, moved_minor=(9_500,)
+        ),
+        "a voided authorization": make_receipt_v2(
+            builder, authorization, (), A_DAY_LATER, **VOIDED
+        ),
+        "an expired authorization": make_receipt_v2(
+            builder, authorization, (), TOO_LATE, **NOT_CAPTURED
+        ),
+        "an authorization that ends for an unknown reason": make_receipt_v2(
+            builder, authorization, **(VOIDED | {"reason": 65_535})
+        ),
+        "an authorization that ends for an unknown cause": make_receipt_v2(
+            builder, authorization, cause=255, moved_minor=(1,)
+        ),
         "a committed side": make_receipt_v2(builder, side, **COMMITTED),
-        "the first side of a settled deal": make_receipt_v2(builder, side, (), A_DAY_LATER, cause=Cause.FUNDED, moved_minor=(0, 99_850_000)),
-        "the second side of a settled deal": make_receipt_v2(builder, side, moved_minor=(0, 99_850_000)),
+        "the first side of a settled deal": make_receipt_v2(
+            builder, side, (), A_DAY_LATER, cause=Cause.FUNDED, moved_minor=(0, 99_850_000)
+        ),
+        "the second side of a settled deal": make_receipt_v2(
+            builder, side, moved_minor=(0, 99_850_000)
+        ),
         "an unmatched side": make_receipt_v2(builder, side, (), TOO_LATE, **UNMATCHED),
         "a change of priority": make_receipt_v2(builder, examples.reordering),
         "a calendar": make_receipt_v2(builder, examples.calendar),
         "an extended day": make_receipt_v2(builder, examples.extension),
         "a replaced seed": make_receipt_v2(builder, examples.seed_replacement),
-        "a payment left at the close": make_receipt_v2(builder, examples.queued, **make_unsettled_fields(rejected, "UNSETTLED_AT_CLOSE", Cause.DAY_CLOSED)),
+        "a payment left at the close": make_receipt_v2(
+            builder,
+            examples.queued,
+            **make_unsettled_fields(rejected, "UNSETTLED_AT_CLOSE", Cause.DAY_CLOSED),
+        ),
         "a queued payment": make_receipt_v2(builder, examples.queued, **IN_QUEUE),
-        "a netted payment": make_receipt_v2(builder, examples.queued, (), A_DAY_LATER, cause=Cause.FUNDED, moved_minor=(12_000,)),
-        "a revoked payment": make_receipt_v2(builder, examples.queued, **make_unsettled_fields(rejected, "REVOKED", Cause.CANCELLED)),
-    }  # fmt: skip
+        "a netted payment": make_receipt_v2(
+            builder, examples.queued, (), A_DAY_LATER, cause=Cause.FUNDED, moved_minor=(12_000,)
+        ),
+        "a revoked payment": make_receipt_v2(
+            builder, examples.queued, **make_unsettled_fields(rejected, "REVOKED", Cause.CANCELLED)
+        ),
+    }
 
 
 def _build_impossible_outcomes(
@@ -194,33 +264,73 @@ def _build_impossible_outcomes(
     with_earliest_time = examples.with_changes(queued, earliest_ms=SETTLE_BY_MS)
     return {
         "a split that pays one leg": make_receipt_v2(builder, split, moved_minor=(9_000, 0)),
-        "a split with its amounts swapped": make_receipt_v2(builder, split, moved_minor=(1_000, 9_000)),
-        "a split held without the option": make_receipt_v2(builder, split, OVER_LIMIT_FINDINGS, **IN_REVIEW),
+        "a split with its amounts swapped": make_receipt_v2(
+            builder, split, moved_minor=(1_000, 9_000)
+        ),
+        "a split held without the option": make_receipt_v2(
+            builder, split, OVER_LIMIT_FINDINGS, **IN_REVIEW
+        ),
         "a split queued without the option": make_receipt_v2(builder, split, **IN_QUEUE),
-        "a split that awaits a capture": make_receipt_v2(builder, examples.reviewable_split, **AUTHORIZED),
-        "a split that was captured": make_receipt_v2(builder, examples.reviewable_split, cause=Cause.POSTED, moved_minor=(9_000, 1_000)),
-        "an authorization that settles immediately": make_receipt_v2(builder, authorization, moved_minor=(12_000,)),
-        "an authorization that a reviewer released": make_receipt_v2(builder, authorization, cause=Cause.RELEASED, moved_minor=(12_000,)),
-        "an authorization against a finding": make_receipt_v2(builder, authorization, OVER_LIMIT_FINDINGS, **AUTHORIZED),
-        "an authorization that moves money": make_receipt_v2(builder, authorization, moved_minor=(12_000,), **AUTHORIZED),
-        "an authorization that the payer cancelled": make_receipt_v2(builder, authorization, **make_unsettled_fields(Status.REJECTED, "CANCELLED", Cause.CANCELLED)),
-        "an authorization voided before it began": make_receipt_v2(builder, authorization, **make_unsettled_fields(Status.REJECTED, "VOIDED")),
-        "an authorization that expires early": make_receipt_v2(builder, authorization, (), A_DAY_LATER, **NOT_CAPTURED),
-        "a capture of more than was authorized": make_receipt_v2(builder, authorization, cause=Cause.POSTED, moved_minor=(12_001,)),
-        "a capture of nothing": make_receipt_v2(builder, authorization, cause=Cause.POSTED, moved_minor=(0,)),
-        "a capture after the deadline": make_receipt_v2(builder, authorization, (), TOO_LATE, cause=Cause.POSTED, moved_minor=(1,)),
-        "a side that moves the counterparty's leg": make_receipt_v2(builder, side, moved_minor=(100_000, 99_850_000)),
+        "a split that awaits a capture": make_receipt_v2(
+            builder, examples.reviewable_split, **AUTHORIZED
+        ),
+        "a split that was captured": make_receipt_v2(
+            builder, examples.reviewable_split, cause=Cause.POSTED, moved_minor=(9_000, 1_000)
+        ),
+        "an authorization that settles immediately": make_receipt_v2(
+            builder, authorization, moved_minor=(12_000,)
+        ),
+        "an authorization that a reviewer released": make_receipt_v2(
+            builder, authorization, cause=Cause.RELEASED, moved_minor=(12_000,)
+        ),
+        "an authorization against a finding": make_receipt_v2(
+            builder, authorization, OVER_LIMIT_FINDINGS, **AUTHORIZED
+        ),
+        "an authorization that moves money": make_receipt_v2(
+            builder, authorization, moved_minor=(12_000,), **AUTHORIZED
+        ),
+        "an authorization that the payer cancelled": make_receipt_v2(
+            builder,
+            authorization,
+            **make_unsettled_fields(Status.REJECTED, "CANCELLED", Cause.CANCELLED),
+        ),
+        "an authorization voided before it began": make_receipt_v2(
+            builder, authorization, **make_unsettled_fields(Status.REJECTED, "VOIDED")
+        ),
+        "an authorization that expires early": make_receipt_v2(
+            builder, authorization, (), A_DAY_LATER, **NOT_CAPTURED
+        ),
+        "a capture of more than was authorized": make_receipt_v2(
+            builder, authorization, cause=Cause.POSTED, moved_minor=(12_001,)
+        ),
+        "a capture of nothing": make_receipt_v2(
+            builder, authorization, cause=Cause.POSTED, moved_minor=(0,)
+        ),
+        "a capture after the deadline": make_receipt_v2(
+            builder, authorization, (), TOO_LATE, cause=Cause.POSTED, moved_minor=(1,)
+        ),
+        "a side that moves the counterparty's leg": make_receipt_v2(
+            builder, side, moved_minor=(100_000, 99_850_000)
+        ),
         "a side that awaits a capture": make_receipt_v2(builder, side, **AUTHORIZED),
         "a side that was voided": make_receipt_v2(builder, side, **VOIDED),
-        "a netted payment for its net amount": make_receipt_v2(builder, queued, cause=Cause.FUNDED, moved_minor=(2_000,)),
+        "a netted payment for its net amount": make_receipt_v2(
+            builder, queued, cause=Cause.FUNDED, moved_minor=(2_000,)
+        ),
         "a queued payment that was voided": make_receipt_v2(builder, queued, **VOIDED),
-        "a payment before its earliest time": make_receipt_v2(builder, with_earliest_time, moved_minor=(12_000,)),
-        "a plain payment that awaits a capture": make_receipt_v2(builder, example_payment(builder.network), **AUTHORIZED),
+        "a payment before its earliest time": make_receipt_v2(
+            builder, with_earliest_time, moved_minor=(12_000,)
+        ),
+        "a plain payment that awaits a capture": make_receipt_v2(
+            builder, example_payment(builder.network), **AUTHORIZED
+        ),
         "a seizure of another amount": make_receipt_v2(builder, examples.seizure, moved_minor=(1,)),
         "a pending seizure": make_receipt_v2(builder, examples.seizure, **IN_REVIEW),
         "a redemption of nothing": make_receipt_v2(builder, examples.redemption),
-        "a restriction that moves money": make_receipt_v2(builder, examples.restriction, moved_minor=(50_000,)),
-    }  # fmt: skip
+        "a restriction that moves money": make_receipt_v2(
+            builder, examples.restriction, moved_minor=(50_000,)
+        ),
+    }
 
 
 def _build_invalid_transactions(examples: ExampleTransactions) -> dict[str, Transaction]:
@@ -231,37 +341,61 @@ def _build_invalid_transactions(examples: ExampleTransactions) -> dict[str, Tran
         examples.with_changes,
     )
     return {
-        "a split that the sender does not pay": with_changes(examples.split, legs=examples.side.legs[:1]),
+        "a split that the sender does not pay": with_changes(
+            examples.split, legs=examples.side.legs[:1]
+        ),
         "a payee twice": with_changes(examples.split, legs=(first_leg, first_leg)),
-        "legs above the largest amount": with_changes(examples.split, legs=(first_leg, replace(second_leg, amount_minor=2**63 - 1))),
-        "an authorization with two legs": with_changes(examples.authorization, legs=(first_leg, second_leg)),
-        "an authorization that the payer captures": with_changes(examples.authorization, capturer=first_leg.debtor),
+        "legs above the largest amount": with_changes(
+            examples.split, legs=(first_leg, replace(second_leg, amount_minor=2**63 - 1))
+        ),
+        "an authorization with two legs": with_changes(
+            examples.authorization, legs=(first_leg, second_leg)
+        ),
+        "an authorization that the payer captures": with_changes(
+            examples.authorization, capturer=first_leg.debtor
+        ),
         "an authorization with options": with_changes(examples.authorization, options=1),
         "an authorization without a deadline": with_changes(examples.authorization, settle_by_ms=0),
-        "an authorization for 31 days": with_changes(examples.authorization, settle_by_ms=CREATED_MS + 31 * 86_400_000),
+        "an authorization for 31 days": with_changes(
+            examples.authorization, settle_by_ms=CREATED_MS + 31 * 86_400_000
+        ),
         "a deal without a name": with_changes(examples.side, request=ZERO),
         "a queued split": with_changes(examples.reviewable_split, options=2),
         "an earliest time without a queue": with_changes(examples.reviewable_split, earliest_ms=1),
         "a limit set twice": with_changes(examples.policy, limit_sets=(limit_set, limit_set)),
         "a role twice": with_changes(examples.policy, roles=(role, role)),
-        "a waiting period for an attester": with_changes(examples.policy, roles=(replace(role, after_ms=1),)),
+        "a waiting period for an attester": with_changes(
+            examples.policy, roles=(replace(role, after_ms=1),)
+        ),
         "a bank's change of nothing": with_changes(examples.policy, limit_sets=(), roles=()),
-        "an account's rows with a tier": with_changes(examples.policy, limit_sets=(replace(limit_set, holder=examples.seller),)),
+        "an account's rows with a tier": with_changes(
+            examples.policy, limit_sets=(replace(limit_set, holder=examples.seller),)
+        ),
         "a customer without a pseudonym": with_changes(examples.customer_link, customer=ZERO),
-        "an account linked twice": with_changes(examples.customer_link, holders=(examples.seller, examples.seller)),
+        "an account linked twice": with_changes(
+            examples.customer_link, holders=(examples.seller, examples.seller)
+        ),
         "a flag both added and lifted": with_changes(examples.restriction, lift=2),
         "a blocked amount of nothing": with_changes(examples.restriction, amount_minor=0),
         "an amount blocked on a customer": with_changes(examples.restriction, whole_customer=True),
         "a move with a priority": with_changes(examples.reordering, action=2),
         "a day that does not exist": with_changes(examples.extension, date=2023_11_31),
-        "a customer cut-off after the interbank one": with_changes(examples.extension, interbank_cutoff_ms=BUSINESS_DAY.open_ms),
-        "a cut-off after the close": with_changes(examples.extension, close_ms=BUSINESS_DAY.open_ms),
+        "a customer cut-off after the interbank one": with_changes(
+            examples.extension, interbank_cutoff_ms=BUSINESS_DAY.open_ms
+        ),
+        "a cut-off after the close": with_changes(
+            examples.extension, close_ms=BUSINESS_DAY.open_ms
+        ),
         "a close in another month": with_changes(examples.extension, date=2023_12_15),
-        "a day that opens too late": with_changes(examples.calendar, days=(replace(BUSINESS_DAY, open_ms=BUSINESS_DAY.close_ms),)),
+        "a day that opens too late": with_changes(
+            examples.calendar, days=(replace(BUSINESS_DAY, open_ms=BUSINESS_DAY.close_ms),)
+        ),
         "a day twice": with_changes(examples.calendar, days=(BUSINESS_DAY, BUSINESS_DAY)),
-        "days that overlap": with_changes(examples.calendar, days=(BUSINESS_DAY, replace(BUSINESS_DAY, date=2023_11_16))),
+        "days that overlap": with_changes(
+            examples.calendar, days=(BUSINESS_DAY, replace(BUSINESS_DAY, date=2023_11_16))
+        ),
         "a seizure without an order": with_changes(examples.seizure, reference=ZERO),
-    }  # fmt: skip
+    }
 
 
 def _build_undecodable_encodings(raw: bytes) -> dict[str, bytes]:
@@ -271,8 +405,10 @@ def _build_undecodable_encodings(raw: bytes) -> dict[str, bytes]:
         "an instruction with a byte too many": raw + b"\x00",
         "an instruction with a longer encoding": raw.replace(b"\xa3USD", b"\xd9\x03USD"),
         "an instruction that is not UTF-8": raw.replace(b"USD", b"US\xff"),
-        "an instruction with a number for its legs": msgspec.msgpack.encode([*fields[:7], 1, *fields[8:]]),
-    }  # fmt: skip
+        "an instruction with a number for its legs": msgspec.msgpack.encode(
+            [*fields[:7], 1, *fields[8:]]
+        ),
+    }
 
 
 def iter_instruction_examples(builder: ReceiptBuilder) -> Iterator[ReceiptExample]:
@@ -283,15 +419,28 @@ def iter_instruction_examples(builder: ReceiptBuilder) -> Iterator[ReceiptExampl
     by_step: dict[str | None, dict[str, Receipt2]] = {
         None: valid_receipts,
         "outcome": _build_impossible_outcomes(builder, examples)
-        | {"an instruction with the outcome of a seizure": make_receipt_v2(builder, examples.split, kind=17)},
-        "transaction": {name: make_receipt_v2(builder, transaction) for name, transaction in _build_invalid_transactions(examples).items()}
+        | {
+            "an instruction with the outcome of a seizure": make_receipt_v2(
+                builder, examples.split, kind=17
+            )
+        },
+        "transaction": {
+            name: make_receipt_v2(builder, transaction)
+            for name, transaction in _build_invalid_transactions(examples).items()
+        }
         | {
             name: certify_outcome(builder, raw, replace(split_outcome, body_id=body_id(raw)))
             for name, raw in _build_undecodable_encodings(encode(examples.split)).items()
         },
-        "identity": {"an instruction with another digest": make_receipt_v2(builder, reordered_split, digest=split_outcome.digest)},
-        "signatures": {"an instruction changed after signing": make_receipt_v2(builder, reordered_split)},
-    }  # fmt: skip
+        "identity": {
+            "an instruction with another digest": make_receipt_v2(
+                builder, reordered_split, digest=split_outcome.digest
+            )
+        },
+        "signatures": {
+            "an instruction changed after signing": make_receipt_v2(builder, reordered_split)
+        },
+    }
     for step, receipts in by_step.items():
         for name, receipt in receipts.items():
             yield ReceiptExample(f"levels 4 to 6: {name}", "pbft", receipt, step)

@@ -192,7 +192,12 @@ def build_invalid_absences(network: ExampleNetwork) -> dict[str, tuple[str, Abse
 
     return {
         "a gap between the neighbours": (
-            "absent", with_proof_changes(false_absence, before=state_with_transfer.get_neighbour(index - 1), after=state_with_transfer.get_neighbour(index + 1))
+            "absent",
+            with_proof_changes(
+                false_absence,
+                before=state_with_transfer.get_neighbour(index - 1),
+                after=state_with_transfer.get_neighbour(index + 1),
+            ),
         ),
         "the entry itself as a neighbour": ("absent", false_absence),
         "neighbours swapped": (
@@ -202,10 +207,12 @@ def build_invalid_absences(network: ExampleNetwork) -> dict[str, tuple[str, Abse
         "the upper neighbour left out": ("absent", with_proof_changes(between, after=None)),
         "the lower neighbour left out": ("absent", with_proof_changes(between, before=None)),
         "no neighbours of a window that has entries": (
-            "absent", with_proof_changes(between, before=None, after=None)
+            "absent",
+            with_proof_changes(between, before=None, after=None),
         ),
         "neighbours of a window that has none": (
-            "absent", with_proof_changes(empty, before=between.proof.before)
+            "absent",
+            with_proof_changes(empty, before=between.proof.before),
         ),
         "an index that is not the neighbour's": (
             "absent",
@@ -216,21 +223,28 @@ def build_invalid_absences(network: ExampleNetwork) -> dict[str, tuple[str, Abse
             ),
         ),
         "a record that is said not to be there": (
-            "window", with_proof_changes(between, window=None, before=None, after=None)
+            "window",
+            with_proof_changes(between, window=None, before=None, after=None),
         ),
         "another window's record": (
-            "window", with_proof_changes(between, window=ClosedWindow(1, window.root))
+            "window",
+            with_proof_changes(between, window=ClosedWindow(1, window.root)),
         ),
         "a window that is not closed yet": ("closed", state.prove_absence(later_transfer)),
         "another mark": (
-            "closed", with_proof_changes(between, mark=replace(between.proof.mark, oldest_ms=2 * later_ms))
+            "closed",
+            with_proof_changes(between, mark=replace(between.proof.mark, oldest_ms=2 * later_ms)),
         ),
         "the deadline of another transaction": (
-            "identity", replace(between, transaction=encode(replace(later_transfer, witnesses=())))
+            "identity",
+            replace(between, transaction=encode(replace(later_transfer, witnesses=()))),
         ),
-        "a transaction with its signatures": ("transaction", replace(between, transaction=encode(transfer))),
+        "a transaction with its signatures": (
+            "transaction",
+            replace(between, transaction=encode(transfer)),
+        ),
         "a version that is not known": ("transaction", replace(between, version=2)),
-    }  # fmt: skip
+    }
 
 
 def build_absence_vectors(network: ExampleNetwork) -> dict[str, Any]:

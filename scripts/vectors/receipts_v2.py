@@ -106,7 +106,9 @@ def certify_outcome(
 ) -> Receipt2:
     """Return a quorum-certified receipt for `outcome`, whether or not the outcome is valid."""
     was_pending = outcome.cause != Cause.TRANSACTION
-    block_header, result, transaction_tree, outcome_tree = builder.block(FILLER if was_pending else body_id(raw), outcome, **(header or ON_TIME))  # fmt: skip
+    block_header, result, transaction_tree, outcome_tree = builder.block(
+        FILLER if was_pending else body_id(raw), outcome, **(header or ON_TIME)
+    )
     proof = BlockProof(
         block_header, result, builder.certificate(block_header, compute_link(block_header, result))
     )
@@ -138,21 +140,53 @@ def iter_valid_v2_examples(builder: ReceiptBuilder) -> Iterator[ReceiptExample]:
         "a payment settles, without its findings": strip_findings(settled),
         "a payment on which no rule ran": make_receipt_v2(builder, issue),
         "an account opens": make_receipt_v2(builder, opening, opened=b"\x0f" * 20),
-        "a payment is rejected by a rule": make_receipt_v2(builder, payment, OVER_LIMIT_FINDINGS, status=2, reason=121),
-        "counts, shares and ages, over several windows": make_receipt_v2(builder, payment, MIXED_FINDINGS),
-        "a payment waits for money": make_receipt_v2(builder, holdable_payment, ALLOW_FINDINGS, **QUEUED),
-        "a payment waits for a decision": make_receipt_v2(builder, holdable_payment, OVER_LIMIT_FINDINGS, **HELD),
-        "it waits, and nobody says what the rules saw": strip_findings(make_receipt_v2(builder, holdable_payment, OVER_LIMIT_FINDINGS, **HELD)),
-        "somebody released it a day later": make_receipt_v2(builder, holdable_payment, OVER_LIMIT_FINDINGS, A_DAY_LATER, cause=Cause.RELEASED),
-        "there was money a day later": make_receipt_v2(builder, holdable_payment, ALLOW_FINDINGS, A_DAY_LATER, cause=Cause.FUNDED),
-        "a part of it was posted": make_receipt_v2(builder, holdable_payment, ALLOW_FINDINGS, A_DAY_LATER, **partial_fields),
-        "its deadline passed": make_receipt_v2(builder, holdable_payment, (), {"time_ms": CREATED_MS + 31 * 86_400_000}, cause=Cause.LAPSED, status=3, reason=165),
-        "a reason of a later release": make_receipt_v2(builder, payment, OVER_LIMIT_FINDINGS, status=2, reason=200),
-        "it waits for a reason of a later release": make_receipt_v2(builder, holdable_payment, ALLOW_FINDINGS, **(HELD | {"reason": 65_535})),
-        "it ended for a cause of a later release": make_receipt_v2(builder, holdable_payment, (), A_DAY_LATER, cause=255, moved_minor=(25_000,)),
-        "a finding in a unit of a later release": make_receipt_v2(builder, payment, (Finding2(29, 1, 0, 4, 0, 1, 2, 1),)),
+        "a payment is rejected by a rule": make_receipt_v2(
+            builder, payment, OVER_LIMIT_FINDINGS, status=2, reason=121
+        ),
+        "counts, shares and ages, over several windows": make_receipt_v2(
+            builder, payment, MIXED_FINDINGS
+        ),
+        "a payment waits for money": make_receipt_v2(
+            builder, holdable_payment, ALLOW_FINDINGS, **QUEUED
+        ),
+        "a payment waits for a decision": make_receipt_v2(
+            builder, holdable_payment, OVER_LIMIT_FINDINGS, **HELD
+        ),
+        "it waits, and nobody says what the rules saw": strip_findings(
+            make_receipt_v2(builder, holdable_payment, OVER_LIMIT_FINDINGS, **HELD)
+        ),
+        "somebody released it a day later": make_receipt_v2(
+            builder, holdable_payment, OVER_LIMIT_FINDINGS, A_DAY_LATER, cause=Cause.RELEASED
+        ),
+        "there was money a day later": make_receipt_v2(
+            builder, holdable_payment, ALLOW_FINDINGS, A_DAY_LATER, cause=Cause.FUNDED
+        ),
+        "a part of it was posted": make_receipt_v2(
+            builder, holdable_payment, ALLOW_FINDINGS, A_DAY_LATER, **partial_fields
+        ),
+        "its deadline passed": make_receipt_v2(
+            builder,
+            holdable_payment,
+            (),
+            {"time_ms": CREATED_MS + 31 * 86_400_000},
+            cause=Cause.LAPSED,
+            status=3,
+            reason=165,
+        ),
+        "a reason of a later release": make_receipt_v2(
+            builder, payment, OVER_LIMIT_FINDINGS, status=2, reason=200
+        ),
+        "it waits for a reason of a later release": make_receipt_v2(
+            builder, holdable_payment, ALLOW_FINDINGS, **(HELD | {"reason": 65_535})
+        ),
+        "it ended for a cause of a later release": make_receipt_v2(
+            builder, holdable_payment, (), A_DAY_LATER, cause=255, moved_minor=(25_000,)
+        ),
+        "a finding in a unit of a later release": make_receipt_v2(
+            builder, payment, (Finding2(29, 1, 0, 4, 0, 1, 2, 1),)
+        ),
         "a kind of a later release": make_unknown_kind_receipt(builder),
-    }.items():  # fmt: skip
+    }.items():
         yield ReceiptExample(f"version 2: {name}", "pbft", receipt)
 
 
@@ -165,39 +199,75 @@ def iter_v2_forgeries(builder: ReceiptBuilder) -> Iterator[ReceiptExample]:
     other_findings = make_shown_findings(builder, holdable_payment, ALLOW_FINDINGS)
     for name, receipt in {
         "findings of another payment": replace(valid_receipt, findings=other_findings),
-        "findings with a number changed": replace(valid_receipt, findings=make_shown_findings(builder, payment, OVER_LIMIT_FINDINGS)),
-        "findings where none were committed to": replace(make_receipt_v2(builder, payment), findings=other_findings),
+        "findings with a number changed": replace(
+            valid_receipt, findings=make_shown_findings(builder, payment, OVER_LIMIT_FINDINGS)
+        ),
+        "findings where none were committed to": replace(
+            make_receipt_v2(builder, payment), findings=other_findings
+        ),
         "half a commitment": make_receipt_v2(builder, payment, findings_hash=bytes(16)),
         "more moved than was signed": make_receipt_v2(builder, payment, moved_minor=(125_076,)),
-        "a part of a payment that nobody held": make_receipt_v2(builder, payment, moved_minor=(25_000,)),
+        "a part of a payment that nobody held": make_receipt_v2(
+            builder, payment, moved_minor=(25_000,)
+        ),
         "settled, and nothing moved": make_receipt_v2(builder, payment, moved_minor=()),
         "two amounts of one payment": make_receipt_v2(builder, payment, moved_minor=(125_075, 1)),
-        "rejected, and money moved": make_receipt_v2(builder, payment, status=2, reason=105, moved_minor=(1,)),
-        "an opening that moves money": make_receipt_v2(builder, opening, opened=bytes(20), moved_minor=(1,)),
+        "rejected, and money moved": make_receipt_v2(
+            builder, payment, status=2, reason=105, moved_minor=(1,)
+        ),
+        "an opening that moves money": make_receipt_v2(
+            builder, opening, opened=bytes(20), moved_minor=(1,)
+        ),
         "settled, though a rule holds it": make_receipt_v2(builder, payment, OVER_LIMIT_FINDINGS),
         "a transfer that waits": make_receipt_v2(builder, payment, **QUEUED),
         "a transfer that waited": make_receipt_v2(builder, payment, cause=Cause.FUNDED),
-        "held, though no rule says so": make_receipt_v2(builder, holdable_payment, ALLOW_FINDINGS, **HELD),
+        "held, though no rule says so": make_receipt_v2(
+            builder, holdable_payment, ALLOW_FINDINGS, **HELD
+        ),
         "a reason of a later release, and settled": make_receipt_v2(builder, payment, reason=200),
-        "a later cause that moves more than was signed": make_receipt_v2(builder, holdable_payment, cause=8, moved_minor=(125_076,)),
-        "let go after its deadline": make_receipt_v2(builder, holdable_payment, (), {"time_ms": CREATED_MS + 31 * 86_400_000}, cause=Cause.RELEASED),
-        "a kind of a later release that is both final and not": make_unknown_kind_receipt(builder, final=False),
-        "a posted part of nothing": make_receipt_v2(builder, holdable_payment, cause=Cause.POSTED, moved_minor=(0,)),
+        "a later cause that moves more than was signed": make_receipt_v2(
+            builder, holdable_payment, cause=8, moved_minor=(125_076,)
+        ),
+        "let go after its deadline": make_receipt_v2(
+            builder,
+            holdable_payment,
+            (),
+            {"time_ms": CREATED_MS + 31 * 86_400_000},
+            cause=Cause.RELEASED,
+        ),
+        "a kind of a later release that is both final and not": make_unknown_kind_receipt(
+            builder, final=False
+        ),
+        "a posted part of nothing": make_receipt_v2(
+            builder, holdable_payment, cause=Cause.POSTED, moved_minor=(0,)
+        ),
         "a receipt of version 3": replace(valid_receipt, version=3),
-        "an outcome of version 1 in the form of version 2": make_receipt_v2(builder, payment, version=1),
-    }.items():  # fmt: skip
+        "an outcome of version 1 in the form of version 2": make_receipt_v2(
+            builder, payment, version=1
+        ),
+    }.items():
         yield ReceiptExample(f"version 2: {name}", "pbft", receipt, "outcome")
     wrong_chain = make_unknown_kind_receipt(builder, chain=builder.network.chain ^ 1)
-    yield ReceiptExample("version 2: a kind of a later release, on another network", "pbft", wrong_chain, "transaction")  # fmt: skip
+    yield ReceiptExample(
+        "version 2: a kind of a later release, on another network",
+        "pbft",
+        wrong_chain,
+        "transaction",
+    )
     wrong_body_id = make_unknown_kind_receipt(builder, body_id=FILLER)
-    yield ReceiptExample("version 2: a kind of a later release, other bytes", "pbft", wrong_body_id, "identity")  # fmt: skip
+    yield ReceiptExample(
+        "version 2: a kind of a later release, other bytes", "pbft", wrong_body_id, "identity"
+    )
     past_deadline = make_receipt_v2(
         builder, holdable_payment, header={"time_ms": CREATED_MS + 86_400_001}
     )
     yield ReceiptExample(
         "version 2: ordered a day after its deadline", "pbft", past_deadline, "transaction"
     )
-    with_transaction_path = replace(funded_receipt, transaction_path=(Tree([FILLER, leaf_hash(OUTCOME.encode(funded_receipt.outcome))]).root,))  # fmt: skip
+    with_transaction_path = replace(
+        funded_receipt,
+        transaction_path=(Tree([FILLER, leaf_hash(OUTCOME.encode(funded_receipt.outcome))]).root,),
+    )
     yield ReceiptExample(
         "version 2: it waited, and this block orders it", "pbft", with_transaction_path, "ordered"
     )

@@ -126,7 +126,9 @@ def open_books_database(config: FraudConfig) -> Books:
     try:
         settings = load_books(config.books)
     except OperationalError as error:
-        raise OperationalError(f"`books` in fraud.toml must be the path of books.toml: {error}") from None  # fmt: skip
+        raise OperationalError(
+            f"`books` in fraud.toml must be the path of books.toml: {error}"
+        ) from None
     return open_reader(settings, config.books)
 
 

@@ -100,7 +100,12 @@ def find_drifted_features(
         for name, histogram in baseline.items()
         if name in columns
     ]
-    return tuple(sorted((feature for feature in features if feature.index > STABILITY_INDEX_MAX), key=lambda feature: -feature.index))  # fmt: skip
+    return tuple(
+        sorted(
+            (feature for feature in features if feature.index > STABILITY_INDEX_MAX),
+            key=lambda feature: -feature.index,
+        )
+    )
 
 
 class AnomalyRate:

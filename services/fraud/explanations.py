@@ -57,7 +57,11 @@ def _describe_new_payees(features: Features) -> str:
 def _describe_payee_age(features: Features) -> str:
     if features.payee_known_days == UNKNOWN:
         return "the payer has never paid this payee before"
-    return f"the payer first paid this payee {_format_days(features.payee_known_days)} ago" if features.payee_known_days < 14 else ""  # fmt: skip
+    return (
+        f"the payer first paid this payee {_format_days(features.payee_known_days)} ago"
+        if features.payee_known_days < 14
+        else ""
+    )
 
 
 def _describe_amount(features: Features) -> str:
@@ -108,12 +112,21 @@ def _describe_payer_history(features: Features) -> str:
         return "the payer's account has no recent payment history"
     if features.silent_days >= 14:
         return f"this is the payer's first payment in {features.silent_days} days"
-    return f"the payer's account was first seen {_format_days(features.payer_days)} ago" if features.payer_days < 14 else ""  # fmt: skip
+    return (
+        f"the payer's account was first seen {_format_days(features.payer_days)} ago"
+        if features.payer_days < 14
+        else ""
+    )
 
 
 def _describe_payee_fan_in(features: Features) -> str:
     payers, new_payers = features.payee_payers_day, features.payee_new_payers_day
-    return f"the payee received funds from {payers} accounts within 24 hours, {new_payers} of them for the " "first time" if payers >= 2 else ""  # fmt: skip
+    return (
+        f"the payee received funds from {payers} accounts within 24 hours, {new_payers} of them for the "
+        "first time"
+        if payers >= 2
+        else ""
+    )
 
 
 def _describe_payee_pass_through(features: Features) -> str:
@@ -128,7 +141,11 @@ def _describe_payee_pass_through(features: Features) -> str:
 def _describe_payee_history(features: Features) -> str:
     if features.payee_days == UNKNOWN:
         return "the payee's account has no recent payment history"
-    return f"the payee's account was first seen {_format_days(features.payee_days)} ago" if features.payee_days < 14 else ""  # fmt: skip
+    return (
+        f"the payee's account was first seen {_format_days(features.payee_days)} ago"
+        if features.payee_days < 14
+        else ""
+    )
 
 
 def _describe_rejections(features: Features) -> str:

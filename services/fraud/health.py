@@ -49,16 +49,48 @@ class FraudServiceStatus(Collector):
         """Yield the metrics for a Prometheus scrape."""
         health = self.health or Health(0, "", False, 0, 0, False)
         for name, value, description in (
-            ("ready", not self.not_ready_reasons, "1 while the service is following the books database and scoring payments."),
+            (
+                "ready",
+                not self.not_ready_reasons,
+                "1 while the service is following the books database and scoring payments.",
+            ),
             ("height", self.height, "Height up to which all payments have been processed."),
-            ("lag_seconds", self.lag_ms / 1_000, "Lag behind the latest block in the books database."),
-            ("odd_ratio", health.odd_per_mille / 1_000, "Fraction of recent payments that score 50 % or more; 0.01 is normal."),
-            ("shadow_odd_ratio", health.shadow_odd_per_mille / 1_000, "Fraction of recent payments that the shadow model scores at 50 % or more."),
-            ("score_drift", health.is_score_drift, "1 while the share of anomalous payments is far above normal."),
-            ("feature_drift", len(health.drifted), "Number of features whose distribution has drifted from the training data."),
-            ("models_fault", bool(self.models_fault), "1 while a model or a model decision fails verification."),
-            ("rule_errors", self.rule_errors, "Number of banks whose monitoring rules or their approval log fail verification."),
-        ):  # fmt: skip
+            (
+                "lag_seconds",
+                self.lag_ms / 1_000,
+                "Lag behind the latest block in the books database.",
+            ),
+            (
+                "odd_ratio",
+                health.odd_per_mille / 1_000,
+                "Fraction of recent payments that score 50 % or more; 0.01 is normal.",
+            ),
+            (
+                "shadow_odd_ratio",
+                health.shadow_odd_per_mille / 1_000,
+                "Fraction of recent payments that the shadow model scores at 50 % or more.",
+            ),
+            (
+                "score_drift",
+                health.is_score_drift,
+                "1 while the share of anomalous payments is far above normal.",
+            ),
+            (
+                "feature_drift",
+                len(health.drifted),
+                "Number of features whose distribution has drifted from the training data.",
+            ),
+            (
+                "models_fault",
+                bool(self.models_fault),
+                "1 while a model or a model decision fails verification.",
+            ),
+            (
+                "rule_errors",
+                self.rule_errors,
+                "Number of banks whose monitoring rules or their approval log fail verification.",
+            ),
+        ):
             yield GaugeMetricFamily(f"tallystick_fraud_{name}", description, float(value))
         for name, value, description in (
             ("payments", self.payments, "Payments processed."),

@@ -56,13 +56,24 @@ def read_alert_labels(snapshot: ReadSnapshot) -> AlertLabels:
         return AlertLabels({}, frozenset())
     notices, waits, payments = NOTICES.c, snapshot.tables.waits.c, snapshot.tables.payments.c
     execute = snapshot.connection.execute
-    high_alert_banks = {row.position: row.bank for row in execute(select(notices.position, notices.bank).where(notices.is_high))}  # fmt: skip
-    reviews_query = select(waits.position, payments.cause).join(snapshot.tables.payments, payments.position == waits.ended).where(review_case_condition(snapshot))  # fmt: skip
+    high_alert_banks = {
+        row.position: row.bank
+        for row in execute(select(notices.position, notices.bank).where(notices.is_high))
+    }
+    reviews_query = (
+        select(waits.position, payments.cause)
+        .join(snapshot.tables.payments, payments.position == waits.ended)
+        .where(review_case_condition(snapshot))
+    )
     dispositions = {
         row.position: (high_alert_banks[row.position], row.cause == Cause.DENIED)
-        for row in execute(reviews_query.where((payments.cause == int(Cause.DENIED)) | (payments.status == int(Status.SETTLED))))
+        for row in execute(
+            reviews_query.where(
+                (payments.cause == int(Cause.DENIED)) | (payments.status == int(Status.SETTLED))
+            )
+        )
         if row.position in high_alert_banks
-    }  # fmt: skip
+    }
     for verdict in reversed(list_dispositions(snapshot.connection)):
         dispositions[verdict.position] = verdict.house, verdict.is_fraud
     labels = _limit_per_bank(dispositions)
@@ -105,7 +116,13 @@ async def load_ledger_examples(
         for payment in payments:
             if payment.went.is_new:
                 is_fraud = labels.is_fraud.get(payment.position)
-                example = Example(payment.time_ms, payment.payer, history.compute_features(payment), CONFIRMED_FRAUD_PATTERN if is_fraud else "", is_fraud is not None)  # fmt: skip
+                example = Example(
+                    payment.time_ms,
+                    payment.payer,
+                    history.compute_features(payment),
+                    CONFIRMED_FRAUD_PATTERN if is_fraud else "",
+                    is_fraud is not None,
+                )
                 (reviewed if example.is_judged else unreviewed).append(example)
                 if is_fraud is not None or payment.position in labels.unknown:
                     suspect_payer_days.add((payment.payer, payment.time_ms // DAY_MS))

@@ -103,10 +103,22 @@ def fetch_payments_after(snapshot: ReadSnapshot, position: int, payments_max: in
             limit = get_caps(row_position >> INDEX_BITS).get((code, tier), NO_LIMIT)
             observed.append(
                 ObservedPayment(
-                    row_position, time_ms, payer_id, payee_id, code, amount, result, limit, bank, digest_end,
-                    payee_bank=payee_bank, tier=tier, payee_tier=payee_tier, leg=leg,
+                    row_position,
+                    time_ms,
+                    payer_id,
+                    payee_id,
+                    code,
+                    amount,
+                    result,
+                    limit,
+                    bank,
+                    digest_end,
+                    payee_bank=payee_bank,
+                    tier=tier,
+                    payee_tier=payee_tier,
+                    leg=leg,
                 )
-            )  # fmt: skip
+            )
     until = last_position if len(rows_found) < payments_max else rows_found[-1].position
     last_change = (
         snapshot.connection.scalar(select(func.max(snapshot.tables.changes.c.position))) or 0
@@ -128,10 +140,20 @@ def _select_payments(
     assets, columns = snapshot.tables.assets, payments.c
     return (
         select(
-            columns.position, blocks.c.time_ms, payer.c.account, payee.c.account, assets.c.code,
-            columns.amount_minor, columns.status, columns.cause, _tier_at_payment(snapshot, payer.c.number, payer.c.tier),
-            payer.c.participant, columns.digest_end, func.coalesce(payee.c.participant, UNSPECIFIED),
-            func.coalesce(_tier_at_payment(snapshot, payee.c.number, payee.c.tier), UNSPECIFIED), columns.leg,
+            columns.position,
+            blocks.c.time_ms,
+            payer.c.account,
+            payee.c.account,
+            assets.c.code,
+            columns.amount_minor,
+            columns.status,
+            columns.cause,
+            _tier_at_payment(snapshot, payer.c.number, payer.c.tier),
+            payer.c.participant,
+            columns.digest_end,
+            func.coalesce(payee.c.participant, UNSPECIFIED),
+            func.coalesce(_tier_at_payment(snapshot, payee.c.number, payee.c.tier), UNSPECIFIED),
+            columns.leg,
         )
         .join_from(payments, blocks, blocks.c.height == height_expression(columns.position))
         .join(payer, payer.c.number == columns.payer)
@@ -148,7 +170,7 @@ def _select_payments(
             assets.c.exponent.is_not(None),
         )
         .order_by(columns.position, columns.leg)
-    )  # fmt: skip
+    )
 
 
 def poll_payments(snapshot: ReadSnapshot, position: int, payments_max: int) -> PaymentBatch | None:

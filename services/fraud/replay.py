@@ -61,7 +61,11 @@ async def replay_scores(
         rescorer.rescore(list(map(settings.apply, payments)))
         if not rescorer.open:
             break
-    mismatches = (original for original, replayed in zip(recorded, rescorer.digests, strict=True) if original != replayed.to_range())  # fmt: skip
+    mismatches = (
+        original
+        for original, replayed in zip(recorded, rescorer.digests, strict=True)
+        if original != replayed.to_range()
+    )
     return FraudReplayResult(
         sum(scored_range.payments for scored_range in recorded),
         len({scored_range.model for scored_range in recorded}),
@@ -85,7 +89,10 @@ class _Rescorer:
     def rescore(self, payments: Sequence[ObservedPayment]) -> None:
         while payments and self.open:
             recorded, digest = self.open[0]
-            first, end = (bisect_right(payments, position, key=_get_position) for position in (recorded.after, recorded.until))  # fmt: skip
+            first, end = (
+                bisect_right(payments, position, key=_get_position)
+                for position in (recorded.after, recorded.until)
+            )
             for payment in payments[:first]:
                 self._scorer.update_without_scoring(payment)
             self._scorer.set_models(self._model_loader(recorded.model), None)

@@ -197,4 +197,7 @@ def read_scored_ranges(connection: Connection) -> list[ScoredRange]:
     """
     if not has_fraud_tables(connection):
         return []
-    return [ScoredRange(*row) for row in connection.execute(select(STRETCHES).order_by(STRETCHES.c.after))]  # fmt: skip
+    return [
+        ScoredRange(*row)
+        for row in connection.execute(select(STRETCHES).order_by(STRETCHES.c.after))
+    ]

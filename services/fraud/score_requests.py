@@ -244,10 +244,20 @@ class ScoreRequestHandler:
         bank, tier, _ = account_info[leg.debtor]
         payee = account_info.get(leg.creditor, Payer(UNSPECIFIED, UNSPECIFIED))
         observed = ObservedPayment(
-            position, now_ms, leg.debtor, leg.creditor, leg.asset, leg.amount_minor,
-            PaymentResult.WAITS, self._caps.get((leg.asset, tier), NO_LIMIT), bank, id_suffix(digest),
-            payee_bank=payee.bank, tier=tier, payee_tier=payee.tier,
-        )  # fmt: skip
+            position,
+            now_ms,
+            leg.debtor,
+            leg.creditor,
+            leg.asset,
+            leg.amount_minor,
+            PaymentResult.WAITS,
+            self._caps.get((leg.asset, tier), NO_LIMIT),
+            bank,
+            id_suffix(digest),
+            payee_bank=payee.bank,
+            tier=tier,
+            payee_tier=payee.tier,
+        )
         return self._scorer.settings.current.apply(observed)
 
 

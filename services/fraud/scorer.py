@@ -87,7 +87,10 @@ class PaymentScorer:
         """
         if self.model is not None:
             scores = self.model.score_batch([features for _, features in with_features])
-            return [ScoredPayment(*pair, score, self.model) for pair, score in zip(with_features, scores, strict=True)]  # fmt: skip
+            return [
+                ScoredPayment(*pair, score, self.model)
+                for pair, score in zip(with_features, scores, strict=True)
+            ]
         scored = []
         for payment, features in with_features:
             trees = self.trees[payment.bank]

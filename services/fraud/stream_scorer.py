@@ -180,7 +180,12 @@ class ScoringStream:
         )
         if _has_drift(health) and not (previous and _has_drift(previous)):
             features = [drifted.feature for drifted in health.drifted]
-            log.warning("drift", odd_per_mille=health.odd_per_mille, features=features, model=health.model[:12])  # fmt: skip
+            log.warning(
+                "drift",
+                odd_per_mille=health.odd_per_mille,
+                features=features,
+                model=health.model[:12],
+            )
         return health
 
 

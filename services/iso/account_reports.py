@@ -329,8 +329,12 @@ class Reporter:
         before = Place(spec.last_height + 1, 0)
         entries: list[Entry] = []
         query: PaymentQuery | None = PaymentQuery(
-            after=after, before=before, newest_first=False, limit=min(LIMIT_MAX, self.entries_max), asset=spec.money.currency
-        )  # fmt: skip
+            after=after,
+            before=before,
+            newest_first=False,
+            limit=min(LIMIT_MAX, self.entries_max),
+            asset=spec.money.currency,
+        )
         while query is not None and len(entries) < self.entries_max:
             page = history(snapshot, self.viewer, spec.holder, query)
             booked = build_booked_entries(snapshot, self.known, page.lines, self.zone, spec.day)

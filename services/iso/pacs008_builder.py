@@ -30,11 +30,30 @@ MESSAGE_NAME: Final = "pacs.008.001.08"
 _TAG: Final = re.compile(r"<(/?)([A-Za-z0-9]+)[^<>]*>")
 _ADDRESS: Final = re.compile(r"<PstlAdr>(?!<Nm>).*?</PstlAdr>", re.DOTALL)
 _COPIED_ELEMENTS: Final = (
-    "IntrmyAgt1", "IntrmyAgt1Acct", "IntrmyAgt2", "IntrmyAgt2Acct", "IntrmyAgt3", "IntrmyAgt3Acct",
-    "UltmtDbtr", "InitgPty", "Dbtr", "DbtrAcct", "DbtrAgt", "DbtrAgtAcct",
-    "CdtrAgt", "CdtrAgtAcct", "Cdtr", "CdtrAcct", "UltmtCdtr",
-    "InstrForCdtrAgt", "Purp", "RgltryRptg", "Tax", "RltdRmtInf", "RmtInf",
-)  # fmt: skip
+    "IntrmyAgt1",
+    "IntrmyAgt1Acct",
+    "IntrmyAgt2",
+    "IntrmyAgt2Acct",
+    "IntrmyAgt3",
+    "IntrmyAgt3Acct",
+    "UltmtDbtr",
+    "InitgPty",
+    "Dbtr",
+    "DbtrAcct",
+    "DbtrAgt",
+    "DbtrAgtAcct",
+    "CdtrAgt",
+    "CdtrAgtAcct",
+    "Cdtr",
+    "CdtrAcct",
+    "UltmtCdtr",
+    "InstrForCdtrAgt",
+    "Purp",
+    "RgltryRptg",
+    "Tax",
+    "RltdRmtInf",
+    "RmtInf",
+)
 """The elements that are the same in both messages, in pacs.008 order."""
 _PAYMENT_TYPE: Final = ("InstrPrty", "SvcLvl", "LclInstrm", "CtgyPurp")
 _IDENTIFIED: Final = re.compile(r"<(?:BICFI|ClrSysMmbId)>")

@@ -83,12 +83,20 @@ def read_pending_entries(
     for row in rows:
         is_payer = row.payer == own_number
         line = Line(
-            decode_position(row.position), row.time_ms, scope.account,
-            counterparties[row.payee if is_payer else row.payer], scope.asset,
-            moved_minor=0, balance_minor=0, asked_minor=row.amount_minor,
-            status=Status.HELD, reason=None, cause=Cause.TRANSACTION, id=row.id,
+            decode_position(row.position),
+            row.time_ms,
+            scope.account,
+            counterparties[row.payee if is_payer else row.payer],
+            scope.asset,
+            moved_minor=0,
+            balance_minor=0,
+            asked_minor=row.amount_minor,
+            status=Status.HELD,
+            reason=None,
+            cause=Cause.TRANSACTION,
+            id=row.id,
             detail=LegDetail(INSTRUCTION, row.leg, is_payer),
-        )  # fmt: skip
+        )
         amounts.append((line, -row.amount_minor if is_payer else row.amount_minor))
     entries = [
         replace(booked.entry, is_pending=True, note=_NOTES[row.state])

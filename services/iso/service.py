@@ -225,9 +225,18 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         await responses.begin()
         inbox = Inbox(config.folder / "in", intake, responses, worker.call)
         api_parts = ApiParts(
-            bank, database, intake, inbox, responses, worker, metrics, registry,
-            config.answer_s, config.token, inquiries.build_status_report,
-        )  # fmt: skip
+            bank,
+            database,
+            intake,
+            inbox,
+            responses,
+            worker,
+            metrics,
+            registry,
+            config.answer_s,
+            config.token,
+            inquiries.build_status_report,
+        )
         interbank_handler = (
             _reject_interbank_request if interbank is None else interbank.receiver.handle
         )

@@ -297,9 +297,16 @@ def add_payees(
         for entry_id, person, payee in zip(ids, person_ids, new_payees, strict=True)
     )
     rows = [
-        {"id": entry_id, "owner": bank, "person": person, "sealed": data, "author": author, "added_ms": now_ms}
+        {
+            "id": entry_id,
+            "owner": bank,
+            "person": person,
+            "sealed": data,
+            "author": author,
+            "added_ms": now_ms,
+        }
         for entry_id, person, data in zip(ids, person_ids, sealed, strict=True)
-    ]  # fmt: skip
+    ]
     connection.execute(insert(PAYEES), rows)
     index_payees(connection, vault, bank, zip(ids, new_payees, strict=True))
     link_records(connection, KIND, zip(person_ids, ids, strict=True))

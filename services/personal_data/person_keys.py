@@ -351,9 +351,13 @@ def log_erasures(connection: Connection, cipher: MarkCipher, people: Sequence[by
             if mark.startswith(ACCOUNT):
                 accounts[person_id].append(mark)
         rows = [
-            {"person": person_id, "fingerprint": cipher.fingerprint, "sealed": cipher.encrypt(" ".join(marks))}
+            {
+                "person": person_id,
+                "fingerprint": cipher.fingerprint,
+                "sealed": cipher.encrypt(" ".join(marks)),
+            }
             for person_id, marks in accounts.items()
-        ]  # fmt: skip
+        ]
         _flush_rows(connection, rows, ERASURES)
 
 

@@ -173,9 +173,26 @@ def _read_block_time_ms(snapshot: ReadSnapshot, height: int) -> int:
 
 
 _COLUMNS: Final = (
-    "position", "side", "account", "other", "asset", "moved_minor", "balance_minor", "amount_minor", "status", "reason", "id", "findings",
-    "time_ms", "kind", "cause", "request", "leg", "payer", "payee",
-)  # fmt: skip
+    "position",
+    "side",
+    "account",
+    "other",
+    "asset",
+    "moved_minor",
+    "balance_minor",
+    "amount_minor",
+    "status",
+    "reason",
+    "id",
+    "findings",
+    "time_ms",
+    "kind",
+    "cause",
+    "request",
+    "leg",
+    "payer",
+    "payee",
+)
 """The row's columns in the order in which `_build_events` unpacks them. Access by name would double
 the processing time.
 """

@@ -17,16 +17,36 @@ from tallystick.services.relay.publisher import RelayStatus
 Reading = tuple[str, str, Callable[[RelayStatus], float]]
 
 _GAUGES: Final[tuple[Reading, ...]] = (
-    ("relay_publishes", "1 while the relay is publishing, 0 while it is blocked.", lambda of: not of.waits),
-    ("relay_height", "Height up to which all events have been published.", lambda of: of.published.height),
-    ("relay_lag_blocks", "Blocks in the books database that have not been published yet.", lambda of: of.lag_blocks),
-    ("relay_lag_seconds", "Time between the last published block and the latest block in the books database.", lambda of: of.lag_ms / 1000),
-)  # fmt: skip
+    (
+        "relay_publishes",
+        "1 while the relay is publishing, 0 while it is blocked.",
+        lambda of: not of.waits,
+    ),
+    (
+        "relay_height",
+        "Height up to which all events have been published.",
+        lambda of: of.published.height,
+    ),
+    (
+        "relay_lag_blocks",
+        "Blocks in the books database that have not been published yet.",
+        lambda of: of.lag_blocks,
+    ),
+    (
+        "relay_lag_seconds",
+        "Time between the last published block and the latest block in the books database.",
+        lambda of: of.lag_ms / 1000,
+    ),
+)
 _COUNTERS: Final[tuple[Reading, ...]] = (
     ("relay_events", "Events published.", lambda of: of.events),
     ("relay_transactions", "Transactions committed.", lambda of: of.transactions),
-    ("relay_interruptions", "Number of times the relay reconnected after a Kafka failure.", lambda of: of.interruptions),
-)  # fmt: skip
+    (
+        "relay_interruptions",
+        "Number of times the relay reconnected after a Kafka failure.",
+        lambda of: of.interruptions,
+    ),
+)
 
 
 class RelayCollector(Collector):

@@ -8,8 +8,8 @@ Transactions are signed, executed by the core's ledger, and certified with the v
     town.seal(town.pays(alice, bob, 25_00), town.pays(alice, bob, 900_00))  # second: rejected
 
 Two ready-made networks exist: `build_everyday_scenario()`, in which each outcome that banks
-encounter occurs once, and `build_random_ledger(seed, …)`. `load_books(database, town)` loads a network
-into a database.
+encounter occurs once, and `build_random_ledger(seed, …)`. `load_books(database, town)` loads a
+network into a database.
 """
 
 from dataclasses import dataclass, field

@@ -56,7 +56,19 @@ class Server:
             self._user_kwargs = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
             shutil.chown(self.folder, user.pw_uid, user.pw_gid)
         data_folder = str(self.folder / "data")
-        self._run("initdb", "-D", data_folder, "-U", USER, "-E", "UTF8", "--locale=C.UTF-8", "-A", "trust", "--no-sync")  # fmt: skip
+        self._run(
+            "initdb",
+            "-D",
+            data_folder,
+            "-U",
+            USER,
+            "-E",
+            "UTF8",
+            "--locale=C.UTF-8",
+            "-A",
+            "trust",
+            "--no-sync",
+        )
         with (self.folder / "data" / "postgresql.conf").open("a") as file:
             file.write(_SETTINGS.format(folder=self.folder))
         self.start()
@@ -91,7 +103,9 @@ class Server:
 
     def sql(self, statements: str, database: str = USER) -> str:
         """Run SQL statements and return psql's output, one row per line."""
-        return self._run("psql", "-h", str(self.folder), "-U", USER, "-d", database, "-qAtc", statements)  # fmt: skip
+        return self._run(
+            "psql", "-h", str(self.folder), "-U", USER, "-d", database, "-qAtc", statements
+        )
 
     def create_database(self) -> str:
         """Create an empty database and return its URL."""

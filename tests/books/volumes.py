@@ -84,10 +84,24 @@ class BlockGenerator:
 
     def _make_block(self, pairs: list[tuple[OpenAccount | Issue | Transfer, Outcome]]) -> Block:
         self._height += 1
-        header = Header(1, self._chain, 0, 0, self._height, self._link, ZERO, START_MS + 500 * self._height, 0, ZERO)  # fmt: skip
+        header = Header(
+            1,
+            self._chain,
+            0,
+            0,
+            self._height,
+            self._link,
+            ZERO,
+            START_MS + 500 * self._height,
+            0,
+            ZERO,
+        )
         self._link = Link(self._height.to_bytes(32, "big"))
         encode = OUTCOME.encode
-        outcomes = [encode(replace(outcome, height=self._height, index=index)) for index, (_, outcome) in enumerate(pairs)]  # fmt: skip
+        outcomes = [
+            encode(replace(outcome, height=self._height, index=index))
+            for index, (_, outcome) in enumerate(pairs)
+        ]
         bodies = tuple([TRANSACTION.encode(transaction) for transaction, _ in pairs])
         return Block(header, Result(ZERO, ZERO), self._link, bodies, tuple(outcomes))
 
@@ -95,17 +109,37 @@ class BlockGenerator:
         self, kind: int, account: AccountId, id_: bytes, opened: bytes = b""
     ) -> Outcome:
         digest, findings = self._rng.randbytes(32), FINDINGS if kind == 3 else ()
-        return Outcome(1, 0, 0, 0, 0, digest, digest, kind, account, id_, Status.SETTLED, True, 0, findings, opened)  # fmt: skip
+        return Outcome(
+            1,
+            0,
+            0,
+            0,
+            0,
+            digest,
+            digest,
+            kind,
+            account,
+            id_,
+            Status.SETTLED,
+            True,
+            0,
+            findings,
+            opened,
+        )
 
     def _make_open_account(self, account: AccountId) -> tuple[OpenAccount, Outcome]:
         id_ = PaymentId(self._rng.randbytes(32))
         key = bytes.fromhex("0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798")
-        opening = OpenAccount(self._chain, 0, self._root, id_, START_MS, ZERO, (key,), 1, 2, bytes(16), WITNESS)  # fmt: skip
+        opening = OpenAccount(
+            self._chain, 0, self._root, id_, START_MS, ZERO, (key,), 1, 2, bytes(16), WITNESS
+        )
         return opening, self._make_outcome(1, self._root, id_, account)
 
     def _make_issue(self, account: AccountId) -> tuple[Issue, Outcome]:
         id_ = PaymentId(self._rng.randbytes(32))
-        issue = Issue(self._chain, 0, self._root, id_, START_MS, ZERO, account, "USD", 10**12, WITNESS)  # fmt: skip
+        issue = Issue(
+            self._chain, 0, self._root, id_, START_MS, ZERO, account, "USD", 10**12, WITNESS
+        )
         return issue, self._make_outcome(2, self._root, id_)
 
     def _make_transfer(self) -> tuple[Transfer, Outcome]:
@@ -117,7 +151,19 @@ class BlockGenerator:
         elif chance < BUSY_CUSTOMER_SHARE:
             payee = busy_customer
         id_ = PaymentId(rng.randbytes(32))
-        payment = Transfer(self._chain, 0, payer, id_, START_MS, ZERO, payee, "USD", rng.randint(1, 100_000), 0, WITNESS)  # fmt: skip
+        payment = Transfer(
+            self._chain,
+            0,
+            payer,
+            id_,
+            START_MS,
+            ZERO,
+            payee,
+            "USD",
+            rng.randint(1, 100_000),
+            0,
+            WITNESS,
+        )
         return payment, self._make_outcome(3, payer, id_)
 
 
@@ -139,7 +185,10 @@ async def fill_database(url: str, payment_count: int) -> None:
             written_count + sum(len(block.bodies) for block in pending_blocks),
         )
         if not write_count % 20:
-            print(f"{written_count:>9,} payments: {elapsed_s / len(pending_blocks) / PAYMENTS_PER_BLOCK * 1e6:.1f} us each now, {spent_s / written_count * 1e6:.1f} on average", flush=True)  # fmt: skip
+            print(
+                f"{written_count:>9,} payments: {elapsed_s / len(pending_blocks) / PAYMENTS_PER_BLOCK * 1e6:.1f} us each now, {spent_s / written_count * 1e6:.1f} on average",
+                flush=True,
+            )
         pending_blocks.clear()
 
     write_count = 0

@@ -41,7 +41,17 @@ def read_with_libreoffice(soffice: str, file: Path, import_filter: str = "") -> 
     gives the import settings.
     """
     folder = file.parent
-    command = [soffice, f"-env:UserInstallation=file://{folder}/profile", "--headless", *([f"--infilter={import_filter}"] if import_filter else []), "--convert-to", "fods", "--outdir", str(folder), str(file)]  # fmt: skip
+    command = [
+        soffice,
+        f"-env:UserInstallation=file://{folder}/profile",
+        "--headless",
+        *([f"--infilter={import_filter}"] if import_filter else []),
+        "--convert-to",
+        "fods",
+        "--outdir",
+        str(folder),
+        str(file),
+    ]
     subprocess.run(command, check=True, capture_output=True, timeout=240)
     rows = []
     for row in ET.parse(file.with_suffix(".fods")).iter(f"{TABLE}table-row"):

@@ -44,7 +44,9 @@ def run_step(name: str, folder: Path, expected_code: int = 0) -> str:
     """
     commands = read_step_commands(name)
     started = time.monotonic()
-    result = subprocess.run(["sh", "-ec", commands], cwd=folder, capture_output=True, text=True, check=False)  # fmt: skip
+    result = subprocess.run(
+        ["sh", "-ec", commands], cwd=folder, capture_output=True, text=True, check=False
+    )
     step_seconds[name] = round(step_seconds.get(name, 0.0) + time.monotonic() - started, 1)
     if result.returncode != expected_code:
         sys.exit(
@@ -59,7 +61,12 @@ def start_other_banks() -> "LocalNetwork":  # noqa: F821  # imported where it is
     from localnet.network import LocalNetwork
 
     init_command = [sys.executable, "-m", "tallystick", "network", "init", "my-network"]
-    subprocess.run([*init_command, "--participants", "5", "--base-port", "7700"], cwd=WORK_DIR, check=True, stdout=subprocess.DEVNULL)  # fmt: skip
+    subprocess.run(
+        [*init_command, "--participants", "5", "--base-port", "7700"],
+        cwd=WORK_DIR,
+        check=True,
+        stdout=subprocess.DEVNULL,
+    )
     network = LocalNetwork(WORK_DIR / "my-network")
     Path("/etc/tallystick").mkdir(exist_ok=True)
     for name in OTHER_BANKS:
@@ -102,7 +109,9 @@ def run_join_steps() -> None:
         run_step("governor", WORK_DIR)
         config = "/etc/tallystick/bank-e/node.toml"
         deadline = time.monotonic() + 60
-        while subprocess.run(["tallystick", "node", "status", "--config", config], capture_output=True, check=False).returncode:  # fmt: skip
+        while subprocess.run(
+            ["tallystick", "node", "status", "--config", config], capture_output=True, check=False
+        ).returncode:
             assert time.monotonic() < deadline, "it does not vote"
             time.sleep(0.5)
         assert "ready" in run_step("new bank: see", WORK_DIR)

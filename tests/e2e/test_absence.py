@@ -61,10 +61,22 @@ async def test_lost_payment_gets_non_inclusion_proof(network: LocalNetwork, tmp_
         )
         journal.write_text(f'{{"raw":"{lost.raw.hex()}"}}\n')
         command = tallystick_command(
-            "receipt", "absent", lost_reference.account.hex(), lost_reference.id.hex(), lost_reference.digest.hex(),
-            "--transaction", str(journal), "--out", str(out), "--timeout", "100",
-            "--network", str(network.folder), "--as", "bank-a",
-        )  # fmt: skip
+            "receipt",
+            "absent",
+            lost_reference.account.hex(),
+            lost_reference.id.hex(),
+            lost_reference.digest.hex(),
+            "--transaction",
+            str(journal),
+            "--out",
+            str(out),
+            "--timeout",
+            "100",
+            "--network",
+            str(network.folder),
+            "--as",
+            "bank-a",
+        )
         result = await asyncio.to_thread(
             subprocess.run, command, capture_output=True, text=True, check=False
         )

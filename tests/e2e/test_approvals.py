@@ -25,16 +25,20 @@ def run_cli_json(network: LocalNetwork, *args: str) -> dict[str, Any]:
 @pytest.mark.control(
     "PCI 3.7.6", "a multi-signature account pays only with the required number of signatures"
 )
-def test_multisig_account_pays_only_at_threshold(network: LocalNetwork, tmp_path: Path) -> None:  # fmt: skip
+def test_multisig_account_pays_only_at_threshold(network: LocalNetwork, tmp_path: Path) -> None:
     password = tmp_path / "password"
     password.write_text("two pairs of eyes\n")
     keys = []
     for name in ("anna", "ben", "cleo"):
         file = tmp_path / f"{name}.json"
         result = subprocess.run(
-            tallystick_command("keys", "new", str(file), "--password-file", str(password), "--fast", "--json"),
-            capture_output=True, text=True, check=True,
-        )  # fmt: skip
+            tallystick_command(
+                "keys", "new", str(file), "--password-file", str(password), "--fast", "--json"
+            ),
+            capture_output=True,
+            text=True,
+            check=True,
+        )
         keys += ["--key", json.loads(result.stdout)["public_key"]]
     opened = run_cli_json(network, "account", "open", "--as", "bank-a", *keys, "--threshold", "2")
     company = opened["opened"]
@@ -53,7 +57,9 @@ def test_multisig_account_pays_only_at_threshold(network: LocalNetwork, tmp_path
     )
     assert "8.50" in output
     assert "1 more needed" in output
-    assert "1 of 2 signatures are missing" in _run_cli_failing(network, "approval", "send", str(request), *bank_args)  # fmt: skip
+    assert "1 of 2 signatures are missing" in _run_cli_failing(
+        network, "approval", "send", str(request), *bank_args
+    )
     sign_result = run_cli_json(
         network, "approval", "sign", str(request), *keystore_args, str(tmp_path / "anna.json")
     )

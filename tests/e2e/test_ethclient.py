@@ -34,8 +34,13 @@ def reader(tmp_path_factory: pytest.TempPathFactory) -> Path:
     def run_go(*command: str | Path) -> subprocess.CompletedProcess[str]:
         environment = os.environ | {"CGO_ENABLED": "0"}
         return subprocess.run(
-            ["go", *command], cwd=PROGRAM, env=environment, capture_output=True, text=True, check=False
-        )  # fmt: skip
+            ["go", *command],
+            cwd=PROGRAM,
+            env=environment,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
 
     built = run_go("build", "-o", program, ".")
     if built.returncode and run_go("mod", "download").returncode:

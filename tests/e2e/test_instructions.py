@@ -52,9 +52,15 @@ POLICY = {
     "limit": [
         {"asset": "BOND27", "tier": 2, **HIGH_LIMITS},
         {"asset": "USD", "tier": 2, **HIGH_LIMITS},
-        {"asset": "USD", "tier": 1, "one_payment": "500.00", "in_24_hours": "5000.00", "people_decide": "5000.00"},
+        {
+            "asset": "USD",
+            "tier": 1,
+            "one_payment": "500.00",
+            "in_24_hours": "5000.00",
+            "people_decide": "5000.00",
+        },
     ],
-}  # fmt: skip
+}
 
 
 def load_guide_example(guide: str, name: str) -> dict[str, Any]:
@@ -160,7 +166,10 @@ async def test_guide_marketplace_captures_partially_and_pays_out(
         assert verify_receipt(paid.receipt, net.file.genesis, request=request_text)
         assert await get_funds(payer) == ("105.00", "0.00")
         entries = await payer.history(receipts=True, limit=2)
-        assert [(entry.moved, entry.amount, entry.received) for entry in entries] == [(25, 95, False), (-120, 120, False)]  # fmt: skip
+        assert [(entry.moved, entry.amount, entry.received) for entry in entries] == [
+            (25, 95, False),
+            (-120, 120, False),
+        ]
         async with seller_wallet.incoming(after="0") as payments:
             share = await anext(payments)
         assert (share.amount, share.counterparty) == (Decimal("85.50"), shop.account)
@@ -198,7 +207,9 @@ async def test_authorization_can_be_voided_frozen_or_expire(net: RunningNetwork)
             await market.capture(request)
 
         signed = decode(first_authorization.receipt.transaction)
-        short_instruction = structs.replace(signed, id=bytes(32), settle_by_ms=signed.valid_until_ms, witnesses=())  # fmt: skip
+        short_instruction = structs.replace(
+            signed, id=bytes(32), settle_by_ms=signed.valid_until_ms, witnesses=()
+        )
         assert (
             reason_code(
                 short_authorization := await payer.send_once(short_instruction, wait="ordered")
@@ -245,7 +256,12 @@ async def test_split_request_pays_all_shares_and_refunds_per_leg(
         check_out = load_guide_example("authorize-and-split.md", "split_order.py")["check_out"]
         request = PaymentRequest.read(check_out(market, shop.issue_badge(), seller.account.hex()))
 
-        shares = tuple(sorted([Share(shop.account, 1), Share(seller.account, 9_999)], key=lambda share: share.account))  # fmt: skip
+        shares = tuple(
+            sorted(
+                [Share(shop.account, 1), Share(seller.account, 9_999)],
+                key=lambda share: share.account,
+            )
+        )
         forged = structs.replace(request, shares=shares, key=seller.key.key)
         forged = structs.replace(forged, signature=seller.key.sign(forged.split_digest, None))
         with pytest.raises(NotSent, match="not signed by a current key of the payee"):
@@ -261,7 +277,10 @@ async def test_split_request_pays_all_shares_and_refunds_per_leg(
         assert verify_receipt(paid.receipt, net.file.genesis, request=request)
         status = await market.request_status(request)
         assert (status.state, status.paid) == ("paid", 10)
-        assert [entry.moved for entry in await payer.history(receipts=True, limit=1)] in ([-10, -90], [-90, -10])  # fmt: skip
+        assert [entry.moved for entry in await payer.history(receipts=True, limit=1)] in (
+            [-10, -90],
+            [-90, -10],
+        )
 
         own_leg = next(index for index, leg in enumerate(paid.legs) if leg.payee == shop.account)
         with pytest.raises(NotSent, match="can refund only what it received"):
@@ -305,7 +324,14 @@ async def test_deal_settles_once_and_reports_failure_reasons(net: RunningNetwork
     until = datetime.now(UTC) + timedelta(hours=1)
     text = guide["write_terms"](party_a.account.hex(), party_b.account.hex(), until)
     deal = Deal.read(text)
-    mismatched_deal = Deal("trade-42", [(party_a.account, party_b.account, "1000", "BOND27"), (party_b.account, party_a.account, "998499.99", "USD")], until)  # fmt: skip
+    mismatched_deal = Deal(
+        "trade-42",
+        [
+            (party_a.account, party_b.account, "1000", "BOND27"),
+            (party_b.account, party_a.account, "998499.99", "USD"),
+        ],
+        until,
+    )
     async with (
         party_a.open_wallet() as seller,
         party_b.open_wallet() as buyer,
@@ -372,7 +398,11 @@ async def test_deal_legs_in_two_assets_are_refunded_separately(
         Customer.new(net, "bank-a", "50.00", 2),
         Customer.new(net, "bank-b", "50.00", 2),
     )
-    legs = [(party_a.account, party_b.account, "3", "BOND27"), (party_a.account, party_b.account, "7.00", "USD"), (party_b.account, party_a.account, "9.00", "USD")]  # fmt: skip
+    legs = [
+        (party_a.account, party_b.account, "3", "BOND27"),
+        (party_a.account, party_b.account, "7.00", "USD"),
+        (party_b.account, party_a.account, "9.00", "USD"),
+    ]
     deal = Deal("with-coupon", legs, datetime.now(UTC) + timedelta(hours=1))
     async with (
         party_a.open_wallet() as wallet_a,
@@ -392,11 +422,20 @@ async def test_deal_legs_in_two_assets_are_refunded_separately(
         with pytest.raises(NotSent, match=r"leg \d \(3\.00 BOND27\) and leg \d \(7\.00 USD\)"):
             await wallet_b.refund(bond.payment_place)
         line = LineAnswer(
-            place=bond.payment_place, time_ms=bond.time_ms, account=party_b.account.hex(),
-            asset="BOND27", exponent=2, moved_minor="300", balance_minor="300", amount_minor="300",
-            status="settled", id=bond.id.hex(), other=PartyAnswer(party_a.account.hex()), leg=bond.leg,
+            place=bond.payment_place,
+            time_ms=bond.time_ms,
+            account=party_b.account.hex(),
+            asset="BOND27",
+            exponent=2,
+            moved_minor="300",
+            balance_minor="300",
+            amount_minor="300",
+            status="settled",
+            id=bond.id.hex(),
+            other=PartyAnswer(party_a.account.hex()),
+            leg=bond.leg,
             receipt=json.loads(receipt_to_bytes(bond.receipt)),
-        )  # fmt: skip
+        )
         assert verify_history_line(wallet_b.checker, party_b.account, line).received
         for tampered_fields in (
             {"moved_minor": "301"},

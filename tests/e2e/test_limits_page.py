@@ -60,7 +60,10 @@ def test_documented_commands_print_documented_output(network: LocalNetwork) -> N
     assert "CAP_PER_PAYMENT" in run_cli(network, "pay", payee, "7500.01", "USD", *bank_a, code=1)
     balance = json.loads(run_cli(network, "account", "show", *bank_a, "--json"))
     assert balance["headroom"]["USD"] == "7500.00"
-    assert re.search(r"7,500.00 USD +since block \d+ +central-bank", run_cli(network, "record", "show", "rules", *governor))  # fmt: skip
+    assert re.search(
+        r"7,500.00 USD +since block \d+ +central-bank",
+        run_cli(network, "record", "show", "rules", *governor),
+    )
 
 
 def _run_refused_change(network: LocalNetwork, name: str, page: str) -> str:

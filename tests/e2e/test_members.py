@@ -40,10 +40,19 @@ def prepare_spare(network: LocalNetwork) -> tuple[dict[str, object], int]:
     last_port = int(str(network.entry(network.members[-1])["url"]).rpartition(":")[2])
     port = find_free_ports(2, first=last_port + 100)
     descriptor = run_cli(
-        "node", "prepare-spare", "--config", str(network.node_folder(LOST_NODE) / "node.toml"),
-        "--spare", str(SPARE_ID), "--folder", str(network.folder / "nodes" / SPARE),
-        "--peer-port", str(port), "--api-port", str(port + 1),
-    )  # fmt: skip
+        "node",
+        "prepare-spare",
+        "--config",
+        str(network.node_folder(LOST_NODE) / "node.toml"),
+        "--spare",
+        str(SPARE_ID),
+        "--folder",
+        str(network.folder / "nodes" / SPARE),
+        "--peer-port",
+        str(port),
+        "--api-port",
+        str(port + 1),
+    )
     for name in [*OTHER_BANKS, LOST_NODE]:
         with (network.node_folder(name) / "node.toml").open("a") as file:
             file.write(f"\n{descriptor['peer']}")
@@ -54,11 +63,23 @@ def activate_spare(network: LocalNetwork, descriptor: dict[str, object]) -> None
     """Activate the spare as the bank would: signed by its root account, without a vote."""
     old_node_id = network.entry(LOST_NODE)["node"]
     run_cli(
-        "members", "activate-spare", "--member", str(old_node_id), "--spare", str(SPARE_ID),
-        "--vote-key", str(descriptor["vote_key"]), "--tls-key-hash", str(descriptor["tls_key_hash"]),
-        "--checkpoint-key", str(descriptor["checkpoint_key"]),
-        "--network", str(network.folder / "network.json"), "--as", LOST_NODE,
-    )  # fmt: skip
+        "members",
+        "activate-spare",
+        "--member",
+        str(old_node_id),
+        "--spare",
+        str(SPARE_ID),
+        "--vote-key",
+        str(descriptor["vote_key"]),
+        "--tls-key-hash",
+        str(descriptor["tls_key_hash"]),
+        "--checkpoint-key",
+        str(descriptor["checkpoint_key"]),
+        "--network",
+        str(network.folder / "network.json"),
+        "--as",
+        LOST_NODE,
+    )
 
 
 def update_client_endpoint(
@@ -69,9 +90,12 @@ def update_client_endpoint(
     for entry in document["endpoints"]:
         if entry["name"] == LOST_NODE:
             entry |= {
-                "node": SPARE_ID, "name": SPARE, "url": f"https://127.0.0.1:{api_port}",
-                "tls_key_hash": descriptor["tls_key_hash"], "certificate": f"nodes/{SPARE}/keys/tls.crt",
-            }  # fmt: skip
+                "node": SPARE_ID,
+                "name": SPARE,
+                "url": f"https://127.0.0.1:{api_port}",
+                "tls_key_hash": descriptor["tls_key_hash"],
+                "certificate": f"nodes/{SPARE}/keys/tls.crt",
+            }
     (network.folder / "network.json").write_text(json.dumps(document))
 
 

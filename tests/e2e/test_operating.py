@@ -85,7 +85,13 @@ def test_reload_applies_peer_change_and_ignores_invalid_config(
     network = LocalNetwork.init(tmp_path / "network")
     config = network.node_folder(BANK) / "node.toml"
     original = config.read_text()
-    port = int(network.node_folder("bank-d").joinpath("node.toml").read_text().split("peer_port = ")[1].split()[0])  # fmt: skip
+    port = int(
+        network.node_folder("bank-d")
+        .joinpath("node.toml")
+        .read_text()
+        .split("peer_port = ")[1]
+        .split()[0]
+    )
     try:
         config.write_text(original.replace(f"port = {port}", "port = 1"))
         network.start_all(observer=False, timeout_s=120)

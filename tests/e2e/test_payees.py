@@ -42,7 +42,9 @@ def run_cli(*args: str, said: str | None = None) -> Result:
 
 
 def dry_run_file(file: str) -> dict[str, object]:
-    return dict(json.loads(run_cli("pay", "--file", file, "--as", "bank-a", "--dry-run", "--json").stdout))  # fmt: skip
+    return dict(
+        json.loads(run_cli("pay", "--file", file, "--as", "bank-a", "--dry-run", "--json").stdout)
+    )
 
 
 def test_guide_commands_print_documented_output(net: RunningNetwork, folder: Path) -> None:
@@ -97,7 +99,10 @@ def test_pay_by_name_requires_confirmed_payees(net: RunningNetwork, folder: Path
     assert (repeated.exit_code, "already paid" in repeated.stdout) == (0, True)
     assert run_cli("payees", "add", "Eva Lind", shop, "--replace", *clerk_args).exit_code == 0
     changed = run_cli(*pay_args, "--payees", str(preview["payees_code"]))
-    assert (changed.exit_code, f"eva-1 already paid 3.00 USD to {other}" in changed.stderr) == (2, True)  # fmt: skip
+    assert (changed.exit_code, f"eva-1 already paid 3.00 USD to {other}" in changed.stderr) == (
+        2,
+        True,
+    )
 
 
 def test_unknown_or_ambiguous_payee_is_reported_by_cell(net: RunningNetwork, folder: Path) -> None:

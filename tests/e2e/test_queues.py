@@ -178,9 +178,13 @@ async def test_queue_management_is_idempotent_and_history_verifies(net: RunningN
         entries = await bank_c.history(receipts=True)
         assert all(entry.receipt is not None for entry in entries)
         assert sorted((entry.status, entry.moved) for entry in entries) == [
-            ("expired", 0), *[("queued", 0)] * 4, ("rejected", 0),
-            ("settled", -3), ("settled", -2), ("settled", 5),
-        ]  # fmt: skip
+            ("expired", 0),
+            *[("queued", 0)] * 4,
+            ("rejected", 0),
+            ("settled", -3),
+            ("settled", -2),
+            ("settled", 5),
+        ]
 
 
 async def test_late_payment_and_calendar_conflict_give_clear_errors(net: RunningNetwork) -> None:

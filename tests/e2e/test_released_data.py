@@ -70,7 +70,9 @@ def reassign_ports(folder: Path, old_base_port: int) -> None:
         path.write_text(re.sub(r"\b\d{5}\b", shift_port, path.read_text()))
 
 
-def renew_token(network: LocalNetwork, name: str, scopes: frozenset[Scope], bank: int | None) -> None:  # fmt: skip
+def renew_token(
+    network: LocalNetwork, name: str, scopes: frozenset[Scope], bank: int | None
+) -> None:
     """Issue a new token, because the archived ones expire after a year."""
     genesis = genesis_from_json((network.folder / "genesis.json").read_bytes())
     key = load_issuer(network.folder / "tokens")
@@ -90,10 +92,15 @@ def network(
     if not archive.is_file():
         pytest.skip(f"no data of that release at {archive}")
     shutil.unpack_archive(archive, tmp_path)
-    expected = json.loads((archive.parent / "expected.json").read_text())[archive.name.partition(".")[0]]  # fmt: skip
+    expected = json.loads((archive.parent / "expected.json").read_text())[
+        archive.name.partition(".")[0]
+    ]
     reassign_ports(tmp_path, expected["port"])
     archived = ArchivedNetwork(tmp_path)
-    banks = {participant["name"]: participant["id"] for participant in json.loads((tmp_path / "genesis.json").read_text())["participants"]}  # fmt: skip
+    banks = {
+        participant["name"]: participant["id"]
+        for participant in json.loads((tmp_path / "genesis.json").read_text())["participants"]
+    }
     for bank in ("central-bank", "bank-a"):
         renew_token(archived, bank, frozenset({Scope.SUBMIT, Scope.READ_OWN}), banks[bank])
     renew_token(archived, OBSERVER, frozenset({Scope.READ_ALL}), None)

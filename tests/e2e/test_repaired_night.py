@@ -73,7 +73,11 @@ async def pay_until_pruned(workload: PaymentClients, network: LocalNetwork, name
     """
     initial_first = network.fetch_metrics(name)["tallystick_first_height"]
     deadline = time.monotonic() + 150
-    while (first_height := (await asyncio.to_thread(network.fetch_metrics, name))["tallystick_first_height"]) == initial_first:  # fmt: skip
+    while (
+        first_height := (await asyncio.to_thread(network.fetch_metrics, name))[
+            "tallystick_first_height"
+        ]
+    ) == initial_first:
         assert time.monotonic() < deadline, "nothing was pruned"
         await send_payments(workload, network, 4)
     return int(first_height)

@@ -71,9 +71,12 @@ def run_crashing_shop(network: RunningNetwork, home: Path, port: int) -> Iterato
     the list of exit codes.
     """
     env = os.environ | {
-        "NETWORK": str(network.folder), "SHOP": str(home), "SHOP_PASSWORD": "a long password",
-        "PORT": str(port), "PYTHONPATH": f"{home}{os.pathsep}{ROOT}",
-    }  # fmt: skip
+        "NETWORK": str(network.folder),
+        "SHOP": str(home),
+        "SHOP_PASSWORD": "a long password",
+        "PORT": str(port),
+        "PYTHONPATH": f"{home}{os.pathsep}{ROOT}",
+    }
     exit_codes: list[int] = []
     stopping = threading.Event()
     processes: list[subprocess.Popen[bytes]] = []

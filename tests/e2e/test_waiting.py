@@ -24,9 +24,15 @@ from tallystick.wallet.errors import OutcomeUnknown
 
 LIMITS = {
     "limit": [
-        {"asset": "USD", "tier": 1, "one_payment": "100.00", "in_24_hours": "250.00", "people_decide": "50000.00"}
+        {
+            "asset": "USD",
+            "tier": 1,
+            "one_payment": "100.00",
+            "in_24_hours": "250.00",
+            "people_decide": "50000.00",
+        }
     ]
-}  # fmt: skip
+}
 EXPIRY_S = 20
 """Long enough to order a payment on a busy machine. It elapses while the tests before the expiry
 test run.
@@ -169,8 +175,11 @@ def test_reviewer_lists_and_denies_held_payment_by_cli(harness: ReviewHarness) -
     def run_cli(*args: str) -> dict[str, Any]:
         result = subprocess.run(
             [sys.executable, "-m", "tallystick", *args, "--as", "bank-a", "--json"],
-            cwd=net.folder, capture_output=True, text=True, check=False,
-        )  # fmt: skip
+            cwd=net.folder,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
         assert result.stderr == ""
         return json.loads(result.stdout)
 

@@ -24,9 +24,21 @@ def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
     run_cli(network, "issue", customers["alice"][-1], "50000", "USD", *governor)
     shop = json.loads(run_cli(network, "account", "show", "--as", "bank-b", "--json"))["account"]
     payments = [
-        json.loads(run_cli(network, "pay", shop, amount, "USD", "--may-wait", *customers["alice"], "--json", code=3))
+        json.loads(
+            run_cli(
+                network,
+                "pay",
+                shop,
+                amount,
+                "USD",
+                "--may-wait",
+                *customers["alice"],
+                "--json",
+                code=3,
+            )
+        )
         for amount in ("8000", "3000")
-    ]  # fmt: skip
+    ]
     network.start(BOOKS)
     network.wait_ready(BOOKS)
     placeholders = dict(
@@ -43,9 +55,20 @@ def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
         missing = [line for line in expected_lines if " ".join(line.split()) not in output]
         assert not missing, output
     outcomes = [
-        json.loads(run_cli(network, "receipt", "show", payment["account"], payment["id"], *bank, "--json", code=code))["outcome"]
+        json.loads(
+            run_cli(
+                network,
+                "receipt",
+                "show",
+                payment["account"],
+                payment["id"],
+                *bank,
+                "--json",
+                code=code,
+            )
+        )["outcome"]
         for payment, code in zip(payments, (0, 1), strict=True)
-    ]  # fmt: skip
+    ]
     assert outcomes == ["settled", "rejected"]
 
 
@@ -58,6 +81,25 @@ def create_customer(network: LocalNetwork, name: str) -> tuple[str, ...]:
         run_cli(network, "keys", "new", f"{name}.json", "--fast", *password_args, "--json")
     )
     account = json.loads(
-        run_cli(network, "account", "open", "--key", key_info["public_key"], "--tier", "1", "--as", "bank-a", "--json")
-    )["opened"]  # fmt: skip
-    return ("--keystore", f"{name}.json", *password_args, "--token-file", "tokens/bank-a.jwt", "--account", account)  # fmt: skip
+        run_cli(
+            network,
+            "account",
+            "open",
+            "--key",
+            key_info["public_key"],
+            "--tier",
+            "1",
+            "--as",
+            "bank-a",
+            "--json",
+        )
+    )["opened"]
+    return (
+        "--keystore",
+        f"{name}.json",
+        *password_args,
+        "--token-file",
+        "tokens/bank-a.jwt",
+        "--account",
+        account,
+    )

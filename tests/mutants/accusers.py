@@ -51,9 +51,11 @@ def _accept_signatures_at(
 
 
 @mutant(
-    make_test_killer(test_equivocation_evidence.test_votes_in_different_views_or_phases_are_not_evidence),
+    make_test_killer(
+        test_equivocation_evidence.test_votes_in_different_views_or_phases_are_not_evidence
+    ),
     make_test_killer(test_equivocation_file.test_honest_statements_never_form_valid_evidence),
-)  # fmt: skip
+)
 def votes_of_two_views_convict(patch: pytest.MonkeyPatch) -> None:
     """Treat a vote for another block in a later view as a double vote, which accuses every
     validator after a view change (P11).
@@ -73,7 +75,7 @@ def votes_of_two_views_convict(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(normal_case, "on_vote", on_vote)
 
 
-@mutant(make_test_killer(test_equivocation_file.test_honest_statements_never_form_valid_evidence))  # fmt: skip
+@mutant(make_test_killer(test_equivocation_file.test_honest_statements_never_form_valid_evidence))
 def statements_of_two_epochs_convict(patch: pytest.MonkeyPatch) -> None:
     """Compare statements across epochs. Views restart in each epoch, so an honest validator appears
     to have left view 1 twice.
@@ -83,7 +85,7 @@ def statements_of_two_epochs_convict(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@mutant(make_test_killer(test_equivocation_file.test_honest_statements_never_form_valid_evidence))  # fmt: skip
+@mutant(make_test_killer(test_equivocation_file.test_honest_statements_never_form_valid_evidence))
 def evidence_ignores_statement_kind(patch: pytest.MonkeyPatch) -> None:
     """Ignore the statement's kind, which accuses a validator that PREPAREs one block and COMMITs
     another in a later view.
@@ -144,9 +146,11 @@ def _skip_signature_check(patch: pytest.MonkeyPatch, index: int) -> None:
 
 
 @mutant(
-    make_test_killer(test_equivocation.test_evidence_with_any_changed_byte_fails, test_equivocation.COMMITS),
+    make_test_killer(
+        test_equivocation.test_evidence_with_any_changed_byte_fails, test_equivocation.COMMITS
+    ),
     make_test_killer(test_equivocation_file.test_honest_statements_never_form_valid_evidence),
-)  # fmt: skip
+)
 def first_signature_is_not_checked(patch: pytest.MonkeyPatch) -> None:
     """Skip the first signature check, so that one forged and one genuine vote pass as evidence."""
     _skip_signature_check(patch, 0)
@@ -162,7 +166,12 @@ def second_signature_is_not_checked(patch: pytest.MonkeyPatch) -> None:
     _skip_signature_check(patch, 1)
 
 
-@mutant(make_test_killer(test_equivocation.test_evidence_with_changed_field_fails, {"second": test_equivocation.COMMITS.first}))  # fmt: skip
+@mutant(
+    make_test_killer(
+        test_equivocation.test_evidence_with_changed_field_fails,
+        {"second": test_equivocation.COMMITS.first},
+    )
+)
 def identical_statements_count_as_evidence(patch: pytest.MonkeyPatch) -> None:
     """Skip the check that the two statements differ, which accuses any validator whose vote is seen
     twice.
@@ -239,7 +248,11 @@ def payments_of_the_leaders_own_bank_are_service(patch: pytest.MonkeyPatch) -> N
     _wrap_fairness_count(patch, count)
 
 
-@mutant(make_test_killer(test_censorship_detection.test_serving_only_newer_transactions_counts_as_censorship))  # fmt: skip
+@mutant(
+    make_test_killer(
+        test_censorship_detection.test_serving_only_newer_transactions_counts_as_censorship
+    )
+)
 def later_payments_count_as_service(patch: pytest.MonkeyPatch) -> None:
     """Count a bank's later payments as service, so that its oldest payment can wait forever
     (P28).

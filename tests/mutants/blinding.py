@@ -12,7 +12,7 @@ from tests.mutants.planted import MUTANTS, mutant
 from tests.properties import test_proofs_blinding
 
 
-@mutant(make_test_killer(test_proofs_blinding.test_account_proof_hides_neighbor_values))  # fmt: skip
+@mutant(make_test_killer(test_proofs_blinding.test_account_proof_hides_neighbor_values))
 def leaves_are_not_blinded(patch: pytest.MonkeyPatch) -> None:
     """Leave account leaves unblinded. Balances have little entropy, so the holder of a neighbouring
     proof can brute-force them.

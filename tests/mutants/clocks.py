@@ -62,7 +62,7 @@ def voting_stops_after_clock_correction(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(block_time.WallClockTracker, "earliest_vote_ms", believable_from)
 
 
-@mutant(make_test_killer(test_quorum_reads.test_response_from_before_restart_is_not_used, -2_000))  # fmt: skip
+@mutant(make_test_killer(test_quorum_reads.test_response_from_before_restart_is_not_used, -2_000))
 def quorum_read_accepts_any_later_round(patch: pytest.MonkeyPatch) -> None:
     """Accept any later round for a quorum read. After a restart with an earlier clock, a delayed
     response to the previous process is served as fresh.

@@ -59,9 +59,11 @@ def corruption_is_treated_as_torn_write(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(
-    *(make_test_killer(test_power_cuts.test_durably_written_file_survives_power_failure, name)
-    for name in ("guard", "segment", "payments.journal"))
-)  # fmt: skip
+    *(
+        make_test_killer(test_power_cuts.test_durably_written_file_survives_power_failure, name)
+        for name in ("guard", "segment", "payments.journal")
+    )
+)
 def directories_are_not_synced(patch: pytest.MonkeyPatch) -> None:
     """Sync files but not their directories, so that a power failure loses a guard file, pruned
     blocks or a payment journal (R11; etcd 6368).

@@ -239,8 +239,12 @@ def follower_acks_after_closing_block(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(
     make_test_killer(test_epochs.test_new_leader_reproposes_closing_block_in_own_term),
-    make_test_killer(test_epochs.test_epoch_closes_once_after_leader_crash_at_any_step, test_epochs.crash_after_full_replication, False),
-)  # fmt: skip
+    make_test_killer(
+        test_epochs.test_epoch_closes_once_after_leader_crash_at_any_step,
+        test_epochs.crash_after_full_replication,
+        False,
+    ),
+)
 def closing_block_keeps_old_term(patch: pytest.MonkeyPatch) -> None:
     """Let a later leader keep the closing block's old term, so that the block can be neither
     committed nor extended.
@@ -289,7 +293,9 @@ def terms_of_two_epochs_are_mixed(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(engine, "get_message_epoch", lambda message: 1)
 
 
-@mutant(make_test_killer(test_epochs.test_next_epoch_engine_starts_in_term_zero_without_certificate))  # fmt: skip
+@mutant(
+    make_test_killer(test_epochs.test_next_epoch_engine_starts_in_term_zero_without_certificate)
+)
 def new_epoch_inherits_old_terms(patch: pytest.MonkeyPatch) -> None:
     """Treat the last certificate's term as a term of the new epoch, so that the logs of validators
     with and without it never match.
@@ -305,7 +311,12 @@ def new_epoch_inherits_old_terms(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(engine.Raft, "__init__", init)
 
 
-@mutant(make_test_killer(test_raft_epochs.test_validator_removed_while_down_learns_of_removal, lab=test_raft_epochs.lab))  # fmt: skip
+@mutant(
+    make_test_killer(
+        test_raft_epochs.test_validator_removed_while_down_learns_of_removal,
+        lab=test_raft_epochs.lab,
+    )
+)
 def silence_is_not_asked_about(patch: pytest.MonkeyPatch) -> None:
     """Never query silent peers, so that a validator removed while it was down campaigns in its old
     epoch forever.
@@ -313,7 +324,7 @@ def silence_is_not_asked_about(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(elections, "_maybe_request_catch_up", lambda _: None)
 
 
-@mutant(make_test_killer(test_raft_rollback.test_crash_during_check_does_not_hide_rollback))  # fmt: skip
+@mutant(make_test_killer(test_raft_rollback.test_crash_during_check_does_not_hide_rollback))
 def catch_up_hides_rollback(patch: pytest.MonkeyPatch) -> None:
     """Write the guard record while catching up during the rollback check, so that a rolled-back
     machine restarts as if it had lost nothing.
@@ -328,7 +339,11 @@ def catch_up_hides_rollback(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(RaftState, "flush", flush)
 
 
-@mutant(make_test_killer(test_raft_ledger.test_block_stays_in_log_until_finality_is_durable, lab=test_raft_ledger.lab))  # fmt: skip
+@mutant(
+    make_test_killer(
+        test_raft_ledger.test_block_stays_in_log_until_finality_is_durable, lab=test_raft_ledger.lab
+    )
+)
 def log_is_written_before_its_ledger(patch: pytest.MonkeyPatch) -> None:
     """Write the log and the ledger separately, so that after a crash the log starts beyond the end
     of the ledger (R11; fabric PR 3584).
@@ -408,7 +423,7 @@ def blocks_are_not_counted(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ledger, "check_block", check_block_ignoring_size)
 
 
-@mutant(make_test_killer(test_censorship_detection.test_leader_censoring_one_bank_is_replaced))  # fmt: skip
+@mutant(make_test_killer(test_censorship_detection.test_leader_censoring_one_bank_is_replaced))
 def censoring_leader_stays(patch: pytest.MonkeyPatch) -> None:
     """Disable censorship detection, so that a leader can fill its blocks with favoured payments
     (P28).

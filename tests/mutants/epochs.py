@@ -31,8 +31,11 @@ def run_leader_removal() -> None:
 
 @mutant(
     run_leader_removal,
-    make_test_killer(test_raft_epochs.test_network_shrinks_to_one_validator_and_grows_again, lab=test_raft_epochs.lab),
-)  # fmt: skip
+    make_test_killer(
+        test_raft_epochs.test_network_shrinks_to_one_validator_and_grows_again,
+        lab=test_raft_epochs.lab,
+    ),
+)
 def removed_validator_keeps_voting(patch: pytest.MonkeyPatch) -> None:
     """Include the genesis validators in the next epoch's set, so that a removed validator keeps
     leading and voting, and two majorities may not intersect.
@@ -50,7 +53,7 @@ def removed_validator_keeps_voting(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(replica.recovery, "build_engine_setup", setup_with_founders)
 
 
-@mutant(make_test_killer(test_membership.test_second_change_in_block_is_refused))  # fmt: skip
+@mutant(make_test_killer(test_membership.test_second_change_in_block_is_refused))
 def second_change_overwrites_first(patch: pytest.MonkeyPatch) -> None:
     """Apply two changes to the same validator set and keep only the later one, so that the
     resulting quorums may not intersect (R1; raft-dev, 2015).

@@ -23,7 +23,11 @@ from tests.unit.network.wire import test_keys
 from tests.unit.node.core.mempool import test_bad_bodies
 
 
-@mutant(make_test_killer(test_bad_bodies.test_other_accounts_payment_cannot_take_id, lab=test_bad_bodies.lab))  # fmt: skip
+@mutant(
+    make_test_killer(
+        test_bad_bodies.test_other_accounts_payment_cannot_take_id, lab=test_bad_bodies.lab
+    )
+)
 def ids_are_global(patch: pytest.MonkeyPatch) -> None:
     """Make ids global instead of per account, so that a stranger can block a payment by paying a
     cent under its id (L1).
@@ -44,9 +48,14 @@ def ids_are_global(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(
-    make_test_killer(test_state_machine.test_wrong_key_does_not_consume_digest_or_id, lab=test_state_machine.scenario),
-    make_test_killer(test_bad_bodies.test_wrong_key_copy_does_not_consume_digest_or_id, lab=test_bad_bodies.lab),
-)  # fmt: skip
+    make_test_killer(
+        test_state_machine.test_wrong_key_does_not_consume_digest_or_id,
+        lab=test_state_machine.scenario,
+    ),
+    make_test_killer(
+        test_bad_bodies.test_wrong_key_copy_does_not_consume_digest_or_id, lab=test_bad_bodies.lab
+    ),
+)
 def wrong_key_consumes_id(patch: pytest.MonkeyPatch) -> None:
     """Consume the id before checking the keys, so that an attacker can block a payment by
     submitting it under their own key (L7).

@@ -98,7 +98,9 @@ def starts_without_asking_its_peers(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(rollback_detection, "start_check", lambda *_: None)
 
 
-@mutant(make_test_killer(test_rollback_detection.test_forged_statement_blames_sender_without_halting))  # fmt: skip
+@mutant(
+    make_test_killer(test_rollback_detection.test_forged_statement_blames_sender_without_halting)
+)
 def believes_what_peers_say_that_it_signed(patch: pytest.MonkeyPatch) -> None:
     """Trust peers' unverified claims about what this key signed, so that one Byzantine peer halts
     every validator that restarts.
@@ -303,7 +305,7 @@ def prepared_request_lost_in_a_view_change(patch: pytest.MonkeyPatch) -> None:
     test_explorer.plant_view_change_without_proof(patch)
 
 
-@mutant(make_test_killer(test_view_change.test_view_change_after_restart_has_commit_certificate))  # fmt: skip
+@mutant(make_test_killer(test_view_change.test_view_change_after_restart_has_commit_certificate))
 def view_change_omits_the_commit_certificate(patch: pytest.MonkeyPatch) -> None:
     """Omit a committed block's certificate from view changes, even if only this validator has
     it.
@@ -498,7 +500,14 @@ def one_cent_too_many_and_no_invariant(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(invariants, "check_supply", lambda *_: None)
 
 
-@mutant(make_test_killer(test_catch_up.test_invalid_response_is_ignored_and_next_peer_is_asked, test_catch_up.altered_transactions, lab=test_catch_up.cluster), make_seed_killer(78))  # fmt: skip
+@mutant(
+    make_test_killer(
+        test_catch_up.test_invalid_response_is_ignored_and_next_peer_is_asked,
+        test_catch_up.altered_transactions,
+        lab=test_catch_up.cluster,
+    ),
+    make_seed_killer(78),
+)
 def transactions_of_a_run_unchecked(patch: pytest.MonkeyPatch) -> None:
     """Skip verifying fetched transactions, so that a peer halts an honest node by sending genuine
     headers with other bodies.

@@ -22,7 +22,11 @@ KNOWN_BUGS: dict[str, tuple[str, ...]] = {
     "R7": ("removed_validator_keeps_voting", "silence_is_not_asked_about"),
     "R8": ("leader_of_a_lower_term_is_ignored",),
     "R9": ("no_trial_and_no_loyalty", "leader_without_a_quorum_goes_on"),
-    "R10": ("raft_vote_not_durable", "promises_of_raft_leave_at_once", "promise_released_before_durability"),
+    "R10": (
+        "raft_vote_not_durable",
+        "promises_of_raft_leave_at_once",
+        "promise_released_before_durability",
+    ),
     "R11": ("directories_are_not_synced", "log_is_written_before_its_ledger"),
     "R12": ("retired_ids_come_back", "database_is_not_checked_against_guard"),
     "R13": ("an_earlier_snapshot_follows_a_later_one",),
@@ -38,7 +42,11 @@ KNOWN_BUGS: dict[str, tuple[str, ...]] = {
     "P8": ("members_further_ahead_do_not_count",),
     "P9": ("claimed_heights_are_waited_for",),
     "P10": ("disk_that_lies",),
-    "P11": ("votes_of_two_views_convict", "statements_of_two_epochs_convict", "evidence_is_kept_unchecked"),
+    "P11": (
+        "votes_of_two_views_convict",
+        "statements_of_two_epochs_convict",
+        "evidence_is_kept_unchecked",
+    ),
     "P12": ("votes_of_two_views_add_up",),
     "P13": ("prepare_for_a_child_of_another_parent",),
     "P14": ("tip_by_view_alone",),
@@ -55,7 +63,12 @@ KNOWN_BUGS: dict[str, tuple[str, ...]] = {
     "P25": ("poisoned_tip_does_not_stop",),
     "P26": ("lateness_by_the_absolute_view",),
     "P27": ("spare_votes_in_its_old_epoch",),
-    "P28": ("censoring_leader_stays", "service_pays_nothing", "payments_of_the_leaders_own_bank_are_service", "left_one_block_too_late"),
+    "P28": (
+        "censoring_leader_stays",
+        "service_pays_nothing",
+        "payments_of_the_leaders_own_bank_are_service",
+        "left_one_block_too_late",
+    ),
     "L1": ("ids_are_global",),
     "L2": ("exactly_once_off",),
     "L3": ("window_entries_are_pruned",),
@@ -70,7 +83,7 @@ KNOWN_BUGS: dict[str, tuple[str, ...]] = {
     "S1": ("failed_sync_is_retried",),
     "S2": ("lost_database_is_recreated",),
     "S3": ("corruption_is_treated_as_torn_write",),
-}  # fmt: skip
+}
 
 ROWS = [
     *(f"R{row}" for row in range(1, 16)),

@@ -91,7 +91,13 @@ def reads_believe_f_plus_1_equal_answers(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(read_index, "_complete_if_quorum", confirm)
 
 
-@mutant(make_test_killer(test_catch_up.test_invalid_response_is_ignored_and_next_peer_is_asked, test_catch_up.height_claim_without_blocks, lab=test_catch_up.cluster))  # fmt: skip
+@mutant(
+    make_test_killer(
+        test_catch_up.test_invalid_response_is_ignored_and_next_peer_is_asked,
+        test_catch_up.height_claim_without_blocks,
+        lab=test_catch_up.cluster,
+    )
+)
 def claimed_heights_are_waited_for(patch: pytest.MonkeyPatch) -> None:
     """Trust a peer's claim of a height that no node has, and reject all responses below it (P9;
     CVE-2025-24371).

@@ -36,7 +36,12 @@ def test_every_view_change_quorum_picks_one_safe_tip(
     for proposed, prepared, committed in views:
         cluster.announce_work(2)
 
-        def should_deliver(_: NodeId, to: NodeId, message: object, recipients: tuple[set[int], ...] = (proposed, prepared, committed)) -> bool:  # fmt: skip
+        def should_deliver(
+            _: NodeId,
+            to: NodeId,
+            message: object,
+            recipients: tuple[set[int], ...] = (proposed, prepared, committed),
+        ) -> bool:
             if isinstance(message, Proposal):
                 return to in recipients[0]
             if is_commit(message):  # type: ignore[arg-type]

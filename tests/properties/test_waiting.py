@@ -165,20 +165,40 @@ class ModelHarness:
 
     def __init__(self, seed: int) -> None:
         self.rng = Random(seed)
-        relaxed_rules = tuple(replace(rule, limit_minor=10**12) if rule.rule == 4 else rule for rule in default_rules())  # fmt: skip
+        relaxed_rules = tuple(
+            replace(rule, limit_minor=10**12) if rule.rule == 4 else rule
+            for rule in default_rules()
+        )
         world = make_funded_ledger(make_genesis(relaxed_rules), usd=20_000, eur=0)
         self.ledger = ledger = world.ledger
         ledger.upgrade_to(3)
         ledger.set_review_limit(REVIEW_LIMIT)
         bank_roots = ((BANK_A, "a"), (BANK_B, "b"))
-        outcomes = ledger.execute(*(ledger.opens(bank, root, [f"{root}{index}"]) for bank, root in bank_roots for index in (1, 2)))  # fmt: skip
+        outcomes = ledger.execute(
+            *(
+                ledger.opens(bank, root, [f"{root}{index}"])
+                for bank, root in bank_roots
+                for index in (1, 2)
+            )
+        )
         a1, a2, b1, b2 = (outcome.opened for outcome in outcomes)
         root_a, root_b = ledger.root(BANK_A), ledger.root(BANK_B)
-        keys = {root_a: "a", root_b: "b", world.alice: "alice", world.bob: "bob", a1: "a1", a2: "a2", b1: "b1", b2: "b2"}  # fmt: skip
+        keys = {
+            root_a: "a",
+            root_b: "b",
+            world.alice: "alice",
+            world.bob: "bob",
+            a1: "a1",
+            a2: "a2",
+            b1: "b1",
+            b2: "b2",
+        }
         self.roots = {int(BANK_A): root_a, int(BANK_B): root_b}
         bank = {account_id: int(ledger.accounts[account_id].participant) for account_id in keys}
         balances = {account_id: ledger.balance(account_id) for account_id in keys}
-        self.model = LedgerModel(balances, keys, bank, {number: {root} for number, root in self.roots.items()})  # fmt: skip
+        self.model = LedgerModel(
+            balances, keys, bank, {number: {root} for number, root in self.roots.items()}
+        )
         self.customers = [world.alice, world.bob, a1, b1]
         self.unused_keys = list(KEY_NAMES)
         self.seen_outcomes: set[str] = set()
@@ -231,7 +251,9 @@ class ModelHarness:
         if roll < 0.93 and self.unused_keys:
             holder = rng.choice(list(model.keys))
             keys = (fake_public_key(self.unused_keys.pop()),)
-            return ledger.says(ReplaceKeys, holder, model.keys[holder], holder=holder, keys=keys, threshold=1)  # fmt: skip
+            return ledger.says(
+                ReplaceKeys, holder, model.keys[holder], holder=holder, keys=keys, threshold=1
+            )
         bank = rng.choice(list(self.roots))
         bank_accounts = [
             account_id for account_id, account_bank in model.bank.items() if account_bank == bank
@@ -240,7 +262,14 @@ class ModelHarness:
         thresholds = rng.choice(((), *[(TwoAbove("USD", DUAL_APPROVAL_ABOVE),)] * 3))
         root, previous = self.roots[bank], ledger.records.get(appointment_key(bank))
         replaces = setting_digest(None if previous is None else APPOINTMENT.decode(previous))
-        return ledger.says(Appoint, root, model.keys[root], deciders=reviewers, two_above=thresholds, replaces=replaces)  # fmt: skip
+        return ledger.says(
+            Appoint,
+            root,
+            model.keys[root],
+            deciders=reviewers,
+            two_above=thresholds,
+            replaces=replaces,
+        )
 
     def block(self, count: int) -> None:
         ledger, model = self.ledger, self.model
@@ -283,9 +312,20 @@ def describe_outcome(outcome: Outcome) -> str:
 
 
 EXPECTED_OUTCOMES = {
-    "SETTLED", "A_PERSON_DECIDES, held", "CAP_PER_PAYMENT", "INSUFFICIENT_FUNDS", "NOT_WAITING", "NOT_PERMITTED",
-    "PAYMENT_DIFFERS", "OWN_PAYMENT", "SECOND_PERSON", "DENIED", "CANCELLED", "NOBODY_DECIDED", "KEYS_REPLACED",
-}  # fmt: skip
+    "SETTLED",
+    "A_PERSON_DECIDES, held",
+    "CAP_PER_PAYMENT",
+    "INSUFFICIENT_FUNDS",
+    "NOT_WAITING",
+    "NOT_PERMITTED",
+    "PAYMENT_DIFFERS",
+    "OWN_PAYMENT",
+    "SECOND_PERSON",
+    "DENIED",
+    "CANCELLED",
+    "NOBODY_DECIDED",
+    "KEYS_REPLACED",
+}
 
 
 def test_held_payments_and_balances_match_model() -> None:

@@ -137,7 +137,17 @@ def signed_holdable_payment(account: AccountId, creditor: AccountId, number: int
     """Return a payment that may be held, signed by spend key 1."""
     transfer = TRANSACTION.decode(signed_transfer(account, creditor, number))
     assert isinstance(transfer, Transfer)
-    names = "chain", "lane", "account", "id", "valid_until_ms", "payload_root", "creditor", "asset", "amount_minor"  # fmt: skip
+    names = (
+        "chain",
+        "lane",
+        "account",
+        "id",
+        "valid_until_ms",
+        "payload_root",
+        "creditor",
+        "asset",
+        "amount_minor",
+    )
     draft = Payment(
         **{name: getattr(transfer, name) for name in names}, priority=0, request=bytes(32)
     )

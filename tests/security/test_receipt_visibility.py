@@ -88,7 +88,10 @@ def _classify_receipt(scenario: VisibilityScenario, document: object) -> str:
 
 @pytest.mark.parametrize("who", EXPECTED)
 def test_receipt_detail_depends_on_viewer(scenario: VisibilityScenario, who: str) -> None:
-    replies = [scenario.stage.get(f"/v1/receipts/{position}", scenario.token(who)) for position in scenario.positions.values()]  # fmt: skip
+    replies = [
+        scenario.stage.get(f"/v1/receipts/{position}", scenario.token(who))
+        for position in scenario.positions.values()
+    ]
     results = [
         _classify_receipt(scenario, reply.document) if reply.status == 200 else reply.status
         for reply in replies

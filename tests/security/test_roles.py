@@ -121,7 +121,9 @@ def test_used_ids_are_visible_only_to_own_bank(member: NodeApiHarness) -> None:
     reply = member.edge.call("POST", path, content, member.issuer.token("read:own", 2))
     expected = {"used": [settled.id.hex()], "complete": True, "transactions": [], "bundles": []}
     assert json.loads(reply.body) == expected
-    reply = member.edge.call("POST", f"{path}?receipts=yes", content, member.issuer.token("read:own", 2))  # fmt: skip
+    reply = member.edge.call(
+        "POST", f"{path}?receipts=yes", content, member.issuer.token("read:own", 2)
+    )
     document = json.loads(reply.body)
     assert (document["transactions"], len(document["bundles"])) == ([member.settled.hex()], 1)
     reply = member.edge.call("POST", path, content, member.issuer.token("read:own", 3))

@@ -17,10 +17,14 @@ INSUFFICIENT_FUNDS = RejectReason.INSUFFICIENT_FUNDS
 EXPECTED_FIELDS = {
     (Status.SETTLED, True, 0): ("final", "settled", None),
     (Status.REJECTED, True, INSUFFICIENT_FUNDS.number): ("final", "rejected", "INSUFFICIENT_FUNDS"),
-    (Status.EXPIRED, True, RejectReason.SETTLE_BY_PASSED.number): ("final", "expired", "SETTLE_BY_PASSED"),
+    (Status.EXPIRED, True, RejectReason.SETTLE_BY_PASSED.number): (
+        "final",
+        "expired",
+        "SETTLE_BY_PASSED",
+    ),
     (Status.QUEUED, False, INSUFFICIENT_FUNDS.number): ("waiting", "queued", "INSUFFICIENT_FUNDS"),
     (Status.HELD, False, RejectReason.ROLLING_TOTAL.number): ("waiting", "held", "ROLLING_TOTAL"),
-}  # fmt: skip
+}
 """Maps a receipt's outcome to the state, status and reason in the response."""
 
 

@@ -110,7 +110,9 @@ def list_child_pids(name: str) -> set[str]:
 def retry_command(what: str, *args: object) -> None:
     """Retry a command until it exits with 0."""
     deadline = time.monotonic() + 60
-    while subprocess.run(list(map(str, args)), cwd=WORK_DIR, capture_output=True, check=False).returncode:  # fmt: skip
+    while subprocess.run(
+        list(map(str, args)), cwd=WORK_DIR, capture_output=True, check=False
+    ).returncode:
         if time.monotonic() > deadline:
             sys.exit(f"{what} within a minute")
         time.sleep(0.5)
@@ -123,11 +125,25 @@ try:
     local_network.start_all(observer=False)
     start_observer(local_network)
     start_books(local_network)
-    retry_command("the observer is not ready", "tallystick", "node", "status", "--config", ETC / "auditor/node.toml")  # fmt: skip
+    retry_command(
+        "the observer is not ready",
+        "tallystick",
+        "node",
+        "status",
+        "--config",
+        ETC / "auditor/node.toml",
+    )
     bank = next(each for each in local_network.document["participants"] if each["name"] == "bank-a")
     issue_args = ("issue", bank["root_account"], "5.00", "USD", "--as", "central-bank")
     run_command("tallystick", *issue_args, "--network", "my-network")
-    retry_command("the observer does not follow a payment", "tallystick", "node", "status", "--config", ETC / "auditor/node.toml")  # fmt: skip
+    retry_command(
+        "the observer does not follow a payment",
+        "tallystick",
+        "node",
+        "status",
+        "--config",
+        ETC / "auditor/node.toml",
+    )
     ready_command = "curl -fsk https://127.0.0.1:7690/readyz"
     retry_command("the books are not ready", "sh", "-c", ready_command)
     start_fraud_service()

@@ -31,21 +31,56 @@ STOP_TIMEOUT_S = 90.0
 
 IGNORED_SETTINGS = {
     # read where they are used
-    "Type", "ExecStart", "StandardOutput", "ExecReload", "User", "TimeoutStartSec", "TimeoutStopSec",
-    "Restart", "RestartSec", "RestartPreventExitStatus",  # services are never restarted
+    "Type",
+    "ExecStart",
+    "StandardOutput",
+    "ExecReload",
+    "User",
+    "TimeoutStartSec",
+    "TimeoutStopSec",
+    "Restart",
+    "RestartSec",
+    "RestartPreventExitStatus",  # services are never restarted
     # control groups are left to the host
-    "MemoryHigh", "MemoryMax", "TasksMax", "ProtectControlGroups",
+    "MemoryHigh",
+    "MemoryMax",
+    "TasksMax",
+    "ProtectControlGroups",
     # their system calls are denied below
-    "ProtectHostname", "ProtectKernelLogs", "ProtectKernelModules", "ProtectClock",
-    "LockPersonality", "RemoveIPC", "RestrictRealtime", "SystemCallArchitectures", "SystemCallErrorNumber",
+    "ProtectHostname",
+    "ProtectKernelLogs",
+    "ProtectKernelModules",
+    "ProtectClock",
+    "LockPersonality",
+    "RemoveIPC",
+    "RestrictRealtime",
+    "SystemCallArchitectures",
+    "SystemCallErrorNumber",
     # always in effect
-    "PrivateMounts", "ProtectKernelTunables", "ProtectProc", "ProcSubset", "NoNewPrivileges",
-}  # fmt: skip
+    "PrivateMounts",
+    "ProtectKernelTunables",
+    "ProtectProc",
+    "ProcSubset",
+    "NoNewPrivileges",
+}
 APPLIED_SETTINGS = {
-    "ProtectSystem", "ReadWritePaths", "ProtectHome", "PrivateTmp", "PrivateDevices", "PrivateUsers", "UMask",
-    "LimitNOFILE", "LimitCORE", "CapabilityBoundingSet", "AmbientCapabilities", "MemoryDenyWriteExecute",
-    "RestrictAddressFamilies", "RestrictNamespaces", "RestrictSUIDSGID", "SystemCallFilter",
-}  # fmt: skip
+    "ProtectSystem",
+    "ReadWritePaths",
+    "ProtectHome",
+    "PrivateTmp",
+    "PrivateDevices",
+    "PrivateUsers",
+    "UMask",
+    "LimitNOFILE",
+    "LimitCORE",
+    "CapabilityBoundingSet",
+    "AmbientCapabilities",
+    "MemoryDenyWriteExecute",
+    "RestrictAddressFamilies",
+    "RestrictNamespaces",
+    "RestrictSUIDSGID",
+    "SystemCallFilter",
+}
 
 LIBC = ctypes.CDLL(None, use_errno=True)
 READ_ONLY, NO_SUID, REMOUNT, BIND, RECURSIVE, PRIVATE = 1, 2, 32, 4096, 16384, 1 << 18
@@ -184,7 +219,12 @@ def enter_user_namespace(uid: int, gid: int) -> None:
 
 
 class Comparison(ctypes.Structure):
-    _fields_ = (("arg", ctypes.c_uint), ("op", ctypes.c_int), ("a", ctypes.c_uint64), ("b", ctypes.c_uint64))  # fmt: skip
+    _fields_ = (
+        ("arg", ctypes.c_uint),
+        ("op", ctypes.c_int),
+        ("a", ctypes.c_uint64),
+        ("b", ctypes.c_uint64),
+    )
 
 
 class SeccompFilter:
@@ -218,8 +258,11 @@ def expand_syscall_set(name: str) -> set[str]:
     if not name.startswith("@"):
         return {name}
     output = subprocess.run(
-        ["systemd-analyze", "syscall-filter", "--no-pager", name], capture_output=True, text=True, check=True
-    ).stdout  # fmt: skip
+        ["systemd-analyze", "syscall-filter", "--no-pager", name],
+        capture_output=True,
+        text=True,
+        check=True,
+    ).stdout
     members = [line.strip() for line in output.splitlines()[1:]]
     return set().union(
         *(expand_syscall_set(member) for member in members if member and not member.startswith("#"))

@@ -110,7 +110,10 @@ class BusyDay(QueueingWorkload):
             account = self.account(payer.account)
             if account is not None and not (account.balance("USD") and account.balance("EUR")):
                 fields = {"creditor": payer.account, "amount_minor": 20_000}
-                return [self.sign(Issue, self._root_account(0), asset=code, **fields) for code in ("USD", "EUR")]  # fmt: skip
+                return [
+                    self.sign(Issue, self._root_account(0), asset=code, **fields)
+                    for code in ("USD", "EUR")
+                ]
         return []
 
     def add_liquidity(self) -> list[Transaction]:
@@ -193,7 +196,9 @@ class BusyDay(QueueingWorkload):
         field_names = "customer_cutoff_ms", "interbank_cutoff_ms", "close_ms"
         extended_times = {name: getattr(day, name) + 400 for name in field_names}
         governor = self._root_account(self.world.genesis.governor)
-        extension = self.sign(ExtendDay, governor, asset=self.asset, date=day.date, cosigner=issuer, **extended_times)  # fmt: skip
+        extension = self.sign(
+            ExtendDay, governor, asset=self.asset, date=day.date, cosigner=issuer, **extended_times
+        )
         return [self.endorse(issuer, extension), extension]
 
     moves: ClassVar[tuple[tuple[int, Move, int], ...]] = (

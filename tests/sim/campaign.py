@@ -31,16 +31,49 @@ accumulate.
 """
 
 FAULT_ROWS = {
-    "crash": "F1", "blackout": "F2", "crash: torn batch": "F3", "crash: torn guard": "F3",
-    "read-error": "F4", "write-error": "F4", "full-disk": "F5", "slow-disk": "F7",
-    "loss": "F8", "duplication": "F9", "reorder": "F10", "hostile: garbage": "F11",
-    "change: settled": "F14", "upkeep: repaired": "F6", "upkeep: joined": "F15", "upkeep: pruned": "F15", "upkeep: put back": "F15", "upkeep: join refused": "F16", "partition": "F12", "swizzle": "F12", "pause": "F13", "clock-jump": "F13", "clock-back": "F13", "clock-set": "F13", "sick-disk": "F7", "crash: write with holes": "F3",
-    "rolled-back-disk": "F16", "set-back": "F16", "hostile: set-back": "F16", "hostile: twins": "F17",
-    "hostile: amnesia": "F17", "hostile: wrong-link": "F18", "hostile: silent": "F18",
-    "hostile: selective": "F18", "hostile: withholder": "F18", "hostile: liar-in-catch-up": "F18",
-    "hostile: stuffer": "F18", "hostile: overfiller": "F24", "bad submissions": "F21", "hostile: wrong-clock-ahead": "F23",
-    "hostile: wrong-clock-behind": "F23", "hostile: frozen-clock": "F23",
-}  # fmt: skip
+    "crash": "F1",
+    "blackout": "F2",
+    "crash: torn batch": "F3",
+    "crash: torn guard": "F3",
+    "read-error": "F4",
+    "write-error": "F4",
+    "full-disk": "F5",
+    "slow-disk": "F7",
+    "loss": "F8",
+    "duplication": "F9",
+    "reorder": "F10",
+    "hostile: garbage": "F11",
+    "change: settled": "F14",
+    "upkeep: repaired": "F6",
+    "upkeep: joined": "F15",
+    "upkeep: pruned": "F15",
+    "upkeep: put back": "F15",
+    "upkeep: join refused": "F16",
+    "partition": "F12",
+    "swizzle": "F12",
+    "pause": "F13",
+    "clock-jump": "F13",
+    "clock-back": "F13",
+    "clock-set": "F13",
+    "sick-disk": "F7",
+    "crash: write with holes": "F3",
+    "rolled-back-disk": "F16",
+    "set-back": "F16",
+    "hostile: set-back": "F16",
+    "hostile: twins": "F17",
+    "hostile: amnesia": "F17",
+    "hostile: wrong-link": "F18",
+    "hostile: silent": "F18",
+    "hostile: selective": "F18",
+    "hostile: withholder": "F18",
+    "hostile: liar-in-catch-up": "F18",
+    "hostile: stuffer": "F18",
+    "hostile: overfiller": "F24",
+    "bad submissions": "F21",
+    "hostile: wrong-clock-ahead": "F23",
+    "hostile: wrong-clock-behind": "F23",
+    "hostile: frozen-clock": "F23",
+}
 """Maps each fault to its row in `tests/cells.toml`."""
 
 
@@ -91,14 +124,22 @@ class Campaign:
     def format_json(self) -> str:
         """Return the campaign's results as a JSON object."""
         results = {
-            "engine": self.engine, "first": self.first, "last": self.last, "seeds": self.seeds,
-            "events": self.events, "virtual_hours": round(self.virtual_ms / 3_600_000, 2),
-            "blocks": self.blocks, "minutes": round(self.elapsed_s / 60, 1),
-            "faults": dict(sorted(self.faults.items())), "rows": self.rows,
+            "engine": self.engine,
+            "first": self.first,
+            "last": self.last,
+            "seeds": self.seeds,
+            "events": self.events,
+            "virtual_hours": round(self.virtual_ms / 3_600_000, 2),
+            "blocks": self.blocks,
+            "minutes": round(self.elapsed_s / 60, 1),
+            "faults": dict(sorted(self.faults.items())),
+            "rows": self.rows,
             "outcomes": dict(sorted(self.outcomes.items())),
             "outcome_seeds": dict(sorted(self.outcome_seeds.items())),
-            "failures": self.failures, "commit": get_current_commit(), "date": f"{datetime.now(UTC):%Y-%m-%d}",
-        }  # fmt: skip
+            "failures": self.failures,
+            "commit": get_current_commit(),
+            "date": f"{datetime.now(UTC):%Y-%m-%d}",
+        }
         return json.dumps(results, indent=1) + "\n"
 
     @property

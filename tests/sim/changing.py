@@ -149,7 +149,12 @@ class MemberChangeDriver:
                 if leaving is None:
                     return None
                 pending.leaving = leaving
-                change_fields = {"member": NodeId(leaving), "spare": NodeId(spare), "vote_key": self.world.keys.public[spare], "tls_key_hash": bytes([spare]) * 32}  # fmt: skip
+                change_fields = {
+                    "member": NodeId(leaving),
+                    "spare": NodeId(spare),
+                    "vote_key": self.world.keys.public[spare],
+                    "tls_key_hash": bytes([spare]) * 32,
+                }
                 return ActivateSpare(**(self._common_fields(bank) | change_fields))  # type: ignore[arg-type]
         pending.done = True  # that bank has no validator left
         return None
@@ -171,10 +176,20 @@ class MemberChangeDriver:
             pending.done = True
             return None
         entries = tuple(
-            MemberEntry(NodeId(node), f"node-{node}", ParticipantId(node % BANKS), self.world.keys.public[node], bytes([node]) * 32)
+            MemberEntry(
+                NodeId(node),
+                f"node-{node}",
+                ParticipantId(node % BANKS),
+                self.world.keys.public[node],
+                bytes([node]) * 32,
+            )
             for node in joining
-        )  # fmt: skip
-        change_fields = {"leaving": tuple(map(NodeId, leaving)), "joining": entries, "spares": tuple(approved) if change.kind == "approve" else ()}  # fmt: skip
+        )
+        change_fields = {
+            "leaving": tuple(map(NodeId, leaving)),
+            "joining": entries,
+            "spares": tuple(approved) if change.kind == "approve" else (),
+        }
         governor = self.world.genesis.governor
         return ChangeMembers(**(self._common_fields(governor) | change_fields))  # type: ignore[arg-type]
 
@@ -255,7 +270,12 @@ class MemberChangeDriver:
 
     def _joining_hosts(self, pending: PendingChange) -> list[Host]:
         members = self.world.epochs.members
-        return [host for node in pending.change.ids if node in members for host in self.world.by_node[node]]  # fmt: skip
+        return [
+            host
+            for node in pending.change.ids
+            if node in members
+            for host in self.world.by_node[node]
+        ]
 
     # -- epoch boundary ----------------------------------------------------------------------------
 
@@ -300,7 +320,13 @@ class MemberChangeDriver:
                 self._count(fault)
                 match fault:
                     case "member down":
-                        staying = [host for host in world.honest_hosts if host.is_up and host != closer and host.node not in (*leaving_nodes, OBSERVER)]  # fmt: skip
+                        staying = [
+                            host
+                            for host in world.honest_hosts
+                            if host.is_up
+                            and host != closer
+                            and host.node not in (*leaving_nodes, OBSERVER)
+                        ]
                         if staying:
                             world.crash(rng.choice(staying), rng.choice((300, 1_000, 3_000)))
                     case "cut":
@@ -323,17 +349,35 @@ class MemberChangeDriver:
                 self.world.wipe(host, self.rng.choice((1, 100, 800)))
 
     def _partition_network(self) -> None:
-        self.world.cut_links(self.nemesis.draw_partition(self.rng), self.rng.random() < 0.5, self.rng.choice((200, 700, 2_500)))  # fmt: skip
+        self.world.cut_links(
+            self.nemesis.draw_partition(self.rng),
+            self.rng.random() < 0.5,
+            self.rng.choice((200, 700, 2_500)),
+        )
 
     def _send_removed_validator_votes(self, vote: Vote) -> None:
         """Make each removed Byzantine validator send the same vote as the current validators."""
         for node in self.removed_byzantine:
             payload = vote_message(
-                self.clients.purse.chain, 0, Epoch(vote.epoch), vote.view, vote.height,
-                Phase(vote.phase), vote.link, vote.parent_link,
-            )  # fmt: skip
+                self.clients.purse.chain,
+                0,
+                Epoch(vote.epoch),
+                vote.view,
+                vote.height,
+                Phase(vote.phase),
+                vote.link,
+                vote.parent_link,
+            )
             signature = self.world.keys.sign(node, payload)
-            stale_vote = Vote(vote.phase, vote.epoch, vote.view, vote.height, vote.link, vote.parent_link, signature)  # fmt: skip
+            stale_vote = Vote(
+                vote.phase,
+                vote.epoch,
+                vote.view,
+                vote.height,
+                vote.link,
+                vote.parent_link,
+                signature,
+            )
             self._count("votes from a removed validator")
             self.world.send_from_removed_node(
                 NodeId(node), pack(Channel.CONSENSUS, PBFT_MESSAGE.encode(stale_vote))

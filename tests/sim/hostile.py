@@ -130,8 +130,14 @@ class ByzantineValidator:
 
     def _sign_proposal(self, view: View, data: BlockData) -> Proposal:
         signed = build_proposal_message(
-            self.chain, 0, self.epoch, view, Height(data.header.height), compute_link(data.header, data.result), Link(data.header.parent_link)
-        )  # fmt: skip
+            self.chain,
+            0,
+            self.epoch,
+            view,
+            Height(data.header.height),
+            compute_link(data.header, data.result),
+            Link(data.header.parent_link),
+        )
         return Proposal(
             self.epoch, view, BLOCK_DATA.encode(data), self.keys.sign(self.node, signed)
         )
@@ -159,8 +165,15 @@ class ByzantineValidator:
         if isinstance(message, Vote) and self.rng.random() < 0.5:
             link = Link(self.rng.choice((b"\x01", b"\x02")) * 32)
             signed = vote_message(
-                self.chain, 0, self.epoch, message.view, message.height, Phase(message.phase), link, message.parent_link
-            )  # fmt: skip
+                self.chain,
+                0,
+                self.epoch,
+                message.view,
+                message.height,
+                Phase(message.phase),
+                link,
+                message.parent_link,
+            )
             return replace(message, link=link, signature=self.keys.sign(self.node, signed))
         return message
 
@@ -197,7 +210,9 @@ class ByzantineValidator:
                 substituted = replace(first, bodies=(self.make_far_future_tx(),))
                 return replace(response, blocks=(substituted, *response.blocks[1:]))
             case _:
-                retimed = replace(first, header=replace(first.header, time_ms=first.header.time_ms + 1))  # fmt: skip
+                retimed = replace(
+                    first, header=replace(first.header, time_ms=first.header.time_ms + 1)
+                )
                 return replace(response, blocks=(retimed, *response.blocks[1:]))
 
     def _falsify_outlines(self, response: Outlines) -> CatchUpMessage:
@@ -252,7 +267,11 @@ class ByzantineValidator:
         match rng.randrange(9):
             case 0:
                 offset = rng.randrange(len(frame))
-                return [frame[:offset] + bytes([frame[offset] ^ (1 << rng.randrange(8))]) + frame[offset + 1 :]]  # fmt: skip
+                return [
+                    frame[:offset]
+                    + bytes([frame[offset] ^ (1 << rng.randrange(8))])
+                    + frame[offset + 1 :]
+                ]
             case 1:
                 return [frame[: rng.randrange(len(frame))]]
             case 2:
@@ -278,20 +297,32 @@ class ByzantineValidator:
             return []
         far_view = View(rng.randrange(2**40))
         near_view = View(rng.randrange(4))
-        votes = tuple([CertVote(NodeId(node), bytes(64)) for node in range(len(self.genesis.members))])  # fmt: skip
-        forged = Certificate(2, self.epoch, near_view, Height(10**6), Link(b"\x05" * 32), Link(bytes(32)), votes)  # fmt: skip
+        votes = tuple(
+            [CertVote(NodeId(node), bytes(64)) for node in range(len(self.genesis.members))]
+        )
+        forged = Certificate(
+            2, self.epoch, near_view, Height(10**6), Link(b"\x05" * 32), Link(bytes(32)), votes
+        )
         change = ViewChange(self.epoch, far_view, NodeId(self.node), forged, bytes(64))
         new_view_digest = build_new_view_message(self.chain, 0, self.epoch, far_view, bytes(32))
         messages: tuple[Message, ...] = (
             Proposal(self.epoch, far_view, rng.randbytes(40), bytes(64)),
             Proposal(self.epoch, near_view, rng.randbytes(40), bytes(64)),
-            Vote(Phase.PREPARE, self.epoch, far_view, Height(rng.randrange(2**40)), Link(bytes(32)), Link(bytes(32)), bytes(64)),
+            Vote(
+                Phase.PREPARE,
+                self.epoch,
+                far_view,
+                Height(rng.randrange(2**40)),
+                Link(bytes(32)),
+                Link(bytes(32)),
+                bytes(64),
+            ),
             Decided(forged),
             change,
             NewView(self.epoch, far_view, (change,), self.keys.sign(self.node, new_view_digest)),
             StatusReport(self.epoch, View(0), False, Height(0)),
             BlockResponse(rng.randbytes(100)),
-        )  # fmt: skip
+        )
         extra = [pack(Channel.CONSENSUS, MESSAGE.encode(rng.choice(messages)))]
         body = self.make_far_future_tx()
         extra.append(pack(Channel.BODIES, BODY_MESSAGE.encode(BodiesResponse((body, body)))))

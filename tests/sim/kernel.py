@@ -78,7 +78,9 @@ MakeReplica = Callable[[Genesis, Store, VoteSigner, GuardRecord, int, VerifyVote
 
 BODIES = bytes([Channel.BODIES])
 
-_ACCUSATIONS = frozenset({"peer-garbage", "equivocation", "double-vote", "bad-bodies", "convicted", "source dropped"})  # fmt: skip
+_ACCUSATIONS = frozenset(
+    {"peer-garbage", "equivocation", "double-vote", "bad-bodies", "convicted", "source dropped"}
+)
 
 
 class Kernel(Timeline):
@@ -172,7 +174,9 @@ class Kernel(Timeline):
     # -- hosts -------------------------------------------------------------------------------------
 
     def start_all(self) -> None:
-        late = {node for change in self.plan.changes if change.newcomer == "late" for node in change.ids}  # fmt: skip
+        late = {
+            node for change in self.plan.changes if change.newcomer == "late" for node in change.ids
+        }
         for host in self.hosts:
             if host.node not in late:
                 self.start(host)
@@ -320,7 +324,10 @@ class Kernel(Timeline):
             facts = " ".join(f"{key}={_abbreviate(value)}" for key, value in line.facts.items())
             self.trace_lines.append(f"{self.now_ms:6} {host.name:12} {line.name} {facts}")
         if host.honest and line.name in _ACCUSATIONS:
-            accused = next((line.facts[name] for name in ("peer", "sender", "source") if name in line.facts), None)  # fmt: skip
+            accused = next(
+                (line.facts[name] for name in ("peer", "sender", "source") if name in line.facts),
+                None,
+            )
             is_honest = accused not in self.plan.hostile and accused != OBSERVER
             require(
                 not is_honest,

@@ -74,7 +74,11 @@ class QueueingWorkload(SettlingWorkload):
             "payment_id": target.id,
             "payment": self.digest(target),
         }
-        return [self.sign(ManageQueue, target.account, action=int(action), priority=priority, **target_fields)]  # fmt: skip
+        return [
+            self.sign(
+                ManageQueue, target.account, action=int(action), priority=priority, **target_fields
+            )
+        ]
 
     def set_calendar(self) -> list[Transaction]:
         """Add a business day of under three seconds, dated after the previous one."""

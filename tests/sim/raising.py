@@ -74,7 +74,13 @@ class ProtocolUpgrade:
     def _submit_upgrade(self) -> None:
         """Sign the upgrade, submit it to a node that supports it, and check again later."""
         world = self.world
-        capable = [host for host in world.honest_hosts if isinstance(host.core, Replica) and host.core.is_voter and host.node not in self.outdated_nodes]  # fmt: skip
+        capable = [
+            host
+            for host in world.honest_hosts
+            if isinstance(host.core, Replica)
+            and host.core.is_voter
+            and host.node not in self.outdated_nodes
+        ]
         if any(map(self._is_upgraded, capable)):
             return
         if self._until_ms < self._now_ms:

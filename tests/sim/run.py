@@ -122,8 +122,16 @@ class Simulation:
         self.read_rng = Random(f"reads/{plan.seed}")
         self.quorum_rng = Random(f"asking/{plan.seed}")
         self.leadership_transfers = 0
-        self.membership_changer = MemberChangeDriver(self.world, self.clients, self.purse, self.nemesis) if plan.changes else None  # fmt: skip
-        self.upgrader = ProtocolUpgrade(self.world, self.clients, self.purse) if plan.seed >= UPGRADES_FROM else None  # fmt: skip
+        self.membership_changer = (
+            MemberChangeDriver(self.world, self.clients, self.purse, self.nemesis)
+            if plan.changes
+            else None
+        )
+        self.upgrader = (
+            ProtocolUpgrade(self.world, self.clients, self.purse)
+            if plan.seed >= UPGRADES_FROM
+            else None
+        )
         if plan.seed >= HOLDS_FROM:
             self.upgrader = ProtocolUpgrade(self.world, self.clients, self.purse, waiting.LEVEL + 1)
             rng = Random(f"waiting/{plan.engine}/{plan.seed}")
@@ -196,7 +204,11 @@ class Simulation:
     def _transfer_leadership(self) -> None:
         """Ask the leader to transfer leadership. This happens only during the fault phase."""
         world = self.world
-        leaders = [host for host in self._running_validators() if isinstance(host.core, Replica) and host.core.leads]  # fmt: skip
+        leaders = [
+            host
+            for host in self._running_validators()
+            if isinstance(host.core, Replica) and host.core.leads
+        ]
         if leaders and not world.healed:
             self.leadership_transfers += 1
             world.schedule_event(self.quorum_rng.choice(leaders), 0, HandOver(None))
@@ -372,7 +384,11 @@ class Simulation:
         world = self.world
         for _ in range(2_000):
             heights = {core.ledger.height for core in self._voting_replicas()}
-            heights |= {host.core.ledger.height for host in world.honest_hosts if isinstance(host.core, ObserverReplica)}  # fmt: skip
+            heights |= {
+                host.core.ledger.height
+                for host in world.honest_hosts
+                if isinstance(host.core, ObserverReplica)
+            }
             if len(heights) == 1:
                 return
             world.run(world.now_ms + 1)
@@ -475,7 +491,9 @@ class Simulation:
         is_polling = isinstance(core, Replica) and not core.is_voter
         return not is_polling or core.ledger.height >= height
 
-    def _fetch_receipt(self, name: str, ledger: Ledger, reader: LedgerReader, height: int, index: int) -> Receipt:  # fmt: skip
+    def _fetch_receipt(
+        self, name: str, ledger: Ledger, reader: LedgerReader, height: int, index: int
+    ) -> Receipt:
         """Return a receipt. If the node no longer stores the transaction, combine the client's copy
         with the node's proofs.
         """

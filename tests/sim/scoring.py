@@ -56,11 +56,15 @@ SERVICE_KEY = role_key("score")
 def initial_scores(genesis: Genesis) -> ScoreChecker:
     """Return the score model for a new network, with its initial service and rule."""
     service = account_id(TransactionSigner(genesis).chain, SERVICE_BANK, 0)
-    return ScoreChecker(service, _random_rule(Random(f"scoring/{genesis.engine}/{genesis.name}")), waiting.REVIEW_MAX_MINOR)  # fmt: skip
+    return ScoreChecker(
+        service,
+        _random_rule(Random(f"scoring/{genesis.engine}/{genesis.name}")),
+        waiting.REVIEW_MAX_MINOR,
+    )
 
 
 def _random_rule(rng: Random) -> ScoreRule:
-    return ScoreRule(HIGH_POINTS, rng.random() < 0.8, rng.random() < 0.5, rng.choice((0, 20, 50)))  # fmt: skip
+    return ScoreRule(HIGH_POINTS, rng.random() < 0.8, rng.random() < 0.5, rng.choice((0, 20, 50)))
 
 
 def build_initial_state(genesis: Genesis) -> BlockResult:
@@ -82,8 +86,8 @@ def build_initial_state(genesis: Genesis) -> BlockResult:
 
 @dataclass(slots=True)
 class ScoringWorkload:
-    """Generates the transactions of `waiting.HeldPaymentWorkload`, attestations for its payments, and changes
-    to the score rule and service.
+    """Generates the transactions of `waiting.HeldPaymentWorkload`, attestations for its payments,
+    and changes to the score rule and service.
     """
 
     world: World

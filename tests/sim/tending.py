@@ -95,7 +95,11 @@ class MaintenanceDriver:
         """Delete the ledger, but not the guard, of a validator that has signed. It must not rejoin
         under its id, because it has forgotten its votes.
         """
-        signers = [host for host in self.world.honest_hosts if isinstance(host.core, Replica) and host.disk.guard.read()]  # fmt: skip
+        signers = [
+            host
+            for host in self.world.honest_hosts
+            if isinstance(host.core, Replica) and host.disk.guard.read()
+        ]
         if signers and not self.world.healed:
             host = self.rng.choice(signers)
             self.world.crash(host, None)
@@ -135,7 +139,11 @@ class MaintenanceDriver:
         """Corrupt the same or different rows on several disks, even while other disks are being
         repaired.
         """
-        healthy = [host for host in self.world.honest_hosts if host.core is not None and host.core.ledger.height and host.name not in self._corrupt]  # fmt: skip
+        healthy = [
+            host
+            for host in self.world.honest_hosts
+            if host.core is not None and host.core.ledger.height and host.name not in self._corrupt
+        ]
         if self.world.healed or not healthy:
             return
         victims = self.rng.sample(healthy, self.rng.randint(1, len(healthy)))
@@ -376,7 +384,11 @@ class MaintenanceDriver:
         check starts where its ledger and archive meet.
         """
         first = first_complete_height(store)
-        require(first == 1 or host.node == OBSERVER, "I3", f"{host.name} has blocks from {first} on, and no others in its archive")  # fmt: skip
+        require(
+            first == 1 or host.node == OBSERVER,
+            "I3",
+            f"{host.name} has blocks from {first} on, and no others in its archive",
+        )
         ledger = Ledger(self.world.genesis, store)
         for height in range(first, ledger.height + 1):
             record = ledger.block(height)

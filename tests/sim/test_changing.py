@@ -165,14 +165,22 @@ def test_checker_detects_invalid_certificates(swapped_run: Simulation) -> None:
     (removed,) = set(world.epochs.get_validator_ids(0)) - set(world.epochs.get_validator_ids(1))
     first, *others = record.certificate.votes
     message = vote_message(
-        swapped_run.purse.chain, 0, Epoch(1), record.certificate.view, Height(height), Phase.COMMIT,
-        record.certificate.link, record.certificate.parent_link,
-    )  # fmt: skip
+        swapped_run.purse.chain,
+        0,
+        Epoch(1),
+        record.certificate.view,
+        Height(height),
+        Phase.COMMIT,
+        record.certificate.link,
+        record.certificate.parent_link,
+    )
     removed_vote = CertVote(NodeId(removed), world.keys.sign(removed, message))
     with_removed_vote = with_fields(record.certificate, votes=(removed_vote, *others))
     with pytest.raises(Violation, match=rf"P27.*\[{removed}\] vote for"):
         world.epochs.check_certificate("node", height, with_certificate(record, with_removed_vote))
-    forged = with_fields(record.certificate, votes=(with_fields(first, signature=bytes(64)), *others))  # fmt: skip
+    forged = with_fields(
+        record.certificate, votes=(with_fields(first, signature=bytes(64)), *others)
+    )
     with pytest.raises(Violation, match=r"I2.*forged vote"):
         world.epochs.check_certificate("node", height, with_certificate(record, forged))
     below_quorum = with_fields(record.certificate, votes=(first,))
@@ -224,7 +232,15 @@ def test_checker_detects_votes_outside_validators_epoch(
 
 
 def make_pbft_vote(epoch: int) -> bytes:
-    message = Vote(Phase.COMMIT, Epoch(epoch), View(0), Height(9), Link(b"\x01" * 32), Link(b"\x02" * 32), bytes(64))  # fmt: skip
+    message = Vote(
+        Phase.COMMIT,
+        Epoch(epoch),
+        View(0),
+        Height(9),
+        Link(b"\x01" * 32),
+        Link(b"\x02" * 32),
+        bytes(64),
+    )
     return pack(Channel.CONSENSUS, PBFT_MESSAGE.encode(message))
 
 

@@ -27,7 +27,9 @@ from tests.sim.run import Simulation
 # -- the published histories -----------------------------------------------------------------------
 
 _JEPSEN = re.compile(r"^INFO\s+jepsen\.util - (\d+)\s+:(\w+)\s+:(\w+)\s+(.*)$")
-_KV = re.compile(r':process (\d+), :type :(\w+), :f :(\w+), :key "([^"]*)", :value (?:"([^"]*)"|nil)')  # fmt: skip
+_KV = re.compile(
+    r':process (\d+), :type :(\w+), :f :(\w+), :key "([^"]*)", :value (?:"([^"]*)"|nil)'
+)
 
 
 def parse_jepsen_log(lines: list[str]) -> list[Operation]:
@@ -42,7 +44,9 @@ def parse_jepsen_log(lines: list[str]) -> list[Operation]:
             continue
         process, kind, operation_name, value = match.groups()
         if kind == "invoke":
-            numbers = [None if token == "nil" else int(token) for token in re.findall(r"nil|\d+", value)]  # fmt: skip
+            numbers = [
+                None if token == "nil" else int(token) for token in re.findall(r"nil|\d+", value)
+            ]
             pending[process] = (
                 line_number,
                 (operation_name, *numbers) if operation_name != "read" else ("read",),
@@ -60,7 +64,9 @@ def parse_jepsen_log(lines: list[str]) -> list[Operation]:
             operations.append(Operation(invoked, line_number, call, REFUSED))
         elif kind == "info" and operation_name != "read":
             operations.append(Operation(invoked, None, call))
-    operations.extend(Operation(invoked, None, call) for invoked, call in pending.values() if call != ("read",))  # fmt: skip
+    operations.extend(
+        Operation(invoked, None, call) for invoked, call in pending.values() if call != ("read",)
+    )
     return operations
 
 
@@ -115,12 +121,16 @@ def test_checker_agrees_with_published_verdicts(shared_vectors: Path) -> None:
 
 def test_stale_read_after_completed_write_is_detected() -> None:
     write = Operation(1, 2, ("write", 7))
-    assert not is_strictly_serialisable([write, Operation(3, 4, ("read",), (None,))], (None,), register_model)  # fmt: skip
+    assert not is_strictly_serialisable(
+        [write, Operation(3, 4, ("read",), (None,))], (None,), register_model
+    )
     assert is_strictly_serialisable(
         [write, Operation(3, 4, ("read",), (7,))], (None,), register_model
     )
     overlapping = replace(write, returned=5)
-    assert is_strictly_serialisable([overlapping, Operation(3, 4, ("read",), (None,))], (None,), register_model)  # fmt: skip
+    assert is_strictly_serialisable(
+        [overlapping, Operation(3, 4, ("read",), (None,))], (None,), register_model
+    )
 
 
 def test_unacknowledged_write_may_apply_but_not_revert() -> None:
@@ -155,7 +165,9 @@ def run_short_simulation(seed: int, engine: Engine) -> Simulation:
     return simulation
 
 
-@pytest.mark.parametrize(("engine", "seed"), [("pbft", 2), ("pbft", 10_004), ("raft", 4), ("raft", 6)])  # fmt: skip
+@pytest.mark.parametrize(
+    ("engine", "seed"), [("pbft", 2), ("pbft", 10_004), ("raft", 4), ("raft", 6)]
+)
 def test_simulated_client_history_is_strictly_serialisable(engine: Engine, seed: int) -> None:
     history = run_short_simulation(seed, engine).world.history
     operations = history.list_operations("USD")

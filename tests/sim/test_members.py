@@ -110,7 +110,12 @@ class SpareSimulation(run.Simulation):
         if self.world.healed or self._highest_epoch() > 0:
             return
         spare, payer = self.plan.members, self.clients.payers[self.replaced % BANKS]
-        spare_fields = {"member": NodeId(self.replaced), "spare": NodeId(spare), "vote_key": self.world.keys.public[spare], "tls_key_hash": bytes([spare]) * 32}  # fmt: skip
+        spare_fields = {
+            "member": NodeId(self.replaced),
+            "spare": NodeId(spare),
+            "vote_key": self.world.keys.public[spare],
+            "tls_key_hash": bytes([spare]) * 32,
+        }
         transaction = ActivateSpare(**(self.clients.common_fields(payer) | spare_fields))  # type: ignore[arg-type]
         self.clients.submit_attempt(Attempt((self.purse.sign(transaction, payer.key),), Wait.FINAL))
         self.world.schedule(300 + self.activation_rng.randrange(700), self._activate_spare)

@@ -41,4 +41,6 @@ def test_overfiller_appears_only_in_new_pbft_seeds() -> None:
     assert all(len(plan.hostile) <= plan.faults_max for plan in new_plans)
     for seed in (*range(1, 200), UPKEEP_FROM, OVERFILLING_FROM - 1):
         assert OVERFILLER not in build_plan(seed).hostile.values()
-    assert not any(build_plan(seed, "raft").hostile for seed in range(OVERFILLING_FROM, OVERFILLING_FROM + 40))  # fmt: skip
+    assert not any(
+        build_plan(seed, "raft").hostile for seed in range(OVERFILLING_FROM, OVERFILLING_FROM + 40)
+    )

@@ -55,9 +55,13 @@ def read_score_ignoring_expiry(working: WorkingSet, payment: bytes) -> int | Non
 @pytest.mark.campaign
 @pytest.mark.parametrize(
     ("module", "name", "planted"),
-    [(fraud_score, "network_score", read_score_ignoring_expiry), (fraud_score, "network_score", lambda *_: None), (holds, "ATTESTS", b"?")],
+    [
+        (fraud_score, "network_score", read_score_ignoring_expiry),
+        (fraud_score, "network_score", lambda *_: None),
+        (holds, "ATTESTS", b"?"),
+    ],
     ids=["counts for ever", "is never read", "is never dropped"],
-)  # fmt: skip
+)
 def test_planted_attestation_bug_is_detected(
     monkeypatch: pytest.MonkeyPatch, module: object, name: str, planted: object
 ) -> None:

@@ -232,7 +232,12 @@ def test_default_seeds_cover_all_faults_and_byzantine_types() -> None:
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
 def test_default_seeds_cover_later_faults_per_engine(engine: Engine) -> None:
-    plans = [build_plan(seed, seed_engine) for seed_engine, first in DEFAULT if seed_engine == engine for seed in range(first, first + CHUNK)]  # fmt: skip
+    plans = [
+        build_plan(seed, seed_engine)
+        for seed_engine, first in DEFAULT
+        if seed_engine == engine
+        for seed in range(first, first + CHUNK)
+    ]
     later_plans = [plan for plan in plans if engine == "raft" or plan.seed >= LATER_FROM]
     assert {fault for plan in later_plans for fault in plan.faults} == {
         *FAULTS,

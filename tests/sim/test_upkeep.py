@@ -43,8 +43,20 @@ def plan_with(engine: Engine, upkeep: MaintenancePlan, **changes: object) -> Pla
     this maintenance.
     """
     plan = replace(build_plan(UPKEEP_FROM, engine), members=4, changes=(), hostile={}, faults=())
-    defaults = {"chaos_ms": 5_000, "weather": IDEAL_CONDITIONS, "submissions_every_ms": 150, "quorum_read_every_ms": 0, "hand_over_every_ms": 0}  # fmt: skip
-    parameters = with_fields(plan.parameters, max_validity_ms=4_000, idle_block_ms=300, block_transactions_max=50, block_work_max=40_000)  # fmt: skip
+    defaults = {
+        "chaos_ms": 5_000,
+        "weather": IDEAL_CONDITIONS,
+        "submissions_every_ms": 150,
+        "quorum_read_every_ms": 0,
+        "hand_over_every_ms": 0,
+    }
+    parameters = with_fields(
+        plan.parameters,
+        max_validity_ms=4_000,
+        idle_block_ms=300,
+        block_transactions_max=50,
+        block_work_max=40_000,
+    )
     return replace(plan, parameters=parameters, upkeep=upkeep, **(defaults | changes))  # type: ignore[arg-type]
 
 
@@ -143,7 +155,7 @@ def test_corrupt_disk_is_repaired_from_peers(engine: Engine) -> None:
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_several_corrupt_disks_are_repaired_at_once(engine: Engine) -> None:  # fmt: skip
+def test_several_corrupt_disks_are_repaired_at_once(engine: Engine) -> None:
     simulation = run_simulation(
         plan_with(
             engine,

@@ -138,7 +138,9 @@ class HeldPaymentWorkload:
         clients, rng = self.clients, self.rng
         digest, payment = rng.choice(list(self.cases.items()))
         payer = clients.find_payer(payment.account)
-        verdict = rng.choice((Ruling.LET_GO, Ruling.LET_GO, Ruling.LET_GO, Ruling.DENY, Ruling.CANCEL))  # fmt: skip
+        verdict = rng.choice(
+            (Ruling.LET_GO, Ruling.LET_GO, Ruling.LET_GO, Ruling.DENY, Ruling.CANCEL)
+        )
         sender = payer
         if verdict != Ruling.CANCEL:
             appointment = self.appointments.get(payer.bank)
@@ -160,4 +162,10 @@ class HeldPaymentWorkload:
         reviewers = tuple(sorted(rng.sample(bank_accounts, min(2, len(bank_accounts)))))
         thresholds = rng.choice(((), (TwoAbove("USD", DUAL_APPROVAL_MINOR),)))
         replaces = setting_digest(self.appointments.get(bank))
-        return self._sign(Appoint, clients.payers[bank], deciders=reviewers, two_above=thresholds, replaces=replaces)  # fmt: skip
+        return self._sign(
+            Appoint,
+            clients.payers[bank],
+            deciders=reviewers,
+            two_above=thresholds,
+            replaces=replaces,
+        )

@@ -55,13 +55,25 @@ them.
 def build_genesis(plan: Plan, keys: VoteKeys) -> Genesis:
     """Return the genesis document of a small network with three banks and tight limits."""
     members = tuple(
-        MemberEntry(NodeId(node), f"node-{node}", ParticipantId(node % BANKS), keys.public[node], bytes([node]) * 32)
+        MemberEntry(
+            NodeId(node),
+            f"node-{node}",
+            ParticipantId(node % BANKS),
+            keys.public[node],
+            bytes([node]) * 32,
+        )
         for node in range(plan.members)
-    )  # fmt: skip
+    )
     banks = tuple(
-        ParticipantEntry(ParticipantId(bank), f"bank-{bank}", (derive_spend_public_key(bank),), 1, bytes([bank]) * 16)
+        ParticipantEntry(
+            ParticipantId(bank),
+            f"bank-{bank}",
+            (derive_spend_public_key(bank),),
+            1,
+            bytes([bank]) * 16,
+        )
         for bank in range(BANKS)
-    )  # fmt: skip
+    )
     codes = sorted(("EUR", "USD", *(SCARCE_ASSETS if plan.seed >= BUSY_FROM else ())))
     assets = tuple(AssetEntry(code, 2, ParticipantId(0), SUPPLY_CAP_MINOR) for code in codes)
     rules = tuple(
@@ -76,7 +88,19 @@ def build_genesis(plan: Plan, keys: VoteKeys) -> Genesis:
         if change.kind == "spare"
     )
     created_ms = EPOCH_MS - 1_000
-    return Genesis(1, f"sim {plan.seed}", 0, plan.engine, created_ms, plan.parameters, members, banks, assets, rules, spares=spares)  # fmt: skip
+    return Genesis(
+        1,
+        f"sim {plan.seed}",
+        0,
+        plan.engine,
+        created_ms,
+        plan.parameters,
+        members,
+        banks,
+        assets,
+        rules,
+        spares=spares,
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,7 +191,10 @@ class Workload:
 
     def submit_batch(self) -> None:
         """Make one submission from one client."""
-        bodies = tuple(self.make_transaction() for _ in range(self.rng.randint(1, self.plan.bodies_per_submission)))  # fmt: skip
+        bodies = tuple(
+            self.make_transaction()
+            for _ in range(self.rng.randint(1, self.plan.bodies_per_submission))
+        )
         wait = self.rng.choice((Wait.RECEIVED, Wait.ACCEPTED, Wait.FINAL, Wait.FINAL))
         self.submit_attempt(Attempt(bodies, wait))
 
@@ -233,7 +260,11 @@ class Workload:
     def make_issue(self) -> bytes:
         central_bank = self.payers[0]
         creditor = self.rng.choice(self.payers)
-        extra_fields = {"creditor": creditor.account, "asset": self.rng.choice(("USD", "USD", "EUR")), "amount_minor": 40_000}  # fmt: skip
+        extra_fields = {
+            "creditor": creditor.account,
+            "asset": self.rng.choice(("USD", "USD", "EUR")),
+            "amount_minor": 40_000,
+        }
         return self.purse.sign(
             Issue(**(self.common_fields(central_bank) | extra_fields)),  # type: ignore[arg-type]
             central_bank.key,
@@ -351,7 +382,11 @@ class Workload:
     def _make_reused_id(self, payer: Payer) -> bytes:
         first = self._sign_transfer(payer)
         self.sent.append(first)
-        conflicting = replace(decode(first), valid_until_ms=self.town.wall_clock_ms() + self.plan.validity_ms[1], witnesses=())  # fmt: skip
+        conflicting = replace(
+            decode(first),
+            valid_until_ms=self.town.wall_clock_ms() + self.plan.validity_ms[1],
+            witnesses=(),
+        )
         return self.purse.sign(conflicting, payer.key)
 
     def _sign_with_foreign_key(self, payer: Payer) -> bytes:

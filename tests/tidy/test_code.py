@@ -207,7 +207,9 @@ def test_node_does_not_import_web3_libraries() -> None:
     assert not loaded & {"eth_account", "web3", "py_ecc", "tallystick.wallet"}
 
 
-@pytest.mark.parametrize("package", sorted(path.parent.name for path in ROOT.glob("scripts/*/__init__.py")))  # fmt: skip
+@pytest.mark.parametrize(
+    "package", sorted(path.parent.name for path in ROOT.glob("scripts/*/__init__.py"))
+)
 def test_scripts_have_no_import_cycles(package: str) -> None:
     """import-linter enforces this for the main package, which does not include the scripts."""
     graph = grimp.build_graph(package, cache_dir=None)

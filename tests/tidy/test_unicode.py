@@ -16,10 +16,28 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 CHECKED_FOLDERS = ("network/wire", "network/proofs", "contracts")
 EXEMPT_FILE = "network/wire/text_checks.py"
 
-UNICODE_METHODS = frozenset({
-    "isprintable", "isalnum", "isalpha", "isdigit", "isdecimal", "isnumeric", "isspace", "isupper", "islower", "istitle",
-    "isidentifier", "lower", "upper", "title", "capitalize", "swapcase", "casefold", "splitlines",
-})  # fmt: skip
+UNICODE_METHODS = frozenset(
+    {
+        "isprintable",
+        "isalnum",
+        "isalpha",
+        "isdigit",
+        "isdecimal",
+        "isnumeric",
+        "isspace",
+        "isupper",
+        "islower",
+        "istitle",
+        "isidentifier",
+        "lower",
+        "upper",
+        "title",
+        "capitalize",
+        "swapcase",
+        "casefold",
+        "splitlines",
+    }
+)
 WHITESPACE_METHODS = frozenset({"strip", "lstrip", "rstrip", "split", "rsplit"})
 """String methods that use the Unicode definition of whitespace when called without arguments."""
 MODULES = frozenset({"unicodedata", "locale", "stringprep"})

@@ -121,7 +121,16 @@ def collect_structs() -> dict[str, type[Struct]]:
     for module in (quorum_certificates, receipts, blocks, genesis, membership, transactions):
         for value in vars(module).values():
             add_struct(value)
-    for type_ in (Absence, AbsenceProof, Neighbour, ProvenRecord, StateProof, state_proof.Step, ClosedWindow, WindowsMark):  # fmt: skip
+    for type_ in (
+        Absence,
+        AbsenceProof,
+        Neighbour,
+        ProvenRecord,
+        StateProof,
+        state_proof.Step,
+        ClosedWindow,
+        WindowsMark,
+    ):
         add_struct(type_)
     for type_ in (LimitSet, LimitRow, BusinessDay):
         add_struct(type_)

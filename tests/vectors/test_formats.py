@@ -430,7 +430,9 @@ def test_merkle_roots_and_paths_follow_specification() -> None:
 
 def test_encrypted_segment_follows_specification() -> None:
     segment = PUBLISHED["segment"]
-    key, plain, file = (bytes.fromhex(segment[name]) for name in ("key_encryption_key", "plain", "sealed"))  # fmt: skip
+    key, plain, file = (
+        bytes.fromhex(segment[name]) for name in ("key_encryption_key", "plain", "sealed")
+    )
     header, wrapped, sealed = file[:29], file[29:69], file[69:]
     assert header[:21] == b"tallystick-segment/1\n"
     label = sha256(b"tallystick key-encryption key").digest()

@@ -142,12 +142,19 @@ def signed_records() -> Iterator[tuple[str, ProvenRecord]]:
 
 def test_verifiers_accept_only_canonical_state_proofs(other: JsVerifier) -> None:
     records = list(signed_records())
-    files, verifier = [record_to_bytes(record) for _, record in records], Verifier(genesis_from_json(GENESIS))  # fmt: skip
+    files, verifier = (
+        [record_to_bytes(record) for _, record in records],
+        Verifier(genesis_from_json(GENESIS)),
+    )
     python_results = [python_short_result(file, verifier, is_absence=False) for file in files]
     assert [
         to_short_result(js_result) for js_result in other.verify_files(GENESIS, files)
     ] == python_results
-    accepted = [(name, record.value) for (name, record), result in zip(records, python_results, strict=True) if result[0] is True]  # fmt: skip
+    accepted = [
+        (name, record.value)
+        for (name, record), result in zip(records, python_results, strict=True)
+        if result[0] is True
+    ]
     assert accepted == [("two", VALUE), ("deep", VALUE), ("nothing", None)]
 
 
@@ -169,7 +176,11 @@ def test_verifiers_agree_on_every_changed_byte(other: JsVerifier, name: str) -> 
     ):
         mutated = file[:offset] + bytes([byte]) + file[offset + 1 :]
         python_result = python_short_result(mutated, verifier, is_absence)
-        only_whitespace = not is_absence and python_result[0] is True and msgspec.json.format(mutated, indent=2) + b"\n" == file  # fmt: skip
+        only_whitespace = (
+            not is_absence
+            and python_result[0] is True
+            and msgspec.json.format(mutated, indent=2) + b"\n" == file
+        )
         if python_result != js_result or (python_result[0] is True and not only_whitespace):
             mismatches.append((offset, byte, python_result, js_result))
     assert mismatches == []

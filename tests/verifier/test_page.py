@@ -219,7 +219,9 @@ def test_finding_is_shown_with_exact_amounts(offline_tab: tuple[Page, PageRecord
     drop_file(tab, "receipt", case_file_bytes(case))
     assert read_verdict(tab).startswith("VERIFIED")
     (finding,), asset = receipt["outcome"]["findings"], receipt["transaction"]["asset"]
-    observed, limit = (format_amount(int(finding[name]), 2) for name in ("observed_minor", "threshold_minor"))  # fmt: skip
+    observed, limit = (
+        format_amount(int(finding[name]), 2) for name in ("observed_minor", "threshold_minor")
+    )
     facts = tab.locator("#facts").inner_text()
     assert f"rule {finding['rule']}\n" in facts
     assert f"{finding['outcome']}: saw {observed} {asset} of {limit} {asset}" in facts

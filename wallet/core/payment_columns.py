@@ -252,10 +252,15 @@ def find_hidden_cell_errors(header: Header, rows: Sequence[Row]) -> list[Fault]:
         errors.append(Fault(ranges[0][0], "", 0, message))
     hidden_columns = rows[0].hidden_cells if rows else frozenset()
     errors += [
-        Fault(header.line, name, index + 1, f"the column {name!r} is hidden but would be used: unhide or delete it")
+        Fault(
+            header.line,
+            name,
+            index + 1,
+            f"the column {name!r} is hidden but would be used: unhide or delete it",
+        )
         for name, index in header.positions.items()
         if index in hidden_columns
-    ]  # fmt: skip
+    ]
     return errors
 
 

@@ -26,9 +26,19 @@ _DATE: Final = re.compile(rf"({_PART.pattern})([-/.:]({_PART.pattern})){{1,3}}")
 _YEAR: Final = re.compile(r"[0-9]{4}")
 
 _MONTHS: Final = (
-    "jan ene gen", "feb fev", "mar mrt mrz", "apr abr avr", "may mai mag mei maj", "jun giu", "jul lug", "aug ago aou", "sep set",
-    "oct okt out ott", "nov", "dec dez dic",
-)  # fmt: skip
+    "jan ene gen",
+    "feb fev",
+    "mar mrt mrz",
+    "apr abr avr",
+    "may mai mag mei maj",
+    "jun giu",
+    "jul lug",
+    "aug ago aou",
+    "sep set",
+    "oct okt out ott",
+    "nov",
+    "dec dez dic",
+)
 """Prefixes of each month's name in English, Dutch, French, German, Italian, Portuguese, Spanish and
 Swedish.
 """

@@ -23,10 +23,27 @@ shown in scientific notation.
 """
 
 BUILT_IN_FORMATS: Final = {
-    0: GENERAL, 1: "0", 2: "0.00", 3: "#,##0", 4: "#,##0.00", 9: "0%", 10: "0.00%", 11: "0.00E+00", 12: "# ?/?", 13: "# ??/??",
-    37: "#,##0;(#,##0)", 38: "#,##0;(#,##0)", 39: "#,##0.00;(#,##0.00)", 40: "#,##0.00;(#,##0.00)",
-    41: "#,##0", 42: "#,##0", 43: "#,##0.00", 44: "#,##0.00", 48: "##0.0E+0", 49: "@",
-}  # fmt: skip
+    0: GENERAL,
+    1: "0",
+    2: "0.00",
+    3: "#,##0",
+    4: "#,##0.00",
+    9: "0%",
+    10: "0.00%",
+    11: "0.00E+00",
+    12: "# ?/?",
+    13: "# ??/??",
+    37: "#,##0;(#,##0)",
+    38: "#,##0;(#,##0)",
+    39: "#,##0.00;(#,##0.00)",
+    40: "#,##0.00;(#,##0.00)",
+    41: "#,##0",
+    42: "#,##0",
+    43: "#,##0.00",
+    44: "#,##0.00",
+    48: "##0.0E+0",
+    49: "@",
+}
 """Built-in format codes by id (section 18.8.30).
 
 Formats 5 to 8, 42 and 44 show the currency of the viewer's locale, so their symbol is omitted here.
@@ -150,8 +167,14 @@ def _matches_condition(value: Decimal, condition: tuple[str, Decimal] | None) ->
     if condition is None:
         return True
     comparison, limit = condition
-    return {"<": value < limit, "<=": value <= limit, ">": value > limit, ">=": value >= limit,
-            "=": value == limit, "<>": value != limit}[comparison]  # fmt: skip
+    return {
+        "<": value < limit,
+        "<=": value <= limit,
+        ">": value > limit,
+        ">=": value >= limit,
+        "=": value == limit,
+        "<>": value != limit,
+    }[comparison]
 
 
 @lru_cache(maxsize=1_024)

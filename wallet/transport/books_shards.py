@@ -75,10 +75,19 @@ class ShardedEndpoints(Endpoints):
             *others, last = candidates
             for candidate in others:
                 try:
-                    return await send(candidate, method, path, body=body, content_type=content_type, timeout_s=timeout_s)  # fmt: skip
+                    return await send(
+                        candidate,
+                        method,
+                        path,
+                        body=body,
+                        content_type=content_type,
+                        timeout_s=timeout_s,
+                    )
                 except Silent as error:
                     self.silent(candidate, error)
-            return await send(last, method, path, body=body, content_type=content_type, timeout_s=timeout_s)  # fmt: skip
+            return await send(
+                last, method, path, body=body, content_type=content_type, timeout_s=timeout_s
+            )
 
         await self._select_shard_by_token()
         response = await send_with_failover(

@@ -381,9 +381,15 @@ def _exit_on_errors(job: FileJob, payments: PaymentFile, json: bool) -> None:
     advice = f"Correct the lines{skip_hint}." if errors[0].line else ""
     if json:
         error_rows = [
-            {"line": line_error.line, "column": line_error.column or None, "position": line_error.position or None, "sentence": line_error.sentence} | ({"cell": line_error.cell} if line_error.cell else {})
+            {
+                "line": line_error.line,
+                "column": line_error.column or None,
+                "position": line_error.position or None,
+                "sentence": line_error.sentence,
+            }
+            | ({"cell": line_error.cell} if line_error.cell else {})
             for line_error in errors
-        ]  # fmt: skip
+        ]
         error = {
             "code": "BAD_FILE",
             "sentence": f"{job.file}: {len(errors)} error{'s' * (len(errors) != 1)}; nothing was sent",

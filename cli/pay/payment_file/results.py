@@ -55,12 +55,31 @@ SHOWN_MAX: Final = 50
 """Maximum number of lines printed to a terminal. --json lists all of them."""
 
 COLUMNS: Final = (
-    "line", "id", "account", "outcome", "reason", "height", "detail", "payer", "payee", "amount", "asset",
-)  # fmt: skip
+    "line",
+    "id",
+    "account",
+    "outcome",
+    "reason",
+    "height",
+    "detail",
+    "payer",
+    "payee",
+    "amount",
+    "asset",
+)
 
 COLUMN_WIDTHS: Final = {
-    "line": 6, "id": 24, "amount": 16, "asset": 6, "outcome": 10, "reason": 22, "detail": 60, "height": 9, "payee": 42, "account": 42,
-}  # fmt: skip
+    "line": 6,
+    "id": 24,
+    "amount": 16,
+    "asset": 6,
+    "outcome": 10,
+    "reason": 22,
+    "detail": 60,
+    "height": 9,
+    "payee": 42,
+    "account": 42,
+}
 """Columns of an .xlsx results file, with their widths in characters."""
 
 _SIGNED_NUMBER: Final = re.compile(r"[+-][0-9]+(\.[0-9]+)?")

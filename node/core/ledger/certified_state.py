@@ -42,7 +42,19 @@ _encode = msgspec.msgpack.Encoder().encode
 class CertifiedState:
     """The certified state of one ledger. Only `apply` modifies it."""
 
-    __slots__ = ("_rejected_deadlines", "_rows", "account", "accounts", "find_used_ids", "ids", "map", "netting_totals", "record", "records", "windows")  # fmt: skip
+    __slots__ = (
+        "_rejected_deadlines",
+        "_rows",
+        "account",
+        "accounts",
+        "find_used_ids",
+        "ids",
+        "map",
+        "netting_totals",
+        "record",
+        "records",
+        "windows",
+    )
 
     def __init__(self, rows: WriteBuffer, highest: Callable[[], int], reserved_ms: int) -> None:
         """Create an empty ledger state on top of the database.

@@ -20,7 +20,17 @@ from tallystick.node.core.ledger.write_buffer import WriteBuffer
 class FinalBlocks:
     """The chain of blocks up to the last final one."""
 
-    __slots__ = ("_rows", "certificate", "complete_from_height", "header", "height", "history", "horizon", "link", "time_ms")  # fmt: skip
+    __slots__ = (
+        "_rows",
+        "certificate",
+        "complete_from_height",
+        "header",
+        "height",
+        "history",
+        "horizon",
+        "link",
+        "time_ms",
+    )
 
     def __init__(self, rows: WriteBuffer, created_ms: int) -> None:
         """Create an empty chain. `created_ms` is the timestamp in the genesis document."""

@@ -53,7 +53,16 @@ _WITH_LIMIT_ROWS: Final = CONTROLS, NETWORK_LIMITS, BANK_LIMITS
 class Records:
     """Cached read access to the certified state records of one ledger."""
 
-    __slots__ = ("_filter", "_get_row", "_lookups", "_map", "_recent", "_recent_bytes", "cached", "may_need_assessments")  # fmt: skip
+    __slots__ = (
+        "_filter",
+        "_get_row",
+        "_lookups",
+        "_map",
+        "_recent",
+        "_recent_bytes",
+        "cached",
+        "may_need_assessments",
+    )
 
     def __init__(self, get_row: Callable[[bytes], bytes | None], state_map: StateMap) -> None:
         """Create an empty cache. `get_row` reads a certified database row, durable or not."""

@@ -20,7 +20,15 @@ class UsedIds:
     Each key is the account followed by the transaction's id, 52 bytes in total.
     """
 
-    __slots__ = ("_absent", "_find_missing", "_get_highest_height", "_get_row", "_reserved_ms", "_reused_up_to", "started_ms")  # fmt: skip
+    __slots__ = (
+        "_absent",
+        "_find_missing",
+        "_get_highest_height",
+        "_get_row",
+        "_reserved_ms",
+        "_reused_up_to",
+        "started_ms",
+    )
 
     def __init__(
         self,

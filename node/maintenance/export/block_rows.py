@@ -156,19 +156,41 @@ class _BlockRowBuilder:
             )
             payments += [
                 (
-                    height, index, leg.number, step, self._time_ms, self._business_date(leg.asset),
-                    digest, _KINDS[outcome.kind], *describe_party(leg.payer if has_payer else None),
-                    *describe_party(leg.payee), leg.asset, leg.signed_minor, leg.moved_minor, *result,
+                    height,
+                    index,
+                    leg.number,
+                    step,
+                    self._time_ms,
+                    self._business_date(leg.asset),
+                    digest,
+                    _KINDS[outcome.kind],
+                    *describe_party(leg.payer if has_payer else None),
+                    *describe_party(leg.payee),
+                    leg.asset,
+                    leg.signed_minor,
+                    leg.moved_minor,
+                    *result,
                 )
                 for leg in event.legs
-            ]  # fmt: skip
+            ]
             for posting_index, posting in enumerate(derive_postings(transaction, outcome)):
                 if posting.in_minor or posting.out_minor or posting.reserved_minor:
-                    entries.append((
-                        height, index, posting_index, step, self._time_ms, self._business_date(posting.asset),
-                        digest, *describe_party(posting.account), posting.asset,
-                        posting.in_minor, posting.out_minor, posting.reserved_minor,
-                    ))  # fmt: skip
+                    entries.append(
+                        (
+                            height,
+                            index,
+                            posting_index,
+                            step,
+                            self._time_ms,
+                            self._business_date(posting.asset),
+                            digest,
+                            *describe_party(posting.account),
+                            posting.asset,
+                            posting.in_minor,
+                            posting.out_minor,
+                            posting.reserved_minor,
+                        )
+                    )
         return payments, entries
 
     def build_payer_finding_rows(self) -> Iterator[Row]:

@@ -60,7 +60,10 @@ class HttpStatusSource:
         if self._endpoints is None or token != self._token:
             await self.close()
             entries = select_nodes(self._network, ())
-            self._token, self._endpoints = token, Endpoints(entries, Credentials(token=token), _TIMEOUTS)  # fmt: skip
+            self._token, self._endpoints = (
+                token,
+                Endpoints(entries, Credentials(token=token), _TIMEOUTS),
+            )
         genesis = self._network.genesis
         return await Reader(self._endpoints, Checker(genesis), Terms.of(genesis)).status()
 

@@ -40,7 +40,17 @@ erase what they have learned, and uses little CPU.
 """
 SEED: Final = 20_111
 FEATURE_VERSION: Final = 1
-_SETTINGS: Final = (FEATURE_VERSION, INPUT_FEATURES, TREES, HEIGHT, WINDOW, SCALE_FIRST, SCALE_MAX, LEARNED_PER_S, SEED)  # fmt: skip
+_SETTINGS: Final = (
+    FEATURE_VERSION,
+    INPUT_FEATURES,
+    TREES,
+    HEIGHT,
+    WINDOW,
+    SCALE_FIRST,
+    SCALE_MAX,
+    LEARNED_PER_S,
+    SEED,
+)
 DIGEST: Final = sha256(msgspec.msgpack.encode(("half-space trees", *_SETTINGS))).digest()
 
 _RAW_SCALE: Final = 1_000_000
@@ -115,9 +125,15 @@ class OnlineTrees:
         """Serialize what the model has learned, so that it can be loaded after a restart."""
         masses = [(node.l_mass, node.r_mass) for node in self._iter_nodes()]
         state = _SavedState(
-            DIGEST, self._trees.counter, self._trees._first_window, masses, self._calibration_scores, self._scale,
-            self._current_second, self._learned_this_second,
-        )  # fmt: skip
+            DIGEST,
+            self._trees.counter,
+            self._trees._first_window,
+            masses,
+            self._calibration_scores,
+            self._scale,
+            self._current_second,
+            self._learned_this_second,
+        )
         return msgspec.msgpack.encode(state)
 
     @classmethod

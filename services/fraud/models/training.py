@@ -50,11 +50,22 @@ training patterns and miss all others.
 ROUNDS: Final = 300
 
 _MONOTONE_INCREASING: Final = frozenset(
-    ("amount_of_usual", "amount_of_greatest", "amount_of_threshold", "near_threshold_day",
-     "near_threshold_week", "payee_near_threshold_week", "pair_week_of_threshold",
-     "pair_month_of_threshold", "pair_share_month", "just_below_day", "new_payees_hour",
-     "dormant_days", "payee_dormant_days")
-)  # fmt: skip
+    (
+        "amount_of_usual",
+        "amount_of_greatest",
+        "amount_of_threshold",
+        "near_threshold_day",
+        "near_threshold_week",
+        "payee_near_threshold_week",
+        "pair_week_of_threshold",
+        "pair_month_of_threshold",
+        "pair_share_month",
+        "just_below_day",
+        "new_payees_hour",
+        "dormant_days",
+        "payee_dormant_days",
+    )
+)
 _MONOTONE_DECREASING: Final = frozenset(("pair_age_hours", "pair_returned_month"))
 SETTINGS_BY_VERSION: Final = {
     1: SETTINGS,

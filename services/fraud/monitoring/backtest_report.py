@@ -13,9 +13,17 @@ from tallystick.services.fraud.monitoring.rules import Rule
 from tallystick.wallet.tabular.spreadsheet_writer import escape_formulas
 
 _CSV_HEADER: Final = (
-    "payment", "time", "payer", "payee", "amount", "asset", "label", "draft_rules", "active_rules",
+    "payment",
+    "time",
+    "payer",
+    "payee",
+    "amount",
+    "asset",
+    "label",
+    "draft_rules",
+    "active_rules",
     "reasons",
-)  # fmt: skip
+)
 
 
 class FindingsCsv:

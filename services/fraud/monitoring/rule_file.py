@@ -42,9 +42,18 @@ CONDITIONS_MAX: Final = 16
 DESCRIPTION_MAX: Final = 500
 
 _FIELDS: Final = (
-    "name", "description", "enabled", "direction", "customer", "counterparty", "asset", "tier",
-    "exempt", "when", "action",
-)  # fmt: skip
+    "name",
+    "description",
+    "enabled",
+    "direction",
+    "customer",
+    "counterparty",
+    "asset",
+    "tier",
+    "exempt",
+    "when",
+    "action",
+)
 _KINDS: Final = {each.name.lower(): each for each in CustomerKind}
 _NAME: Final = re.compile(r"\w[\w .-]{0,63}")
 _ASSET: Final = re.compile(r"[A-Z0-9]{1,12}")

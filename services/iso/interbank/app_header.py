@@ -27,5 +27,13 @@ def header_from_wire(head: WireHeader | None, definition: str) -> Header | None:
         return None
     sender = Agent(*head.sender) if any(head.sender) else None
     return Header(
-        sender, None, head.message_id, definition, head.service, head.created, None, False, head.version
-    )  # fmt: skip
+        sender,
+        None,
+        head.message_id,
+        definition,
+        head.service,
+        head.created,
+        None,
+        False,
+        head.version,
+    )

@@ -269,9 +269,17 @@ def _read_settled_payments(snapshot: ReadSnapshot) -> tuple[list[SettledInboundP
         .limit(DELIVERY_BATCH_MAX)
     )
     settled = [
-        SettledInboundPayment(decode_row(row), decode_position(row.position), row.payer, row.payee, row.code, row.amount_minor, row.id)
+        SettledInboundPayment(
+            decode_row(row),
+            decode_position(row.position),
+            row.payer,
+            row.payee,
+            row.code,
+            row.amount_minor,
+            row.id,
+        )
         for row in rows
-    ]  # fmt: skip
+    ]
     return settled, snapshot.as_of.time_ms
 
 

@@ -147,10 +147,16 @@ class InterbankSender:
             notice.notice: _TOO_LARGE for notice in notices if _is_too_large(notice.message)
         }
         wire_notices = [
-            Notice(notice.notice, notice.about, notice.message.name, notice.message.canonical, header_to_wire(notice.message.header))  # type: ignore[arg-type]
+            Notice(
+                notice.notice,
+                notice.about,
+                notice.message.name,
+                notice.message.canonical,
+                header_to_wire(notice.message.header),
+            )  # type: ignore[arg-type]
             for notice in notices
             if notice.notice not in oversized
-        ]  # fmt: skip
+        ]
         contents = {notice.notice: _require_content(notice.message) for notice in notices}
         results: dict[bytes, bytes | DeliveryFailure] = {**oversized}
         for batch in _split_into_batches(wire_notices):

@@ -33,7 +33,9 @@ PASSED: Final = Table(
 for _name in SearchTokens._fields:
     Index(f"passed_messages_{_name}", PASSED.c[_name])
 _OPEN: Final = PASSED.c.until_ms.is_not(None)
-Index("passed_messages_open", PASSED.c.key, PASSED.c.root, sqlite_where=_OPEN, postgresql_where=_OPEN)  # fmt: skip
+Index(
+    "passed_messages_open", PASSED.c.key, PASSED.c.root, sqlite_where=_OPEN, postgresql_where=_OPEN
+)
 Index("passed_messages_until", PASSED.c.until_ms, sqlite_where=_OPEN, postgresql_where=_OPEN)
 
 CHECKED_POSITION: Final = Table(

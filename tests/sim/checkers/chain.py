@@ -129,10 +129,18 @@ class BalanceModel:
             is_expired = payment.settle_by_ms < time_ms
             self.pending_ids[payment.account + payment.id] = time_ms + self.reserved_ms
         else:
-            require(self.places[outcome.digest][0] < outcome.height, "I8", f"it ended in its own block, at {position}")  # fmt: skip
+            require(
+                self.places[outcome.digest][0] < outcome.height,
+                "I8",
+                f"it ended in its own block, at {position}",
+            )
             is_expired = payment.valid_until_ms < time_ms
         day_closed = outcome.cause == Cause.DAY_CLOSED
-        require(day_closed or is_expired == (outcome.cause == Cause.LAPSED), "I8", f"it ended too late or too soon, at {position}")  # fmt: skip
+        require(
+            day_closed or is_expired == (outcome.cause == Cause.LAPSED),
+            "I8",
+            f"it ended too late or too soon, at {position}",
+        )
         self.ended[outcome.digest] = position
         if outcome.digest in self.queued and isinstance(payment, Instruction):
             self._settle_queued(payment, outcome, time_ms)
@@ -271,7 +279,11 @@ class Chain:
         height, store = ledger.height, ledger.store
         if not height:
             return  # a node repaired without a disk starts from genesis
-        require(ledger.state.root == self.roots[height], "I6", f"{node_name} was given another state at {height}")  # fmt: skip
+        require(
+            ledger.state.root == self.roots[height],
+            "I6",
+            f"{node_name} was given another state at {height}",
+        )
         for block_height in range(ledger.first, height + 1):
             link = store.get(schema.height_key(schema.LINK, block_height))
             require(
@@ -298,7 +310,11 @@ class Chain:
             )
         for body, until_ms in self.model.refused.items():
             should_remember = self.model.bodies[body][0] <= height and until_ms >= ledger.time_ms
-            require(ledger.state.was_rejected_without_id(body) == should_remember, "I8", f"{node_name} forgot what it may not order again, or invented it")  # fmt: skip
+            require(
+                ledger.state.was_rejected_without_id(body) == should_remember,
+                "I8",
+                f"{node_name} forgot what it may not order again, or invented it",
+            )
 
     def _count_with_queues(self, event: str, ledger: Ledger) -> None:
         if self.queues is not None and ledger.state.record(QUEUED_ASSETS_KEY) is not None:
@@ -351,7 +367,11 @@ class Chain:
         with one transaction always fits.
         """
         count, limits = len(transactions), self.parameters
-        require(count <= limits.block_transactions_max, "I15", f"block {height} has {count} transactions")  # fmt: skip
+        require(
+            count <= limits.block_transactions_max,
+            "I15",
+            f"block {height} has {count} transactions",
+        )
         cost = sum(10 * len(transaction.witnesses) + 4 for transaction in transactions)
         require(
             count == 1 or cost <= limits.block_work_max, "I15", f"block {height} costs {cost} units"
@@ -384,7 +404,11 @@ class Chain:
         if self.scores is not None:
             self.scores.check_block(record, executed)
         if self.controls is not None:
-            require(len(ended) <= self.parameters.block_transactions_max, "I15", f"block {height} ends {len(ended)} payments")  # fmt: skip
+            require(
+                len(ended) <= self.parameters.block_transactions_max,
+                "I15",
+                f"block {height} ends {len(ended)} payments",
+            )
             self.controls.check_block(executed + ended)
         if self.queues is not None:
             self.queues.check_block(record.header.time_ms, executed + ended, self.model.balances)
@@ -440,7 +464,11 @@ class Chain:
                 if is_counted and payment.account in customer.members:
                     for movement in list_movements(payment):
                         funds[movement.asset] += movement.amount_minor
-            require(dict(customer.holdings) == +funds, "I7", f"{node_name} has a wrong total for a customer")  # fmt: skip
+            require(
+                dict(customer.holdings) == +funds,
+                "I7",
+                f"{node_name} has a wrong total for a customer",
+            )
 
 
 def _read_link_from_child(ledger: Ledger, height: int) -> bytes:

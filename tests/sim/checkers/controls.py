@@ -116,7 +116,11 @@ class ControlsChecker:
                 "I10",
                 "a frozen account paid",
             )
-            require(not self.is_restricted(movement.creditor, STOPS_CREDITS), "I10", "a closed account was paid")  # fmt: skip
+            require(
+                not self.is_restricted(movement.creditor, STOPS_CREDITS),
+                "I10",
+                "a closed account was paid",
+            )
 
     def _release_totals(self, transaction: Transaction, outcome: Outcome) -> bool:
         """Subtract what an ended payment did not move. Return whether it was counted."""

@@ -80,7 +80,11 @@ class EpochChecker:
         """Return the epoch's validator ids in ascending order. Raise `Violation` if the epoch has
         not begun.
         """
-        require(epoch <= self.epoch, "P27", f"somebody speaks in epoch {epoch}, and {self.epoch} is the last")  # fmt: skip
+        require(
+            epoch <= self.epoch,
+            "P27",
+            f"somebody speaks in epoch {epoch}, and {self.epoch} is the last",
+        )
         return tuple(sorted(self.validator_sets[epoch]))
 
     def quorum_size(self, epoch: int) -> int:
@@ -112,20 +116,34 @@ class EpochChecker:
         )
         signers = {vote.signer for vote in certificate.votes}
         unknown_signers = sorted(signers - self.members.keys())
-        require(not unknown_signers, "P27", f"{name}: {unknown_signers} vote for {height} in epoch {epoch}, which does not name them")  # fmt: skip
+        require(
+            not unknown_signers,
+            "P27",
+            f"{name}: {unknown_signers} vote for {height} in epoch {epoch}, which does not name them",
+        )
         require(len(signers) >= self.quorum_size(epoch), "I2", f"{name} has no quorum for {height}")
         if certificate.height == height:
             self._verify_votes(name, certificate)
 
     def _verify_votes(self, name: str, certificate: Certificate) -> None:
         message = vote_message(
-            self._chain, self._lane, certificate.epoch, certificate.view, certificate.height,
-            Phase.COMMIT, certificate.link, certificate.parent_link,
-        )  # fmt: skip
+            self._chain,
+            self._lane,
+            certificate.epoch,
+            certificate.view,
+            certificate.height,
+            Phase.COMMIT,
+            certificate.link,
+            certificate.parent_link,
+        )
         for vote in certificate.votes:
             key = self.members[vote.signer].vote_key
             is_valid = self._keys.verify(key, message, vote.signature)
-            require(is_valid, "I2", f"{name} counts a forged vote of {vote.signer} for {certificate.height}")  # fmt: skip
+            require(
+                is_valid,
+                "I2",
+                f"{name} counts a forged vote of {vote.signer} for {certificate.height}",
+            )
 
     def apply_block(
         self, height: int, record: BlockRecord, outcomes: list[tuple[Transaction, Outcome]]
@@ -139,7 +157,11 @@ class EpochChecker:
                 if status == Status.SETTLED:
                     settled.append(transaction)
         closes_epoch = record.result.next_epoch != NO_CHANGE
-        require(closes_epoch == bool(settled), "I2", f"block {height} closes its epoch: {closes_epoch}, for {len(settled)} changes")  # fmt: skip
+        require(
+            closes_epoch == bool(settled),
+            "I2",
+            f"block {height} closes its epoch: {closes_epoch}, for {len(settled)} changes",
+        )
         if not settled:
             return
         require(len(settled) == 1, "I2", f"{len(settled)} changes settle in block {height}")
@@ -147,13 +169,23 @@ class EpochChecker:
         self.closing_heights.append(height)
         entries = tuple(self.members[node] for node in sorted(self.members))
         expected_digest = members_digest(EpochMembers(Epoch(self.epoch), entries))
-        require(record.result.next_epoch == expected_digest, "I2", f"block {height} names another set than {sorted(self.members)}")  # fmt: skip
+        require(
+            record.result.next_epoch == expected_digest,
+            "I2",
+            f"block {height} names another set than {sorted(self.members)}",
+        )
 
     def _apply_change(self, change: ActivateSpare | ChangeMembers) -> None:
         entries = dict(self.members)
         if isinstance(change, ActivateSpare):
             replaced = entries.pop(change.member)
-            entries[change.spare] = MemberEntry(change.spare, replaced.name, replaced.participant, change.vote_key, change.tls_key_hash)  # fmt: skip
+            entries[change.spare] = MemberEntry(
+                change.spare,
+                replaced.name,
+                replaced.participant,
+                change.vote_key,
+                change.tls_key_hash,
+            )
             del self.spares[change.spare]
         else:
             for node in change.leaving:
@@ -181,7 +213,14 @@ class PerEpochChecker(Generic[T]):
             self.checkers[epoch] = self.create_checker(epoch)
         return self.checkers[epoch]
 
-    def check_sent_frame(self, signer: int, to: int | None, frame: bytes, durable: bytes | None, final: dict[int, bytes]) -> None:  # fmt: skip
+    def check_sent_frame(
+        self,
+        signer: int,
+        to: int | None,
+        frame: bytes,
+        durable: bytes | None,
+        final: dict[int, bytes],
+    ) -> None:
         if frame[0] != Channel.CONSENSUS:
             return
         epoch, is_validator_message, is_binding = self._classify_message(signer, frame[1:])

@@ -108,7 +108,11 @@ class HistoryChecker:
         when the read was requested.
         """
         self.confirmed += 1
-        require(height >= min_height, "I9", f"{host} serves a confirmed read at {height}, after clients knew of {min_height}")  # fmt: skip
+        require(
+            height >= min_height,
+            "I9",
+            f"{host} serves a confirmed read at {height}, after clients knew of {min_height}",
+        )
 
     # -- final checks ------------------------------------------------------------------------------
 

@@ -227,7 +227,11 @@ class QueueChecker:
         asset = entry.leg.asset
         close_ms = self._last_close_ms(asset)
         is_left_over = entry.from_ms < close_ms
-        require(is_left_over or outcome.cause != Cause.DAY_CLOSED, "I10", "a close rejected a payment of a later day")  # fmt: skip
+        require(
+            is_left_over or outcome.cause != Cause.DAY_CLOSED,
+            "I10",
+            "a close rejected a payment of a later day",
+        )
         is_spared = self._is_spared(entry)
         require(
             not is_spared or outcome.cause != Cause.DAY_CLOSED,
@@ -342,14 +346,21 @@ class QueueChecker:
     def _extend_day(self, transaction: ExtendDay) -> None:
         days = list(self.days[transaction.asset])
         index = max(index for index, day in enumerate(days) if day.date == transaction.date)
-        require(self._time_ms < days[index].close_ms <= transaction.close_ms, "I10", "a closed day was extended, or an open one shortened")  # fmt: skip
+        require(
+            self._time_ms < days[index].close_ms <= transaction.close_ms,
+            "I10",
+            "a closed day was extended, or an open one shortened",
+        )
         instants = (
             transaction.customer_cutoff_ms,
             transaction.interbank_cutoff_ms,
             transaction.close_ms,
         )
         days[index] = BusinessDay(transaction.date, days[index].open_ms, *instants)
-        days[index + 1 :] = [replace(day, open_ms=max(day.open_ms, transaction.close_ms)) for day in days[index + 1 :]]  # fmt: skip
+        days[index + 1 :] = [
+            replace(day, open_ms=max(day.open_ms, transaction.close_ms))
+            for day in days[index + 1 :]
+        ]
         self._set_days(transaction.asset, days)
 
     def _is_late(self, transaction: Instruction) -> bool:

@@ -77,7 +77,11 @@ class ScoreChecker:
     def _check_attestation(self, statement: Attest, outcome: Outcome) -> None:
         is_approved = statement.account == self.service and statement.subject == Subject.SCORE
         expected_reason = 0 if is_approved else RejectReason.NOT_APPROVED.number
-        require(outcome.reason == expected_reason, "I10", f"a statement has reason {outcome.reason}, not {expected_reason}")  # fmt: skip
+        require(
+            outcome.reason == expected_reason,
+            "I10",
+            f"a statement has reason {outcome.reason}, not {expected_reason}",
+        )
         self.case_counts["said" if is_approved else "not approved"] += 1
         if is_approved:
             self.said[statement.account, statement.id] = statement
@@ -104,7 +108,11 @@ class ScoreChecker:
             rule.none_waits if score is None else rule.high_waits and score >= rule.high_points
         )
         should_hold = score_requires_review and payment.amount_minor <= self.review_limit_minor
-        require(not (should_hold and outcome.status == Status.SETTLED), "I10", f"{position} passed against its score")  # fmt: skip
+        require(
+            not (should_hold and outcome.status == Status.SETTLED),
+            "I10",
+            f"{position} passed against its score",
+        )
         encoded_findings = get_findings(record, outcome.index)
         if not encoded_findings:
             return  # the block was first seen as an outline

@@ -87,11 +87,19 @@ class RollbackChecker:
         restore = self.restores.get(host.name)
         if restore is None or frame[0] != Channel.CONSENSUS:
             return True
-        binding = self._find_binding_raft_message(frame[1:]) if self.epochs.crashes_only else self._find_new_pbft_signature(host, frame[1:], restore)  # fmt: skip
+        binding = (
+            self._find_binding_raft_message(frame[1:])
+            if self.epochs.crashes_only
+            else self._find_new_pbft_signature(host, frame[1:], restore)
+        )
         if binding is None:
             return True
         epoch, description = binding
-        alive = [name for name, (incarnation, holder_epoch) in restore.holders.items() if incarnations[name] == incarnation and holder_epoch == epoch]  # fmt: skip
+        alive = [
+            name
+            for name, (incarnation, holder_epoch) in restore.holders.items()
+            if incarnations[name] == incarnation and holder_epoch == epoch
+        ]
         description = (
             f"{host.name} was set back and signs {description}, though {alive} know better"
         )

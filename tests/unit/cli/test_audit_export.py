@@ -38,7 +38,10 @@ def run_audit(folder: Path, command_line: str) -> tuple[int, str]:
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder, records = tmp_path_factory.mktemp("audit"), certify_blocks(ThreeDayHistory().builder)
-    rows = [(schema.height_key(schema.BLOCK, record.header.height), msgspec.msgpack.encode(record)) for record in records]  # fmt: skip
+    rows = [
+        (schema.height_key(schema.BLOCK, record.header.height), msgspec.msgpack.encode(record))
+        for record in records
+    ]
     for name, first, last in (("archive", 1, len(rows)), ("short", 1, 12), ("late", 13, len(rows))):
         Archive(folder / name, ()).write_segment(first, last, rows[first - 1 : last])
     other_genesis = msgspec.structs.replace(genesis(), name="other")
@@ -66,7 +69,11 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
         ("export archive --to d --genesis other.json", 1, "belongs to a different network"),
         ("export archive --to d --genesis genesis.json --through 2999-01-01", 1, "has not ended"),
         ("verify out --genesis genesis.json", 0, "later days may have been removed"),
-        ("verify out --genesis genesis.json --through 2024-10-09", 3, "2024-10-07 to 2024-10-09 are"),
+        (
+            "verify out --genesis genesis.json --through 2024-10-09",
+            3,
+            "2024-10-07 to 2024-10-09 are",
+        ),
         ("verify out --genesis other.json", 1, "belongs to a different network"),
         ("verify archive --genesis genesis.json", 1, "does not contain an exported day"),
         ("query out 'SELECT max(day) FROM blocks' --json", 0, f'"{THIRD}"'),
@@ -76,7 +83,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
         ("query out 'FROM range(4)'", 1, "more than 3 rows"),
         ("query archive 'SELECT 1'", 1, "does not contain an exported day"),
     ],
-)  # fmt: skip
+)
 def test_command_gives_expected_exit_code_and_message(
     folder: Path, monkeypatch: pytest.MonkeyPatch, words: str, code: int, message: str
 ) -> None:

@@ -64,8 +64,10 @@ def test_haproxy_has_one_frontend_per_service(network_dir: Path) -> None:
     assert parse_backend_servers(text, "books-ready") == ["books 127.0.0.1:7610"]
     assert parse_backend_servers(text, "web3") == ["door-1 127.0.0.1:7695"]
     assert [line.split()[1] for line in text.splitlines() if line.startswith("    bind ")] == [
-        "10.0.0.1:443", "10.0.0.1:444", "10.0.0.1:445",
-    ]  # fmt: skip
+        "10.0.0.1:443",
+        "10.0.0.1:444",
+        "10.0.0.1:445",
+    ]
 
 
 @pytest.mark.parametrize(

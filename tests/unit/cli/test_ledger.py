@@ -81,8 +81,16 @@ class StoppedNetwork:
                 run_ledger("verify", "--config", self.member),
                 run_ledger("backup", "--config", self.member, "--to", self.folder / "b"),
                 run_ledger("repair", "--config", self.member),
-                run_ledger("backup", "--config", self.member, "--to", self.folder / "c", "--token", self.folder / "tokens" / "regulator.jwt"),
-            ]  # fmt: skip
+                run_ledger(
+                    "backup",
+                    "--config",
+                    self.member,
+                    "--to",
+                    self.folder / "c",
+                    "--token",
+                    self.folder / "tokens" / "regulator.jwt",
+                ),
+            ]
             backup_args = ("--to", self.backup, "--token", operator)
             self.online_backup = run_ledger_json("backup", "--config", self.member, *backup_args)
             self.comparison = run_ledger_json(
@@ -183,7 +191,10 @@ def test_running_node_allows_only_online_backup(grounds: StoppedNetwork) -> None
 def test_backup_and_stopped_nodes_pass_full_verification(grounds: StoppedNetwork) -> None:
     without_key = run_ledger("verify", grounds.backup)
     assert without_key.exit_code == 1
-    assert f"with the key with the id {grounds.online_backup['key']}: specify that key with --key" in without_key.stderr  # fmt: skip
+    assert (
+        f"with the key with the id {grounds.online_backup['key']}: specify that key with --key"
+        in without_key.stderr
+    )
     online = grounds.online_backup
     for args in (
         (grounds.backup, *grounds.key),
@@ -194,7 +205,10 @@ def test_backup_and_stopped_nodes_pass_full_verification(grounds: StoppedNetwork
         assert report["sound"]
         assert report["transactions"] == PAYMENTS
         if grounds.backup in args:
-            assert (report["height"], report["state_root"]) == (online["height"], online["state_root"])  # fmt: skip
+            assert (report["height"], report["state_root"]) == (
+                online["height"],
+                online["state_root"],
+            )
     # The nodes kept running after the backup, and the first block of each minute changes the state
     # by closing a window.
     for toml in (grounds.member, grounds.observer):

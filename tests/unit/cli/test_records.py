@@ -58,7 +58,7 @@ def fetch_record(network: RealNetwork, name: str) -> ProvenRecord:
     return record_from_bytes(request_record(network, name).body)
 
 
-def test_existing_and_missing_records_verify_against_genesis(network: RealNetwork) -> None:  # fmt: skip
+def test_existing_and_missing_records_verify_against_genesis(network: RealNetwork) -> None:
     genesis = read_genesis(network)
     for name in (
         root_account_record_name(network, 2),

@@ -79,7 +79,9 @@ def test_spare_copies_certificates_of_later_peers(tmp_path: Path) -> None:
     old = load_config(tmp_path / "network" / "nodes" / "bank-b" / "node.toml")
     create_identity("bank-h", tmp_path / "tls.key", tmp_path / "tls.crt")
     certificate = (tmp_path / "tls.crt").read_text()
-    assert add_peer(old, Card(id=7, name="bank-h", certificate=certificate, host="127.0.0.1", port=7_777))  # fmt: skip
+    assert add_peer(
+        old, Card(id=7, name="bank-h", certificate=certificate, host="127.0.0.1", port=7_777)
+    )
     old = load_config(old.source)
     prepared = prepare_spare(old, 501, old.source.parent.parent / "new", 0, 0)
     assert prepared.missing == ()
@@ -139,14 +141,28 @@ def test_invalid_spare_is_rejected(
 
 def test_prepare_spare_prints_activation_command(old_config: NodeConfig) -> None:
     folder = old_config.source.parent.parent / "bank-b-600"
-    result = CliRunner().invoke(node_app, ["prepare-spare", "--config", str(old_config.source), "--spare", "600", "--folder", str(folder)])  # fmt: skip
+    result = CliRunner().invoke(
+        node_app,
+        [
+            "prepare-spare",
+            "--config",
+            str(old_config.source),
+            "--spare",
+            "600",
+            "--folder",
+            str(folder),
+        ],
+    )
     assert result.exit_code == 0, result.output
     assert (
         "tallystick members activate-spare --as bank-b --member 1 --spare 600 --vote-key "
         in result.output.replace("\n", " ")
     )
     assert (folder / "keys" / "guard").is_file()
-    invalid = CliRunner().invoke(membership.app, ["change", "--joining", "7:bank", "--as", "x", "--network", str(Path("none"))])  # fmt: skip
+    invalid = CliRunner().invoke(
+        membership.app,
+        ["change", "--joining", "7:bank", "--as", "x", "--network", str(Path("none"))],
+    )
     assert invalid.exit_code == 2
 
 

@@ -82,7 +82,10 @@ def test_json_output_is_node_response(folder: Path, monkeypatch: pytest.MonkeyPa
 
 def test_no_stall_exits_with_0(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     message = "Nothing is stalled. The last final block is 9, 12 ms old."
-    stub_node_response(monkeypatch, {**STALLED, "stalled": False, "sentence": message, "peers_down": [], "alarm": None})  # fmt: skip
+    stub_node_response(
+        monkeypatch,
+        {**STALLED, "stalled": False, "sentence": message, "peers_down": [], "alarm": None},
+    )
     result = run_diagnostic(folder)
     assert (result.exit_code, result.output) == (0, f"bank-a: {message}\n")
 

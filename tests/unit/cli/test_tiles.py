@@ -57,7 +57,17 @@ def serve_folder(folder: Path) -> Iterator[str]:
 
 def run_export(node: RealNetwork, folder: Path, *extra_args: object) -> tuple[int, str]:
     token = node.folder / "tokens" / "regulator.jwt"
-    return run_cli("ledger", "export", "--config", write_client_config(node), "--token", token, "--tiles", folder, *extra_args)  # fmt: skip
+    return run_cli(
+        "ledger",
+        "export",
+        "--config",
+        write_client_config(node),
+        "--token",
+        token,
+        "--tiles",
+        folder,
+        *extra_args,
+    )
 
 
 def run_audit(node: RealNetwork, source: object, *extra_args: object) -> tuple[int, str]:
@@ -83,7 +93,7 @@ def find_first_tile(level: Path) -> Path:
     return tile
 
 
-def test_successive_exports_pass_third_party_audit(network: RealNetwork, tmp_path: Path) -> None:  # fmt: skip
+def test_successive_exports_pass_third_party_audit(network: RealNetwork, tmp_path: Path) -> None:
     folder, older = tmp_path / "tiles", tmp_path / "older.note"
     code, output = run_export(network, folder)
     assert code == 0, output
@@ -96,7 +106,9 @@ def test_successive_exports_pass_third_party_audit(network: RealNetwork, tmp_pat
         code, output = run_audit(network, address, "--height", 3, "--since", older)
         assert (code, "VERIFIED" in output) == (0, True), output
     assert run_audit(network, folder)[0] == 0
-    code, output = run_cli("checkpoint", "verify", folder / "checkpoint", "-g", network.folder / "genesis.json")  # fmt: skip
+    code, output = run_cli(
+        "checkpoint", "verify", folder / "checkpoint", "-g", network.folder / "genesis.json"
+    )
     assert code == 0, output
 
 
@@ -117,11 +129,13 @@ def test_corrupt_tile_fails_audit_and_next_export(network: RealNetwork, tmp_path
     assert run_audit(network, folder, "--height", 1)[0] == 1
 
 
-def test_witness_cosignature_is_stored_and_verified(network: RealNetwork, tmp_path: Path) -> None:  # fmt: skip
+def test_witness_cosignature_is_stored_and_verified(network: RealNetwork, tmp_path: Path) -> None:
     folder, cosigned = tmp_path / "tiles", tmp_path / "cosigned.note"
     assert run_export(network, folder)[0] == 0
     note = parse_note((folder / "checkpoint").read_bytes())
-    line = build_cosignature_line(WITNESS_KEY, 1_700_000_000, WITNESS.sign(cosignature_message(note.head, 1_700_000_000)))  # fmt: skip
+    line = build_cosignature_line(
+        WITNESS_KEY, 1_700_000_000, WITNESS.sign(cosignature_message(note.head, 1_700_000_000))
+    )
     cosigned.write_text(SignedNote(note.head, (*note.lines, line)).text())
     assert run_export(network, folder, "--cosigned", cosigned)[0] == 0
     verify_args = (

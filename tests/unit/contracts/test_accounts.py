@@ -18,7 +18,9 @@ from tests.unit.contracts.ledger import (
 )
 
 
-def build_replace_keys(ledger: FakeLedger, signer: str, account: bytes, holder: bytes, *names: str) -> ReplaceKeys:  # fmt: skip
+def build_replace_keys(
+    ledger: FakeLedger, signer: str, account: bytes, holder: bytes, *names: str
+) -> ReplaceKeys:
     """Build a transaction from `account`, signed by `signer`, that gives `holder` the keys of
     `names`. All of the new keys are then required to sign.
     """
@@ -46,7 +48,12 @@ def test_new_keys_apply_from_next_transaction_in_same_block() -> None:
         ledger.pays(funded.alice, funded.bob, 2, "alice"),
         ledger.pays(funded.alice, funded.bob, 3, "alice", "her phone"),
     )
-    assert [rejection_reason(outcome) for outcome in outcomes] == [None, None, RejectReason.WRONG_KEYS, None]  # fmt: skip
+    assert [rejection_reason(outcome) for outcome in outcomes] == [
+        None,
+        None,
+        RejectReason.WRONG_KEYS,
+        None,
+    ]
     assert ledger.balance(funded.bob) == 4
     account = ledger.accounts[funded.alice]
     assert (account.threshold, len(account.keys), account.tier) == (2, 2, 2)

@@ -104,7 +104,9 @@ def build_extension(
 def test_two_keys_extend_day_and_delay_next_opening() -> None:
     banks, close_ms = BanksLedger([]), SECOND.open_ms + HOUR_MS
     keys = tuple(sorted(map(fake_public_key, "xy")))
-    rekey = banks.ledger.says(ReplaceKeys, banks.central, "cb", holder=banks.central, keys=keys, threshold=2)  # fmt: skip
+    rekey = banks.ledger.says(
+        ReplaceKeys, banks.central, "cb", holder=banks.central, keys=keys, threshold=2
+    )
     banks.execute(banks.build_set_calendar(FIRST, SECOND), rekey)
     old_calendar = banks.calendar()
     banks.execute(

@@ -44,7 +44,10 @@ def test_window_entry_shows_hold_only_before_level_4() -> None:
 def test_level_3_holds_end_correctly_after_upgrades() -> None:
     s = Scenario(3)
     s.expect(s.change_rules({(1, "EUR"): 10, (2, "EUR"): 100}), s.appoint(two_above=12))
-    held = [s.payment(s.alice, payee, 11 + index) for index, payee in enumerate((s.bob, s.carol, s.bob, s.bob, s.bob))]  # fmt: skip
+    held = [
+        s.payment(s.alice, payee, 11 + index)
+        for index, payee in enumerate((s.bob, s.carol, s.bob, s.bob, s.bob))
+    ]
     released, stopped, dual_approved, freed, _ = held
     s.expect(*((payment, HELD) for payment in held))
     s.upgrade()
@@ -79,7 +82,11 @@ def test_confidential_controls_share_reason_after_funds_check() -> None:
         s.restrict(s.birch, s.carol, CLOSED),
         s.set_limits(s.birch, limit_row("balance", 0, visible=True), holder=s.bob),
     )
-    pairs = [*((account, s.alice) for account in (hidden, hit, reviewed, frozen)), (payer, s.bob), (payer, s.carol)]  # fmt: skip
+    pairs = [
+        *((account, s.alice) for account in (hidden, hit, reviewed, frozen)),
+        (payer, s.bob),
+        (payer, s.carol),
+    ]
     assert set(s.run(*(s.transfer(*pair, 10) for pair in pairs))) == {"DECLINED"}
     assert {finding.rule for index in (4, 5) for finding in s.findings(index)} == {1, 4}
     assert set(s.run(*(s.transfer(*pair, 11) for pair in pairs))) == {"INSUFFICIENT_FUNDS"}
@@ -97,7 +104,10 @@ def test_controlled_account_is_not_party_to_its_controls() -> None:
 
 def test_review_limit_does_not_soften_rejecting_row() -> None:
     s = Scenario(4)
-    s.expect(s.change_rules({(1, "EUR"): 10, (2, "EUR"): 100}), s.set_limits(s.compliance, limit_row("sent_amount", 50)))  # fmt: skip
+    s.expect(
+        s.change_rules({(1, "EUR"): 10, (2, "EUR"): 100}),
+        s.set_limits(s.compliance, limit_row("sent_amount", 50)),
+    )
     s.expect((s.payment(s.alice, s.bob, 50), HELD), (s.payment(s.alice, s.bob, 51), "DECLINED"))
 
 

@@ -260,7 +260,9 @@ OPERATIONS = st.sampled_from(["pay"] * 9 + ["decide", "link", *ARGUMENTS]).flatm
     lambda name: st.tuples(st.just(name), *ARGUMENTS[name])
 )
 WAITS_MS = st.sampled_from((0, 0, 0, 299_000, 3_599_000, DAY_MS, 7 * DAY_MS, 31 * DAY_MS))
-BLOCKS = st.lists(st.tuples(WAITS_MS, st.lists(OPERATIONS, min_size=1, max_size=6)), min_size=6, max_size=14)  # fmt: skip
+BLOCKS = st.lists(
+    st.tuples(WAITS_MS, st.lists(OPERATIONS, min_size=1, max_size=6)), min_size=6, max_size=14
+)
 
 
 @pytest.mark.parametrize("examples", [20, pytest.param(250, marks=pytest.mark.slow)])

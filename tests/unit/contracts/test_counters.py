@@ -85,7 +85,10 @@ def test_linked_account_counts_in_ring_started_in_same_block() -> None:
     first, second = sorted((s.alice, s.savings))
     s.expect(s.link(s.alder, 1, first, second))
     shared = limit_row("sent_amount", 100, Period.DAY, per_customer=True)
-    first_change, second_change = s.set_limits(s.alder, limit_row("sent_amount", 999), holder=first), s.set_limits(s.alder, shared, holder=second)  # fmt: skip
+    first_change, second_change = (
+        s.set_limits(s.alder, limit_row("sent_amount", 999), holder=first),
+        s.set_limits(s.alder, shared, holder=second),
+    )
     fields = {"limit_sets": first_change.limit_sets + second_change.limit_sets}
     s.expect(
         s.set_limits(s.alder, holder=first, **fields),

@@ -121,9 +121,11 @@ def test_denied_payment_cannot_be_resent_without_review(way: str) -> None:
 FREEZES: dict[str, Callable[[Scenario], Transaction]] = {
     "no debits": lambda s: s.restrict(s.reviewer, s.alice, NO_DEBITS),
     "customer closed": lambda s: s.restrict(s.reviewer, s.savings, CLOSED, whole_customer=True),
-    "amount ordered": lambda s: s.restrict(s.authority, s.alice, BLOCK, order=1, amount_minor=FUNDS_MINOR - 99),
+    "amount ordered": lambda s: s.restrict(
+        s.authority, s.alice, BLOCK, order=1, amount_minor=FUNDS_MINOR - 99
+    ),
     "no credits": lambda s: s.restrict(s.birch, s.bob, NO_CREDITS),
-}  # fmt: skip
+}
 
 
 @pytest.mark.parametrize("freeze", FREEZES)

@@ -151,7 +151,12 @@ def test_limit_can_be_scheduled_for_later_height(governance: GovernanceHarness) 
     assert governance.run_block(governance.change(governance.new_limit(10, at=from_height))) == [
         None
     ]
-    assert [governance.pays(11) for _ in range(4)] == [None, None, RejectReason.CAP_PER_PAYMENT, RejectReason.CAP_PER_PAYMENT]  # fmt: skip
+    assert [governance.pays(11) for _ in range(4)] == [
+        None,
+        None,
+        RejectReason.CAP_PER_PAYMENT,
+        RejectReason.CAP_PER_PAYMENT,
+    ]
 
 
 @pytest.mark.control("PCI 10.2.1.2", "the ledger records who signed each rule change")
@@ -358,7 +363,12 @@ def test_successor_takes_over_after_governor_inactivity(governance: GovernanceHa
     ledger.time_ms += DAY_MS - 1
     assert governance.run_block(build_takeover()) == [RejectReason.GOVERNOR_ACTIVE]
     ledger.time_ms += 1
-    takeover_with_limit = governance.change(governance.new_role(GOVERNOR, governance.alice), governance.new_limit(1), account=governance.alice, signer="alice")  # fmt: skip
+    takeover_with_limit = governance.change(
+        governance.new_role(GOVERNOR, governance.alice),
+        governance.new_limit(1),
+        account=governance.alice,
+        signer="alice",
+    )
     assert governance.run_block(takeover_with_limit, build_takeover()) == [
         RejectReason.NOT_PERMITTED,
         None,
@@ -382,13 +392,19 @@ def test_invalid_change_fields_give_clear_errors(governance: GovernanceHarness) 
 def test_largest_change_round_trips(governance: GovernanceHarness) -> None:
     max_value, code = 2**63 - 1, "A" * bounds.ASSET_CODE_LENGTH_MAX
     largest = Change(
-        2**52 - 1, 2**16 - 1, governance.alice, bytes(32), bounds.TIME_MS_MAX, bytes(32),
+        2**52 - 1,
+        2**16 - 1,
+        governance.alice,
+        bytes(32),
+        bounds.TIME_MS_MAX,
+        bytes(32),
         (NewLimit(4, code, 3, max_value, max_value, bytes(32)),) * bounds.LIMITS_CHANGED_MAX,
         (NewTier(governance.alice, 3, bytes(32)),) * bounds.TIERS_CHANGED_MAX,
         (NewAsset(code, 2**32 - 1, max_value),) * bounds.ASSETS_ADDED_MAX,
-        (NewRole("a" * 24, governance.alice, bounds.TIME_MS_MAX, bytes(32)),) * bounds.ROLES_CHANGED_MAX,
+        (NewRole("a" * 24, governance.alice, bounds.TIME_MS_MAX, bytes(32)),)
+        * bounds.ROLES_CHANGED_MAX,
         make_witnesses(*"abcdefghij"),
-    )  # fmt: skip
+    )
     assert decode(encode(largest)) == largest
 
 

@@ -195,7 +195,11 @@ def test_decision_with_mismatched_details_is_rejected(world: FundedLedger) -> No
     ledger, root = world.ledger, world.ledger.root(BANK_A)
     displayed, payment = submit_held_payment(world), submit_held_payment(world, 40_000)
     mismatches = {"amount_minor": displayed.amount_minor}, {"creditor": root}, {"asset": "EUR"}
-    for verdict, account, key in ((LET_GO, root, "a"), (DENY, root, "a"), (CANCEL, world.alice, "alice")):  # fmt: skip
+    for verdict, account, key in (
+        (LET_GO, root, "a"),
+        (DENY, root, "a"),
+        (CANCEL, world.alice, "alice"),
+    ):
         decision = ledger.build_decision(payment, verdict, account, key)
         for mismatch in mismatches:
             fields = {name: getattr(decision, name) for name in ("payment", "verdict")}
@@ -204,7 +208,10 @@ def test_decision_with_mismatched_details_is_rejected(world: FundedLedger) -> No
             )
             (outcome,) = ledger.execute(mismatched_decision)
             assert rejection_reason(outcome) is RejectReason.PAYMENT_DIFFERS
-    assert final_result(ledger.execute(ledger.build_decision(payment, LET_GO, root, "a"))) == (Cause.RELEASED, "SETTLED")  # fmt: skip
+    assert final_result(ledger.execute(ledger.build_decision(payment, LET_GO, root, "a"))) == (
+        Cause.RELEASED,
+        "SETTLED",
+    )
 
 
 def test_decision_applies_once_and_before_deadline(world: FundedLedger) -> None:
@@ -228,7 +235,10 @@ def test_decision_in_same_block_as_payment_is_rejected(world: FundedLedger) -> N
     outcomes = ledger.execute(
         payment, ledger.build_decision(payment, LET_GO, ledger.root(BANK_A), "a")
     )
-    assert [rejection_reason(outcome) for outcome in outcomes] == [RejectReason.A_PERSON_DECIDES, RejectReason.NOT_WAITING]  # fmt: skip
+    assert [rejection_reason(outcome) for outcome in outcomes] == [
+        RejectReason.A_PERSON_DECIDES,
+        RejectReason.NOT_WAITING,
+    ]
 
 
 def test_only_payer_bank_can_decide(world: FundedLedger) -> None:
@@ -301,7 +311,9 @@ def test_large_payment_requires_dual_approval(world: FundedLedger) -> None:
         == Status.SETTLED
     )
     small, large = submit_held_payment(world, 1_000), submit_held_payment(world, 1_001)
-    assert final_result(ledger.execute(ledger.build_decision(small, LET_GO, reviewer_1, "one"))) == (Cause.RELEASED, "SETTLED")  # fmt: skip
+    assert final_result(
+        ledger.execute(ledger.build_decision(small, LET_GO, reviewer_1, "one"))
+    ) == (Cause.RELEASED, "SETTLED")
     first, repeated, same_key = ledger.execute(
         ledger.build_decision(large, LET_GO, reviewer_1, "one"),
         ledger.build_decision(large, LET_GO, reviewer_1, "one"),
@@ -309,7 +321,10 @@ def test_large_payment_requires_dual_approval(world: FundedLedger) -> None:
     )
     assert first.status == Status.SETTLED
     assert {rejection_reason(repeated), rejection_reason(same_key)} == {RejectReason.SECOND_PERSON}
-    assert final_result(ledger.execute(ledger.build_decision(large, LET_GO, root, "a"))) == (Cause.RELEASED, "SETTLED")  # fmt: skip
+    assert final_result(ledger.execute(ledger.build_decision(large, LET_GO, root, "a"))) == (
+        Cause.RELEASED,
+        "SETTLED",
+    )
 
 
 def test_single_reviewer_can_deny(world: FundedLedger) -> None:
@@ -317,7 +332,10 @@ def test_single_reviewer_can_deny(world: FundedLedger) -> None:
     (reviewer,) = open_accounts(world, "one")
     appoint_reviewers(ledger, reviewer, dual_approval_above=0)
     payment = submit_held_payment(world)
-    assert final_result(ledger.execute(ledger.build_decision(payment, DENY, reviewer, "one"))) == (Cause.DENIED, "DENIED")  # fmt: skip
+    assert final_result(ledger.execute(ledger.build_decision(payment, DENY, reviewer, "one"))) == (
+        Cause.DENIED,
+        "DENIED",
+    )
 
 
 def test_removed_reviewer_approval_does_not_count(world: FundedLedger) -> None:
@@ -330,7 +348,9 @@ def test_removed_reviewer_approval_does_not_count(world: FundedLedger) -> None:
     assert len(ledger.execute(ledger.build_decision(payment, LET_GO, reviewer_2, "two"))) == 1, (
         "now he is the first"
     )
-    assert final_result(ledger.execute(ledger.build_decision(payment, LET_GO, reviewer_3, "three"))) == (Cause.RELEASED, "SETTLED")  # fmt: skip
+    assert final_result(
+        ledger.execute(ledger.build_decision(payment, LET_GO, reviewer_3, "three"))
+    ) == (Cause.RELEASED, "SETTLED")
 
 
 def test_first_approval_is_void_after_threshold_increase(world: FundedLedger) -> None:
@@ -347,7 +367,10 @@ def test_first_approval_is_void_after_threshold_increase(world: FundedLedger) ->
     assert len(ledger.execute(ledger.build_decision(payment, LET_GO, reviewer_2, "two"))) == 1, (
         "now he is the first"
     )
-    assert final_result(ledger.execute(ledger.build_decision(payment, LET_GO, root, "a"))) == (Cause.RELEASED, "SETTLED")  # fmt: skip
+    assert final_result(ledger.execute(ledger.build_decision(payment, LET_GO, root, "a"))) == (
+        Cause.RELEASED,
+        "SETTLED",
+    )
 
 
 def test_unlisted_asset_defaults_to_dual_approval(world: FundedLedger) -> None:
@@ -380,7 +403,7 @@ def test_unfunded_payment_is_rejected_not_held(world: FundedLedger) -> None:
 
 
 @pytest.mark.parametrize("in_the_raise", [False, True])
-def test_held_payment_expires_across_upgrade(world: FundedLedger, in_the_raise: bool) -> None:  # fmt: skip
+def test_held_payment_expires_across_upgrade(world: FundedLedger, in_the_raise: bool) -> None:
     """The upgrade block runs none of its level's logic. If it closed a held payment's window, that
     payment would never expire.
     """

@@ -34,7 +34,9 @@ class DoubleEntryModel:
         self.s = s = Scenario(5)
         self.names = (s.alice, s.savings, s.bob)
         holdings = [(account, asset) for account in self.names for asset in ("EUR", "JPY")]
-        self.books: Counter[BookAccount] = Counter({(*holding, "available"): s.balance(*holding) for holding in holdings})  # fmt: skip
+        self.books: Counter[BookAccount] = Counter(
+            {(*holding, "available"): s.balance(*holding) for holding in holdings}
+        )
         self.pending: list[Instruction] = []
         self.ending: list[tuple[Instruction, str, int | None]] = []
         """The instructions that the block ends: each with its label and any captured amount."""
@@ -59,7 +61,11 @@ class DoubleEntryModel:
         if instruction.account in self.frozen or also_frozen:
             return instruction, "DECLINED"
         for leg in own_legs:
-            destination = (leg.creditor, leg.asset, "available") if code == "SETTLED" else (leg.debtor, leg.asset, "reserved")  # fmt: skip
+            destination = (
+                (leg.creditor, leg.asset, "available")
+                if code == "SETTLED"
+                else (leg.debtor, leg.asset, "reserved")
+            )
             self.post((leg.debtor, leg.asset, "available"), destination, leg.amount_minor)
         self.pending += [] if code == "SETTLED" else [instruction]
         return instruction, code
@@ -106,7 +112,9 @@ class DoubleEntryModel:
 
     def authorize(self, at: int, amount: int, lasts_ms: int) -> Step:
         deadline_ms, payee = self.s.now_ms + lasts_ms, self._other_accounts(at)[0]
-        return self.debit(self.s.authorize(self.names[at], payee, amount, settle_by_ms=deadline_ms), AUTHORIZED)  # fmt: skip
+        return self.debit(
+            self.s.authorize(self.names[at], payee, amount, settle_by_ms=deadline_ms), AUTHORIZED
+        )
 
     def propose(
         self, index: int, price: int, units: int, duration_ms: int, bob_first: bool
@@ -193,18 +201,24 @@ INDEXES, AMOUNTS = st.integers(0, 2), st.sampled_from((100, 1, 3_000, 7_000))
 LASTS_MS = st.sampled_from((2 * DAY_MS, 1_000, 60_000, 4 * DAY_MS))
 ARGUMENTS: dict[str, tuple[st.SearchStrategy[Any], ...]] = {
     "authorize": (INDEXES, AMOUNTS, LASTS_MS),
-    "resolve": (INDEXES, st.sampled_from((CAPTURE, CAPTURE, VOID, DENY, CANCEL)), st.sampled_from((50, 100, 101))),
+    "resolve": (
+        INDEXES,
+        st.sampled_from((CAPTURE, CAPTURE, VOID, DENY, CANCEL)),
+        st.sampled_from((50, 100, 101)),
+    ),
     "propose": (INDEXES, AMOUNTS, AMOUNTS, LASTS_MS, st.booleans()),
     "commit": (st.integers(0, 1), st.booleans(), st.sampled_from((0, 0, -1))),
     "split": (INDEXES, AMOUNTS, AMOUNTS, st.sampled_from(("EUR", "JPY"))),
     "retry": (INDEXES,),
     "toggle_freeze": (INDEXES,),
-}  # fmt: skip
+}
 OPERATIONS = st.sampled_from([*ARGUMENTS, "authorize", "resolve", "commit", "commit"]).flatmap(
     lambda name: st.tuples(st.just(name), *ARGUMENTS[name])
 )
 WAITS_MS = st.sampled_from((0, 0, 0, 59_000, 120_000, DAY_MS))
-BLOCKS = st.lists(st.tuples(WAITS_MS, st.lists(OPERATIONS, min_size=1, max_size=6)), min_size=6, max_size=14)  # fmt: skip
+BLOCKS = st.lists(
+    st.tuples(WAITS_MS, st.lists(OPERATIONS, min_size=1, max_size=6)), min_size=6, max_size=14
+)
 
 
 @pytest.mark.parametrize("examples", [15, pytest.param(150, marks=pytest.mark.slow)])
@@ -218,6 +232,10 @@ def test_ledger_balances_match_double_entry_model(examples: int) -> None:
         while model.s.record(b"due") is not None:
             model.block(DAY_MS if model.pending else DAY_MS // 2, [])
         assert not model.pending
-        assert not [key for key in model.s.builder.ledger.records if key.startswith((b"due", b"deal", b"pend"))]  # fmt: skip
+        assert not [
+            key
+            for key in model.s.builder.ledger.records
+            if key.startswith((b"due", b"deal", b"pend"))
+        ]
 
     check_against_model()

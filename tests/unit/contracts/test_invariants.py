@@ -25,7 +25,9 @@ def test_wrong_reserved_total_halts(monkeypatch: pytest.MonkeyPatch, step: str) 
     s, reserve = Scenario(5), ControlState.reserve
     earlier, later = s.authorize(s.alice, s.bob, 5), s.authorize(s.alice, s.bob, 6)
     s.expect((earlier, AUTHORIZED), s.restrict(s.alder, s.savings, REVIEW))
-    monkeypatch.setattr(ControlState, "reserve", lambda state, code, minor: reserve(state, code, minor + 1))  # fmt: skip
+    monkeypatch.setattr(
+        ControlState, "reserve", lambda state, code, minor: reserve(state, code, minor + 1)
+    )
     blocks: dict[str, list[Transaction]] = {
         "hold": [s.payment(s.savings, s.bob, 5)],
         "authorize": [later],
@@ -44,7 +46,13 @@ def test_lost_or_misdirected_leg_halts(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(instructions, "deliver_credit", deliver_only_to_bob)
     assert_halts(s, "supply is not conserved", s.split(s.alice, (s.bob, 9), (s.carol, 1)))
-    monkeypatch.setattr(instructions, "deliver_credit", lambda working, credit: deliver(working, Credit(s.alice, s.bob, "EUR", credit.amount_minor)))  # fmt: skip
+    monkeypatch.setattr(
+        instructions,
+        "deliver_credit",
+        lambda working, credit: deliver(
+            working, Credit(s.alice, s.bob, "EUR", credit.amount_minor)
+        ),
+    )
     assert_halts(s, "does not follow from the legs", s.split(s.alice, (s.bob, 9), (s.carol, 1)))
 
 

@@ -154,7 +154,10 @@ def test_missing_attestation_applies_if_missing_action(name: str, if_missing: in
 
 def test_threshold_change_keeps_running_total() -> None:
     s = Scenario(4)
-    s.expect(s.set_limits(s.compliance, limit_row("sent_amount", 100, Period.DAY)), s.transfer(s.alice, s.bob, 80))  # fmt: skip
+    s.expect(
+        s.set_limits(s.compliance, limit_row("sent_amount", 100, Period.DAY)),
+        s.transfer(s.alice, s.bob, 80),
+    )
     s.expect(
         s.transfer(s.alice, s.bob, 5),
         s.set_limits(s.compliance, limit_row("sent_amount", 90, Period.DAY)),
@@ -174,7 +177,10 @@ def test_new_period_starts_empty_and_records_start() -> None:
     s = Scenario(4)
     s.expect(s.transfer(s.alice, s.bob, 80))
     since_ms = s.now_ms
-    s.expect(s.set_limits(s.compliance, limit_row("sent_amount", 100, Period.MONTH)), s.transfer(s.alice, s.bob, 100))  # fmt: skip
+    s.expect(
+        s.set_limits(s.compliance, limit_row("sent_amount", 100, Period.MONTH)),
+        s.transfer(s.alice, s.bob, 100),
+    )
     assert [ring.since_ms for ring in list_rings(s, s.alice)] == [since_ms]
 
 

@@ -174,7 +174,11 @@ def test_changes_require_governor_or_spare_owner() -> None:
 
 def test_governor_change_requires_threshold_signatures() -> None:
     genesis = five()
-    governor = replace(genesis.participants[0], keys=tuple(sorted(signer.key for signer in make_witnesses("cb", "cb-2"))), threshold=2)  # fmt: skip
+    governor = replace(
+        genesis.participants[0],
+        keys=tuple(sorted(signer.key for signer in make_witnesses("cb", "cb-2"))),
+        threshold=2,
+    )
     ledger = FakeLedger(replace(genesis, participants=(governor, *genesis.participants[1:])))
     single_signed = make_change(ledger, (1,))
     assert try_change(ledger, single_signed) is RejectReason.WRONG_KEYS

@@ -69,7 +69,9 @@ def test_small_case_matches_exhaustive_search(
 ) -> None:
     funds, payments = case
     fronts, positions = settle_funded_fronts(funds, payments), range(len(payments))
-    subsets = (set(subset) for size in range(len(payments) + 1) for subset in combinations(positions, size))  # fmt: skip
+    subsets = (
+        set(subset) for size in range(len(payments) + 1) for subset in combinations(positions, size)
+    )
     best = max(
         sum(payments[index].amount_minor for index in subset)
         for subset in subsets
@@ -78,7 +80,10 @@ def test_small_case_matches_exhaustive_search(
     choice = choose_payments(funds, payments, 30_000)
     assert is_valid_selection(funds, payments, choice.payments)
     assert fronts <= set(choice.payments)
-    assert (sum(payments[index].amount_minor for index in choice.payments), choice.is_final) == (best, True)  # fmt: skip
+    assert (sum(payments[index].amount_minor for index in choice.payments), choice.is_final) == (
+        best,
+        True,
+    )
 
 
 @pytest.mark.parametrize("seed", range(40))
@@ -134,8 +139,11 @@ def generate_case(rng: Random, banks: int, count: int) -> tuple[list[int], list[
 @pytest.mark.parametrize(
     ("number", "at_once"),
     [(0, False), (1, True)]
-    + [pytest.param(n, once, marks=pytest.mark.slow) for n, once in ((0, True), (1, False), (2, True), (2, False))],
-)  # fmt: skip
+    + [
+        pytest.param(n, once, marks=pytest.mark.slow)
+        for n, once in ((0, True), (1, False), (2, True), (2, False))
+    ],
+)
 def test_illiquid_banks_settle_most_of_2000_payments(number: int, at_once: bool) -> None:
     """The payments either become due together, or arrive in full blocks with passes in between."""
     rng = Random(1)

@@ -161,8 +161,11 @@ def test_payee_counts_only_settled_queued_payments(level: int) -> None:
         s.set_limits(s.alder, limit_row("received_amount", 1), holder=s.alice),
         s.issue(s.bob, LARGE),
         (dropped := s.queue(s.alice, s.carol, LARGE), UNFUNDED),
-        (refused := s.queue(s.bob, s.alice, LARGE, earliest_ms=s.now_ms + 1), "AWAITING_EARLIEST_TIME"),
-    )  # fmt: skip
+        (
+            refused := s.queue(s.bob, s.alice, LARGE, earliest_ms=s.now_ms + 1),
+            "AWAITING_EARLIEST_TIME",
+        ),
+    )
     s.run()
     assert s.final_labels(refused, dropped) == ["DECLINED", None]
     s.expect(s.transfer(s.bob, s.carol, 1), (s.transfer(s.bob, s.carol, 1), "DECLINED"))
@@ -197,7 +200,10 @@ def test_upgrade_recovers_from_faulty_netting_pass(monkeypatch: pytest.MonkeyPat
     """Level 6 is given a pass that overdraws, and level 7 has the correct one."""
     s, real_choose = QueueScenario(6), netting.choose_payments
     at_ms = s.now_ms + 2_000
-    pair = [s.queue(payer, payee, LARGE, earliest_ms=at_ms) for payer, payee in ((s.alice, s.bob), (s.bob, s.alice))]  # fmt: skip
+    pair = [
+        s.queue(payer, payee, LARGE, earliest_ms=at_ms)
+        for payer, payee in ((s.alice, s.bob), (s.bob, s.alice))
+    ]
     s.run(*pair, unfunded := s.queue(s.alice, s.carol, LARGE, earliest_ms=at_ms))
     run_passes = state_machine.run_passes  # type: ignore[attr-defined]  # replaced below
 

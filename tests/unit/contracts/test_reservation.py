@@ -53,7 +53,12 @@ def test_digest_expires_before_id_is_free() -> None:
     latest = ledger.pays(fixture.alice, fixture.bob, 1, "alice", until_ms=start_ms + 30_000)
     ledger.execute(latest)
     ledger.ids.clear()
-    for at_ms in (start_ms + 30_001, start_ms + RESERVED_MS, start_ms + RESERVED_MS + 1, start_ms + 10**9):  # fmt: skip
+    for at_ms in (
+        start_ms + 30_001,
+        start_ms + RESERVED_MS,
+        start_ms + RESERVED_MS + 1,
+        start_ms + 10**9,
+    ):
         assert check_block(ledger, ledger.block(latest, at_ms=at_ms)) is RejectReason.PAST_DEADLINE
 
 

@@ -21,7 +21,13 @@ from tests.vectors.levels.play import ALDER, GOVERNOR, HistoryBuilder, vote_key
 MEANING = level_digest(LEVELS[2])
 
 
-def sign_readiness(harness: HistoryBuilder, *members: int, until_ms: int | None = None, level: int = 2, meaning: bytes = MEANING) -> tuple[Ready, ...]:  # fmt: skip
+def sign_readiness(
+    harness: HistoryBuilder,
+    *members: int,
+    until_ms: int | None = None,
+    level: int = 2,
+    meaning: bytes = MEANING,
+) -> tuple[Ready, ...]:
     """Return readiness statements for `members`, signed with their genesis vote keys."""
     valid_until_ms = harness.time_ms + 600_000 if until_ms is None else until_ms
     message = ready_message(harness.ledger.chain, 0, level, meaning, valid_until_ms)
@@ -77,9 +83,15 @@ def test_later_member_changes_keep_new_format() -> None:
 
 @pytest.mark.parametrize(
     ("members", "expected"),
-    [((0, 1, 2, 3), None), ((0, 1, 2), RejectReason.TOO_FEW_READY), ((), RejectReason.TOO_FEW_READY)],
-)  # fmt: skip
-def test_upgrade_needs_all_four_validators_ready(members: tuple[int, ...], expected: RejectReason | None) -> None:  # fmt: skip
+    [
+        ((0, 1, 2, 3), None),
+        ((0, 1, 2), RejectReason.TOO_FEW_READY),
+        ((), RejectReason.TOO_FEW_READY),
+    ],
+)
+def test_upgrade_needs_all_four_validators_ready(
+    members: tuple[int, ...], expected: RejectReason | None
+) -> None:
     harness = HistoryBuilder(1)
     assert (
         block_error(harness, build_upgrade(harness, ready=sign_readiness(harness, *members)))

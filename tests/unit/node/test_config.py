@@ -66,7 +66,11 @@ def load_valid_config(folder: Path) -> NodeConfig:
 def test_settings_reference_lists_every_setting() -> None:
     page = (Path(__file__).resolve().parents[3] / "docs/reference/settings.md").read_text("utf-8")
     section = page.split("\n## `node.toml`")[1].split("\n## ")[0]
-    settings = [setting.name for config_class in (NodeConfig, StorageConfig, PeerConfig) for setting in fields(config_class)]  # fmt: skip
+    settings = [
+        setting.name
+        for config_class in (NodeConfig, StorageConfig, PeerConfig)
+        for setting in fields(config_class)
+    ]
     missing = {name for name in settings if f"| `{name}` |" not in section}
     assert missing == {"source", "storage", "peers"}  # the file's own path and two TOML tables
 

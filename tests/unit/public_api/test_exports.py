@@ -33,9 +33,14 @@ def run_python(code: str) -> str:
 
 @pytest.mark.parametrize(
     "code",
-    ["import tallystick", "import tallystick.network.wire.transactions.codec", "import tallystick.network.proofs.verifier",
-     "from tallystick import verify_receipt", "import tallystick.wallet.core.tx_builder"],
-)  # fmt: skip
+    [
+        "import tallystick",
+        "import tallystick.network.wire.transactions.codec",
+        "import tallystick.network.proofs.verifier",
+        "from tallystick import verify_receipt",
+        "import tallystick.wallet.core.tx_builder",
+    ],
+)
 def test_offline_imports_load_no_heavy_packages(code: str) -> None:
     assert modules_loaded_by(code).isdisjoint(HEAVY_PACKAGES)
 

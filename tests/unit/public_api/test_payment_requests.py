@@ -22,7 +22,13 @@ from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.history.incoming import Incoming
 from tests.unit.wallet.desk import make_wallet_app
 
-LIMIT = {"asset": "USD", "tier": 1, "one_payment": "100.00", "in_24_hours": "250.00", "people_decide": "500.00"}  # fmt: skip
+LIMIT = {
+    "asset": "USD",
+    "tier": 1,
+    "one_payment": "100.00",
+    "in_24_hours": "250.00",
+    "people_decide": "500.00",
+}
 """Customers' payments above 100.00 need a manual review."""
 
 

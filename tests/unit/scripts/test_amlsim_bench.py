@@ -46,9 +46,14 @@ def test_fraud_label_needs_both_accounts_flagged(tmp_path: Path) -> None:
     lines = "1,2,123.4,3\r\n1,50,0.07,1\r\n7,7,5,2\r\n50,2,123,2\r\n"
     payments, flagged = read_payments(write_sample(tmp_path, "\ufeff" + CSV_HEADER + lines))
     first_ms = payments[0].payment.time_ms
-    assert [(labelled.payment.time_ms - first_ms, labelled.payment.amount_minor, labelled.is_fraud) for labelled in payments] == [
-        (0, 7, False), (STEP_MS, 123_00, False), (2 * STEP_MS, 123_40, True),
-    ]  # fmt: skip
+    assert [
+        (labelled.payment.time_ms - first_ms, labelled.payment.amount_minor, labelled.is_fraud)
+        for labelled in payments
+    ] == [
+        (0, 7, False),
+        (STEP_MS, 123_00, False),
+        (2 * STEP_MS, 123_40, True),
+    ]
     assert len(flagged) == 40
 
 
@@ -75,7 +80,9 @@ def test_shuffling_only_permutes_amounts(tmp_path: Path) -> None:
     )
     assert before != after
     assert sorted(before) == sorted(after)
-    assert [(labelled.payment.payer, labelled.pattern) for labelled in shuffled] == [(labelled.payment.payer, labelled.pattern) for labelled in payments]  # fmt: skip
+    assert [(labelled.payment.payer, labelled.pattern) for labelled in shuffled] == [
+        (labelled.payment.payer, labelled.pattern) for labelled in payments
+    ]
 
 
 def test_only_first_payment_per_pair_is_kept(tmp_path: Path) -> None:

@@ -13,5 +13,11 @@ def test_small_database_is_filled_and_queried(
     monkeypatch.setattr(busy_books, "CUSTOMERS", 100)
     metrics = busy_books.measure_busy_account(10_050, tmp_path)
     assert metrics.pop("payments") == 10_000
-    assert metrics.keys() == {"first_page_ms", "months_statement_ms", "finds_nothing_ms", "memory_mb", "disk_mb_per_million"}  # fmt: skip
+    assert metrics.keys() == {
+        "first_page_ms",
+        "months_statement_ms",
+        "finds_nothing_ms",
+        "memory_mb",
+        "disk_mb_per_million",
+    }
     assert all(value > 0 for value in metrics.values())

@@ -19,4 +19,8 @@ def test_starter_rules_detect_patterns_within_alert_budget():
         ("structuring", "structuring"),
         ("dormant-account", "dormant_takeover"),
     ):
-        assert any(payment.case in detected[rule] for payment in month.test if payment.is_fraud and payment.pattern == pattern), rule  # fmt: skip
+        assert any(
+            payment.case in detected[rule]
+            for payment in month.test
+            if payment.is_fraud and payment.pattern == pattern
+        ), rule

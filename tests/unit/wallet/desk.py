@@ -54,7 +54,13 @@ class CliHarness:
         self._thread.start()
         entry = self._run_on_loop(self.node.start(folder))
         (folder / "genesis.json").write_bytes(genesis_to_json(self.network.genesis))
-        endpoint = {"node": 0, "name": entry.name, "url": entry.url, "tls_key_hash": entry.tls_key_hash, "certificate": "x.crt"}  # fmt: skip
+        endpoint = {
+            "node": 0,
+            "name": entry.name,
+            "url": entry.url,
+            "tls_key_hash": entry.tls_key_hash,
+            "certificate": "x.crt",
+        }
         document = {
             "name": "small",
             "genesis": "genesis.json",

@@ -428,20 +428,38 @@ class FakeNode:
         genesis = self.genesis_hash or self.ledger.network.terms.genesis_hash
         return web.json_response(
             {
-                "network": "small", "genesis_hash": genesis.hex(), "node": self.member or 0, "role": "member",
-                "engine": "pbft", "epoch": 0, "view": 0, "leader": 0, "height": self.ledger.height, "link": zeros,
-                "state_root": zeros, "block_time_ms": self.ledger.time_ms, "pool_size": 0, "in_flight": 0,
-                "peers_up": [1, 2, 3], "halted": None, "ready": True,
+                "network": "small",
+                "genesis_hash": genesis.hex(),
+                "node": self.member or 0,
+                "role": "member",
+                "engine": "pbft",
+                "epoch": 0,
+                "view": 0,
+                "leader": 0,
+                "height": self.ledger.height,
+                "link": zeros,
+                "state_root": zeros,
+                "block_time_ms": self.ledger.time_ms,
+                "pool_size": 0,
+                "in_flight": 0,
+                "peers_up": [1, 2, 3],
+                "halted": None,
+                "ready": True,
             }
             | self.says
-        )  # fmt: skip
+        )
 
 
 def problem_response(
     reason: RejectReason, status: int | None = None, **details: object
 ) -> web.Response:
-    statuses = {RejectReason.OVERLOADED: 429, RejectReason.NOT_FOUND: 404, RejectReason.UNAUTHENTICATED: 401,
-                RejectReason.NOT_READY: 503, RejectReason.BELOW_SNAPSHOT: 410}  # fmt: skip
+    statuses = {
+        RejectReason.OVERLOADED: 429,
+        RejectReason.NOT_FOUND: 404,
+        RejectReason.UNAUTHENTICATED: 401,
+        RejectReason.NOT_READY: 503,
+        RejectReason.BELOW_SNAPSHOT: 410,
+    }
     return web.json_response(
         {
             "code": reason.code,

@@ -44,9 +44,14 @@ def write_signed_approval(desk: CliHarness) -> Path:
     """Write a fully signed approval file and return its path."""
     network = desk.network
     payment = tx_builder.transfer(
-        network.terms, account=network.accounts[1], creditor=network.accounts[2], amount="4.00", asset="USD",
-        id=PaymentId(bytes(32)), now_ms=time.time_ns() // 1_000_000,
-    )  # fmt: skip
+        network.terms,
+        account=network.accounts[1],
+        creditor=network.accounts[2],
+        amount="4.00",
+        asset="USD",
+        id=PaymentId(bytes(32)),
+        now_ms=time.time_ns() // 1_000_000,
+    )
     signer = network.signers[1]
     approval = approvals.create_approval(payment, network.digester, (signer.key,), 1)
     path = desk.folder / "approval.json"

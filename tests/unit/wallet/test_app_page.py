@@ -28,13 +28,27 @@ def test_guide_examples_pass_their_tests(tmp_path: Path) -> None:
     ports = f"import tallystick.testing as t; t.PORTS = range({testing.PORTS.start}, {testing.PORTS.stop})\n"
     (tmp_path / "ports.py").write_text(ports, "utf-8")
     process = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "ports", "-p", "no:cacheprovider", "-c", os.devnull, "--rootdir", str(tmp_path), str(tmp_path)],
+        [
+            sys.executable,
+            "-m",
+            "pytest",
+            "-q",
+            "-p",
+            "ports",
+            "-p",
+            "no:cacheprovider",
+            "-c",
+            os.devnull,
+            "--rootdir",
+            str(tmp_path),
+            str(tmp_path),
+        ],
         cwd=tmp_path,
         env=os.environ | {"PYTHONPATH": f"{tmp_path}{os.pathsep}{ROOT}"},
         capture_output=True,
         text=True,
         check=False,
-    )  # fmt: skip
+    )
     assert len(files["shop.py"].splitlines()) < 100
     assert "6 passed" in process.stdout, process.stdout + process.stderr
 

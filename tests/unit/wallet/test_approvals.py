@@ -21,9 +21,14 @@ KEYS = (ANNA.key, BEN.key, CLEO.key)
 
 def new_approval(amount: str = "4.00") -> Approval:
     payment = tx_builder.transfer(
-        NETWORK.terms, account=NETWORK.accounts[1], creditor=NETWORK.accounts[2], amount=amount, asset="USD",
-        id=PaymentId(bytes(32)), now_ms=NOW_MS,
-    )  # fmt: skip
+        NETWORK.terms,
+        account=NETWORK.accounts[1],
+        creditor=NETWORK.accounts[2],
+        amount=amount,
+        asset="USD",
+        id=PaymentId(bytes(32)),
+        now_ms=NOW_MS,
+    )
     return approvals.create_approval(payment, NETWORK.digester, KEYS, 2)
 
 

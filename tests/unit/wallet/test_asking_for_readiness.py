@@ -6,11 +6,11 @@ from types import SimpleNamespace
 
 import msgspec
 import pytest
-from tests.unit.wallet.test_levels import make_status
 
 from tallystick.wallet.core.upgrade_readiness import ReadyAnswer
 from tallystick.wallet.reads import protocol_level
 from tallystick.wallet.transport.endpoints import HttpAnswer
+from tests.unit.wallet.test_levels import make_status
 
 
 class FakeValidators:

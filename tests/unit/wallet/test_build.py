@@ -21,8 +21,13 @@ ID = PaymentId(bytes(range(32)))
 
 def build_transfer(**changes: Any) -> Transfer:
     fields: dict[str, Any] = {
-        "account": PAYER, "creditor": CREDITOR, "amount": "4.00", "asset": "USD", "id": ID, "now_ms": NOW_MS,
-    }  # fmt: skip
+        "account": PAYER,
+        "creditor": CREDITOR,
+        "amount": "4.00",
+        "asset": "USD",
+        "id": ID,
+        "now_ms": NOW_MS,
+    }
     return tx_builder.transfer(NETWORK.terms, **(fields | changes))
 
 
@@ -43,18 +48,44 @@ def test_transfer_has_minor_units_and_default_validity() -> None:
 
 @pytest.mark.parametrize(
     ("amount", "asset", "minor"),
-    [("4", "USD", 400), (Decimal("4.5"), "USD", 450), (Decimal("1E+2"), "USD", 10_000), ("7", "JPY", 7),
-     ("92233720368547758.07", "USD", 2**63 - 1)],
-)  # fmt: skip
+    [
+        ("4", "USD", 400),
+        (Decimal("4.5"), "USD", 450),
+        (Decimal("1E+2"), "USD", 10_000),
+        ("7", "JPY", 7),
+        ("92233720368547758.07", "USD", 2**63 - 1),
+    ],
+)
 def test_amounts_are_parsed_exactly(amount: str | Decimal, asset: str, minor: int) -> None:
     assert build_transfer(amount=amount, asset=asset).amount_minor == minor
 
 
 @pytest.mark.parametrize(
     "amount",
-    ["0", "0.00", "-1", "+1", "1e3", "1,000", " 1", "0.001", "", "NaN", "Infinity", "٤", "92233720368547758.08",
-     Decimal("NaN"), Decimal(-1), Decimal("0.001"), Decimal("Infinity"), 4.0, 4, True, None],
-)  # fmt: skip
+    [
+        "0",
+        "0.00",
+        "-1",
+        "+1",
+        "1e3",
+        "1,000",
+        " 1",
+        "0.001",
+        "",
+        "NaN",
+        "Infinity",
+        "٤",
+        "92233720368547758.08",
+        Decimal("NaN"),
+        Decimal(-1),
+        Decimal("0.001"),
+        Decimal("Infinity"),
+        4.0,
+        4,
+        True,
+        None,
+    ],
+)
 def test_invalid_amount_is_refused(amount: object) -> None:
     assert get_refusal_reason(amount=amount) is RejectReason.BAD_FIELD
 
@@ -96,8 +127,14 @@ def test_issue_amount_is_converted_to_minor_units() -> None:
 
 def build_open_account(**changes: Any) -> Any:
     fields: dict[str, Any] = {
-        "account": PAYER, "keys": [NETWORK.signers[1].key], "threshold": 1, "tier": 1, "seed": bytes(16), "id": ID, "now_ms": NOW_MS,
-    }  # fmt: skip
+        "account": PAYER,
+        "keys": [NETWORK.signers[1].key],
+        "threshold": 1,
+        "tier": 1,
+        "seed": bytes(16),
+        "id": ID,
+        "now_ms": NOW_MS,
+    }
     return tx_builder.build_open_account(NETWORK.terms, **(fields | changes))
 
 
@@ -112,9 +149,17 @@ def test_new_account_keys_are_sorted_and_distinct() -> None:
 
 @pytest.mark.parametrize(
     "changes",
-    [{"threshold": 0}, {"threshold": 2}, {"tier": 4}, {"tier": -1}, {"seed": bytes(15)}, {"keys": []},
-     {"keys": [bytes(33)]}, {"keys": [b"\x02" + bytes([index]) * 32 for index in range(11)]}],
-)  # fmt: skip
+    [
+        {"threshold": 0},
+        {"threshold": 2},
+        {"tier": 4},
+        {"tier": -1},
+        {"seed": bytes(15)},
+        {"keys": []},
+        {"keys": [bytes(33)]},
+        {"keys": [b"\x02" + bytes([index]) * 32 for index in range(11)]},
+    ],
+)
 def test_invalid_open_account_fields_are_refused(changes: dict[str, Any]) -> None:
     with pytest.raises(Refused):
         build_open_account(**changes)
@@ -123,8 +168,13 @@ def test_invalid_open_account_fields_are_refused(changes: dict[str, Any]) -> Non
 def test_replace_keys_validates_keys_and_threshold() -> None:
     keys = sorted(signer.key for signer in NETWORK.signers)
     fields: dict[str, Any] = {
-        "account": PAYER, "holder": PAYER, "keys": keys[::-1], "threshold": 2, "id": ID, "now_ms": NOW_MS,
-    }  # fmt: skip
+        "account": PAYER,
+        "holder": PAYER,
+        "keys": keys[::-1],
+        "threshold": 2,
+        "id": ID,
+        "now_ms": NOW_MS,
+    }
     transaction = tx_builder.build_replace_keys(NETWORK.terms, **fields)
     assert (transaction.holder, transaction.keys, transaction.threshold) == (PAYER, tuple(keys), 2)
     changes: dict[str, Any]

@@ -129,9 +129,15 @@ async def test_description_shows_current_and_planned_limits(
 
     assert town.settle(await town.plan_change(make_change("900", from_block=1_000))) == [0]
     immediate_text = str(await town.plan_change(make_change("7.50")))
-    assert "Now: 5.00 EUR, since block 0. Planned: 900.00 EUR from block 1000 on; this change cancels that." in immediate_text  # fmt: skip
+    assert (
+        "Now: 5.00 EUR, since block 0. Planned: 900.00 EUR from block 1000 on; this change cancels that."
+        in immediate_text
+    )
     scheduled_text = str(await town.plan_change(make_change("7.50", from_block=2_000)))
-    assert "Now: 5.00 EUR, since block 0. Planned: 900.00 EUR from block 1000 on; until then." in scheduled_text  # fmt: skip
+    assert (
+        "Now: 5.00 EUR, since block 0. Planned: 900.00 EUR from block 1000 on; until then."
+        in scheduled_text
+    )
 
 
 async def test_change_validity_fits_short_network_maximum(
@@ -204,14 +210,20 @@ async def test_tiers_assets_and_roles_accept_bank_names(town: InMemoryWallet) ->
 async def test_concurrent_changes_do_not_overwrite_each_other(
     town: InMemoryWallet,
 ) -> None:
-    first, second = [await town.plan_change(as_mapping(CHANGE_FILE.replace("7.50", amount))) for amount in ("8.00", "9.00")]  # fmt: skip
+    first, second = [
+        await town.plan_change(as_mapping(CHANGE_FILE.replace("7.50", amount)))
+        for amount in ("8.00", "9.00")
+    ]
     assert town.settle(first, second) == [0, 150]
 
 
 async def test_change_is_described_without_network_state(town: InMemoryWallet) -> None:
     plan = await town.plan_change(as_mapping(CHANGE_FILE))
     lines = list(describe_change(plan.transaction, town.terms, NameFormatter(town.network.genesis)))
-    assert lines[0] == "Accounts of tier 1 may send at most 7.50 EUR in one payment, from the next block on."  # fmt: skip
+    assert (
+        lines[0]
+        == "Accounts of tier 1 may send at most 7.50 EUR in one payment, from the next block on."
+    )
     empty_change = Change(*list(plan.transaction.__reduce__()[1])[:6], (), (), (), ())
     assert list(describe_change(empty_change, town.terms, NameFormatter(town.network.genesis))) == [
         "Nothing changes: this only shows that the governor is active."
@@ -288,7 +300,11 @@ async def test_ambiguous_or_invalid_value_is_refused(
 ) -> None:
     tier = "tier = 1\n" if not line.startswith("tier") else ""
     file = tmp_path / "limits.toml"
-    file.write_text(f'[[limit]]\n{tier}{line}\nasset = "EUR"\none_payment = 1' if not tier else f'[[limit]]\n{tier}{line}\nasset = "EUR"')  # fmt: skip
+    file.write_text(
+        f'[[limit]]\n{tier}{line}\nasset = "EUR"\none_payment = 1'
+        if not tier
+        else f'[[limit]]\n{tier}{line}\nasset = "EUR"'
+    )
     with pytest.raises(NotSent) as caught:
         await town.plan_change(file)
     assert said in str(caught.value)

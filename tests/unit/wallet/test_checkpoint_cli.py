@@ -109,7 +109,9 @@ def test_tampered_checkpoint_details_are_not_printed(folder: Path, field: str) -
     result = run_verify(folder, "c.json")
     assert result.exit_code == 1
     assert "NOT VERIFIED: this checkpoint proves nothing." in result.output
-    assert not {"height", "link", "history"} & {line.split()[0] for line in result.output.splitlines()}  # fmt: skip
+    assert not {"height", "link", "history"} & {
+        line.split()[0] for line in result.output.splitlines()
+    }
     report = json.loads(run_verify(folder, "c.json", "--json").output)
     assert set(report) == {"verified", "checks"}
     assert report["verified"] is False

@@ -100,8 +100,11 @@ def test_bad_file_line_sends_nothing_and_names_position(desk: CliHarness) -> Non
     assert desk.node.asked == []
     result = desk.run("pay", "--file", str(path), "--json")
     assert json.loads(result.stdout)["faults"][0] == {
-        "line": 3, "column": "amount", "position": 3, "sentence": "'4.001' has more than 2 decimals",
-    }  # fmt: skip
+        "line": 3,
+        "column": "amount",
+        "position": 3,
+        "sentence": "'4.001' has more than 2 decimals",
+    }
     assert not path.with_name("payments.csv.journal").exists()
 
 
@@ -304,7 +307,12 @@ def test_interim_receipt_has_own_exit_code(desk: CliHarness) -> None:
     assert "VERIFIED AS OF HEIGHT 1 ONLY, assurance BFT: queued" in result.stdout
     assert "This is not the payment's final outcome" in result.stdout
     report = json.loads(desk.run("receipt", "verify", out, "-g", genesis, "--json").stdout)
-    assert (report["verified"], report["exit_code"], report["outcome"], report["state"]) == (True, 3, "interim", "queued")  # fmt: skip
+    assert (report["verified"], report["exit_code"], report["outcome"], report["state"]) == (
+        True,
+        3,
+        "interim",
+        "queued",
+    )
 
 
 def test_keep_saves_transaction_before_sending(desk: CliHarness) -> None:
@@ -507,8 +515,22 @@ def test_non_genesis_key_requires_account_option(desk: CliHarness) -> None:
     """
     account, other_keystore = desk.network.accounts[1].hex(), desk.folder / "other.json"
     keystore.save(other_keystore, LocalSigner.generate().to_keystore("pässwörd", fast=True))
-    key_args = ("--keystore", str(other_keystore), "--password-file", str(desk.folder / "wallets" / "bank-a.password"))  # fmt: skip
-    spare_args = ("--member", "0", "--spare", "500", "--vote-key", "11" * 32, "--tls-key-hash", "22" * 32)  # fmt: skip
+    key_args = (
+        "--keystore",
+        str(other_keystore),
+        "--password-file",
+        str(desk.folder / "wallets" / "bank-a.password"),
+    )
+    spare_args = (
+        "--member",
+        "0",
+        "--spare",
+        "500",
+        "--vote-key",
+        "11" * 32,
+        "--tls-key-hash",
+        "22" * 32,
+    )
     for args in (
         ("issue", desk.creditor, "1.00", "USD"),
         ("members", "activate-spare", *spare_args),

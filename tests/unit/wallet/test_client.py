@@ -53,9 +53,17 @@ from tests.unit.wallet.networks import NOW_MS, SmallNetwork, small_network
 from tests.unit.wallet.test_endpoints import ManualClock
 
 SHORT_TIMEOUTS = Patience(
-    connect_s=1.0, attempt_s=0.2, bulk_s=0.5, answer_s=0.2, pause_s=0.01, pause_s_max=0.02,
-    rest_s=0.05, rest_s_max=0.1, unreachable_s=0.3, after_deadline_s=0.5,
-)  # fmt: skip
+    connect_s=1.0,
+    attempt_s=0.2,
+    bulk_s=0.5,
+    answer_s=0.2,
+    pause_s=0.01,
+    pause_s_max=0.02,
+    rest_s=0.05,
+    rest_s_max=0.1,
+    unreachable_s=0.3,
+    after_deadline_s=0.5,
+)
 
 
 class FakeCluster:
@@ -220,8 +228,10 @@ async def test_single_false_refusal_does_not_stop_payment(world: FakeCluster) ->
 def wrong_receipt(node: FakeNode, raws: list[bytes]) -> Any:
     """Return a valid receipt for a different payment."""
     other_payment = approvals.sign_transaction(
-        msgspec.structs.replace(decode(raws[0]), amount_minor=1, witnesses=()), _digest_with_amount(node, 1, raws[0]), node.ledger.network.signers[1]
-    )  # fmt: skip
+        msgspec.structs.replace(decode(raws[0]), amount_minor=1, witnesses=()),
+        _digest_with_amount(node, 1, raws[0]),
+        node.ledger.network.signers[1],
+    )
     from tallystick.network.wire.transactions.codec import encode
 
     raw = encode(other_payment)
@@ -283,8 +293,16 @@ def ledger_reason_before_ordering(node: FakeNode, raws: list[bytes]) -> Any:
     return [{"state": "refused", "reason": "INSUFFICIENT_FUNDS"}]
 
 
-DISHONEST_BEHAVIORS = [wrong_receipt, unauthorized_copy, too_few_signatures, flipped_outcome, no_receipt, unknown_state, duplicated_results,
-        ledger_reason_before_ordering]  # fmt: skip
+DISHONEST_BEHAVIORS = [
+    wrong_receipt,
+    unauthorized_copy,
+    too_few_signatures,
+    flipped_outcome,
+    no_receipt,
+    unknown_state,
+    duplicated_results,
+    ledger_reason_before_ordering,
+]
 
 
 @pytest.mark.parametrize("lie", DISHONEST_BEHAVIORS)
@@ -321,9 +339,15 @@ def make_transfer(wallet: Wallet, world: FakeCluster, number: int = 0) -> Any:
     from tallystick.wallet.core import tx_builder
 
     return tx_builder.transfer(
-        wallet.terms, account=wallet.account, creditor=world.creditor, amount="4.00", asset="USD",
-        id=PaymentId(number.to_bytes(32, "big")), now_ms=world.now_ms, valid_for_ms=10_000,
-    )  # fmt: skip
+        wallet.terms,
+        account=wallet.account,
+        creditor=world.creditor,
+        amount="4.00",
+        asset="USD",
+        id=PaymentId(number.to_bytes(32, "big")),
+        now_ms=world.now_ms,
+        valid_for_ms=10_000,
+    )
 
 
 def reject_reused_ids(node: FakeNode, raws: list[bytes]) -> Any:

@@ -135,10 +135,15 @@ def test_network_file_loads_from_folder_path(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     "changes",
-    [{"endpoints": []}, {"endpoints": [{"name": "n", "url": "http://x", "tls_key_hash": "ab" * 32}]},
-     {"endpoints": [{"name": "n", "url": "https://x", "tls_key_hash": "ab"}]}, {"name": ""}, {"genesis": "absent.json"},
-     {"endpoints": [{"name": "n", "url": "https://x", "tls_key_hash": "ab" * 32}] * 2}],
-)  # fmt: skip
+    [
+        {"endpoints": []},
+        {"endpoints": [{"name": "n", "url": "http://x", "tls_key_hash": "ab" * 32}]},
+        {"endpoints": [{"name": "n", "url": "https://x", "tls_key_hash": "ab"}]},
+        {"name": ""},
+        {"genesis": "absent.json"},
+        {"endpoints": [{"name": "n", "url": "https://x", "tls_key_hash": "ab" * 32}] * 2},
+    ],
+)
 def test_invalid_network_file_error_names_path(tmp_path: Path, changes: dict[str, Any]) -> None:
     with pytest.raises(BadFile) as exc_info:
         NetworkFile.load(write_network_folder(tmp_path, **changes))

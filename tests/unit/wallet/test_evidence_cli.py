@@ -30,7 +30,13 @@ def folder(tmp_path: Path) -> Path:
 
 
 def run_verify(folder: Path, epoch: int, *extra_args: str) -> Result:
-    args = ["evidence", "verify", str(folder / f"evidence-{epoch}.json"), "--genesis", str(folder / "genesis.json")]  # fmt: skip
+    args = [
+        "evidence",
+        "verify",
+        str(folder / f"evidence-{epoch}.json"),
+        "--genesis",
+        str(folder / "genesis.json"),
+    ]
     app = typer.Typer()
     app.add_typer(evidence.app, name="evidence")
     return CliRunner().invoke(app, [*args, *extra_args])
@@ -39,10 +45,16 @@ def run_verify(folder: Path, epoch: int, *extra_args: str) -> Result:
 @pytest.mark.parametrize(
     ("epoch", "said"),
     [
-        (0, "CONVICTED: node-0: validator 0 signed two different COMMIT statements in view 0 at height 1 of epoch 0\n"),
-        (1, "CONVICTED: node-1: validator 101 signed two different PREPARE statements in view 0 at height 4 of epoch 1\n"),
+        (
+            0,
+            "CONVICTED: node-0: validator 0 signed two different COMMIT statements in view 0 at height 1 of epoch 0\n",
+        ),
+        (
+            1,
+            "CONVICTED: node-1: validator 101 signed two different PREPARE statements in view 0 at height 4 of epoch 1\n",
+        ),
     ],
-)  # fmt: skip
+)
 def test_published_evidence_verifies_in_any_epoch(folder: Path, epoch: int, said: str) -> None:
     result = run_verify(folder, epoch)
     assert (result.exit_code, result.output) == (0, said)

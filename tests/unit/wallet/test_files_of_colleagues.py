@@ -76,7 +76,10 @@ def test_reformatted_id_is_detected_without_journal(desk: CliHarness) -> None:
     save_as(path, "0001", "1")
     code, report = pay_file(desk, path)
     assert (code, len(report["faults"]), total_paid_minor(desk)) == (2, 1, 900)
-    assert "the id is '1', and was '0001' when this payment was made on " in report["faults"][0]["sentence"]  # fmt: skip
+    assert (
+        "the id is '1', and was '0001' when this payment was made on "
+        in report["faults"][0]["sentence"]
+    )
     assert "restore the original id, or pass --new-payments" in report["faults"][0]["sentence"]
     assert pay_file(desk, path, "--new-payments")[0] == 0
     assert total_paid_minor(desk) == 1_300
@@ -134,7 +137,9 @@ def reject_large_payments(node: FakeNode, transactions: list[bytes]) -> Any:
 
 def pay_rejected(desk: CliHarness, path: Path) -> list[tuple[str, str, bool]]:
     report = pay_file(desk, path, "--pay-rejected")[1]
-    return [(row["id"], row["outcome"], row.get("settled_before", False)) for row in report["results"]]  # fmt: skip
+    return [
+        (row["id"], row["outcome"], row.get("settled_before", False)) for row in report["results"]
+    ]
 
 
 def test_pay_rejected_retries_only_rejected_lines_once(desk: CliHarness) -> None:
@@ -152,7 +157,9 @@ def test_pay_rejected_retries_only_rejected_lines_once(desk: CliHarness) -> None
     assert pay_rejected(desk, path) == [first, ("0002/again-2", "settled", False)]
     for _ in range(2):
         assert pay_rejected(desk, path) == [first, ("0002/again-2", "settled", True)]
-        assert pay_file(desk, path)[1]["results"][1]["detail"].startswith("already paid as 0002/again-2, in block")  # fmt: skip
+        assert pay_file(desk, path)[1]["results"][1]["detail"].startswith(
+            "already paid as 0002/again-2, in block"
+        )
         delete_local_state(desk)
     assert total_paid_minor(desk) == 70_400
 
@@ -288,7 +295,11 @@ def test_xlsx_results_keep_ids_as_text_and_amounts_numeric(desk: CliHarness) -> 
     workbook = desk.folder / "results.xlsx"
     pay_file(desk, path, "--results", str(workbook))
     _, first, second = read_tables(workbook.read_bytes())[0].rows()
-    assert (first.cells[1], second.cells[1], second.cells[4]) == ("0001", "=<März>_x0041_", "rejected")  # fmt: skip
+    assert (first.cells[1], second.cells[1], second.cells[4]) == (
+        "0001",
+        "=<März>_x0041_",
+        "rejected",
+    )
     assert (first.numbers[2].displayed.text, 1 in first.numbers) == ("4.10", False)
     report = pay_file(desk, save_as(path, "700.00", "7.00"), "--results", str(workbook))[1]
     assert "was rejected before (INSUFFICIENT_FUNDS)" in report["faults"][0]["sentence"]

@@ -71,11 +71,13 @@ def test_version_1_wallet_refuses_version_2_request(asked: PaymentRequest2) -> N
         (build_split_request(Share(A, 10), Share(B, 91)), "do not add up"),
         (build_split_request(Share(B, 10), Share(C, 90)), "must list the payee"),
         (
-            structs.replace(build_split_request(Share(A, 10), Share(B, 90)), shares=(Share(A, 10), Share(C, 90))),
+            structs.replace(
+                build_split_request(Share(A, 10), Share(B, 90)), shares=(Share(A, 10), Share(C, 90))
+            ),
             "changed after the payee signed",
         ),
     ],
-)  # fmt: skip
+)
 def test_inconsistent_request_is_refused(asked: PaymentRequest, message: str) -> None:
     with pytest.raises(NotSent, match=message):
         PaymentRequest.read(str(asked))

@@ -64,20 +64,46 @@ def test_wrong_password_is_refused(document: dict[str, Any], wrong: str) -> None
 
 
 INVALID_FIELDS = [
-    ("version", 4), ("version", True), ("version", None), ("version", "three"),
-    ("crypto", None), ("crypto", []), ("crypto", "x"),
-    ("crypto.cipher", "aes-256-gcm"), ("crypto.cipher", None),
-    ("crypto.cipherparams", None), ("crypto.cipherparams.iv", "zz"), ("crypto.cipherparams.iv", "00" * 17),
+    ("version", 4),
+    ("version", True),
+    ("version", None),
+    ("version", "three"),
+    ("crypto", None),
+    ("crypto", []),
+    ("crypto", "x"),
+    ("crypto.cipher", "aes-256-gcm"),
+    ("crypto.cipher", None),
+    ("crypto.cipherparams", None),
+    ("crypto.cipherparams.iv", "zz"),
+    ("crypto.cipherparams.iv", "00" * 17),
     ("crypto.cipherparams.iv", "00" * 16),
-    ("crypto.ciphertext", "00" * 31), ("crypto.ciphertext", "00" * 33), ("crypto.ciphertext", 5),
-    ("crypto.mac", "00" * 32), ("crypto.mac", "00" * 31), ("crypto.mac", None),
-    ("crypto.kdf", "argon2"), ("crypto.kdf", None), ("crypto.kdf", ["scrypt"]),
-    ("crypto.kdfparams", None), ("crypto.kdfparams.salt", None), ("crypto.kdfparams.salt", "00" * 1_025),
-    ("crypto.kdfparams.dklen", 16), ("crypto.kdfparams.dklen", 2**40), ("crypto.kdfparams.dklen", 32.0),
-    ("crypto.kdfparams.n", 0), ("crypto.kdfparams.n", 3), ("crypto.kdfparams.n", -2), ("crypto.kdfparams.n", "4096"),
-    ("crypto.kdfparams.n", 2**20), ("crypto.kdfparams.n", 2**62), ("crypto.kdfparams.n", True),
-    ("crypto.kdfparams.r", 0), ("crypto.kdfparams.r", 2**30), ("crypto.kdfparams.p", 0), ("crypto.kdfparams.p", 2**40),
-]  # fmt: skip
+    ("crypto.ciphertext", "00" * 31),
+    ("crypto.ciphertext", "00" * 33),
+    ("crypto.ciphertext", 5),
+    ("crypto.mac", "00" * 32),
+    ("crypto.mac", "00" * 31),
+    ("crypto.mac", None),
+    ("crypto.kdf", "argon2"),
+    ("crypto.kdf", None),
+    ("crypto.kdf", ["scrypt"]),
+    ("crypto.kdfparams", None),
+    ("crypto.kdfparams.salt", None),
+    ("crypto.kdfparams.salt", "00" * 1_025),
+    ("crypto.kdfparams.dklen", 16),
+    ("crypto.kdfparams.dklen", 2**40),
+    ("crypto.kdfparams.dklen", 32.0),
+    ("crypto.kdfparams.n", 0),
+    ("crypto.kdfparams.n", 3),
+    ("crypto.kdfparams.n", -2),
+    ("crypto.kdfparams.n", "4096"),
+    ("crypto.kdfparams.n", 2**20),
+    ("crypto.kdfparams.n", 2**62),
+    ("crypto.kdfparams.n", True),
+    ("crypto.kdfparams.r", 0),
+    ("crypto.kdfparams.r", 2**30),
+    ("crypto.kdfparams.p", 0),
+    ("crypto.kdfparams.p", 2**40),
+]
 
 
 @pytest.mark.parametrize(("path", "value"), INVALID_FIELDS)
@@ -196,8 +222,13 @@ def build_2016_geth_keystore(key: bytes, password: str) -> dict[str, Any]:
     short_ciphertext = bytes(a ^ b for a, b in zip(key.lstrip(b"\0"), key_stream, strict=False))
     params = standard["crypto"]["kdfparams"]
     derived = hashlib.scrypt(
-        password.encode(), salt=bytes.fromhex(params["salt"]), n=params["n"], r=params["r"], p=params["p"], dklen=32
-    )  # fmt: skip
+        password.encode(),
+        salt=bytes.fromhex(params["salt"]),
+        n=params["n"],
+        r=params["r"],
+        p=params["p"],
+        dklen=32,
+    )
     mac = keccak(derived[16:] + short_ciphertext)
     changes = {"ciphertext": short_ciphertext.hex(), "mac": mac.hex()}
     return standard | {"crypto": standard["crypto"] | changes}
@@ -214,9 +245,16 @@ NFC, NFD = "Zürich-2026", "Zu\u0308rich-2026"
 
 @pytest.mark.parametrize(
     ("chosen", "typed"),
-    [(NFC, NFD), (NFD, NFC), ("a b", "a\u00a0b"), ("pass", "\ufeffpass"), ("pass", "pass\r\n"), ("pass\n", "pass\n"),
-     (NFC, f"\ufeff{NFD}\n")],
-)  # fmt: skip
+    [
+        (NFC, NFD),
+        (NFD, NFC),
+        ("a b", "a\u00a0b"),
+        ("pass", "\ufeffpass"),
+        ("pass", "pass\r\n"),
+        ("pass\n", "pass\n"),
+        (NFC, f"\ufeff{NFD}\n"),
+    ],
+)
 def test_password_tolerates_normalization_bom_and_newline(chosen: str, typed: str) -> None:
     assert keystore.decrypt(keystore.encrypt(SECRET, chosen, fast=True), typed) == SECRET
 

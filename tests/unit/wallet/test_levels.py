@@ -60,7 +60,9 @@ def sign_readiness(network: SmallNetwork, member: int, **overrides: Any) -> Read
     )
 
 
-def check_readiness(network: SmallNetwork, *answers: ReadyAnswer, why: dict[int, str] | None = None) -> Readiness:  # fmt: skip
+def check_readiness(
+    network: SmallNetwork, *answers: ReadyAnswer, why: dict[int, str] | None = None
+) -> Readiness:
     members = MemberSet.from_genesis(network.genesis)
     return verify_readiness(2, answers, members, network.terms.chain, 0, NOW_MS, why)
 
@@ -70,7 +72,11 @@ def test_upgrade_needs_all_four_validators(
 ) -> None:
     answers = [sign_readiness(network, member) for member in range(4)]
     three = check_readiness(network, *answers[:3], why={3: "no answer in time"})
-    assert (three.enough, three.survives, dict(three.missing)) == (False, 0, {3: "no answer in time"})  # fmt: skip
+    assert (three.enough, three.survives, dict(three.missing)) == (
+        False,
+        0,
+        {3: "no answer in time"},
+    )
     four = check_readiness(network, *answers)
     assert (four.enough, four.survives, dict(four.missing)) == (True, 1, {})
     assert four.meaning == LEVEL_DIGEST
@@ -79,7 +85,9 @@ def test_upgrade_needs_all_four_validators(
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
 def test_required_ready_count_matches_ledger(engine: Any) -> None:
     for count in range(1, 65):
-        members = MemberSet(Epoch(0), {NodeId(node_id): bytes([node_id]) for node_id in range(count)}, engine)  # fmt: skip
+        members = MemberSet(
+            Epoch(0), {NodeId(node_id): bytes([node_id]) for node_id in range(count)}, engine
+        )
         assert required_ready_count(members) == ready_count_required(members)
 
 
@@ -156,11 +164,18 @@ def test_pending_upgrade_is_saved_for_resending(
     """
     monkeypatch.chdir(tmp_path)
     answers = [sign_readiness(network, member) for member in range(4)]
-    fields: dict[str, Any] = {"account": network.accounts[0], "id": PaymentId(bytes(32)), "now_ms": NOW_MS}  # fmt: skip
+    fields: dict[str, Any] = {
+        "account": network.accounts[0],
+        "id": PaymentId(bytes(32)),
+        "now_ms": NOW_MS,
+    }
     unsigned = tx_builder.build_raise_level(
         network.terms, ready=check_readiness(network, *answers), **fields
     )
-    signed_upgrade = encode_signed(approvals.sign_transaction(unsigned, network.digester.digest(unsigned), network.signers[0]), network.digester)  # fmt: skip
+    signed_upgrade = encode_signed(
+        approvals.sign_transaction(unsigned, network.digester.digest(unsigned), network.signers[0]),
+        network.digester,
+    )
     pending_file = PendingUpgradeFile(2, network.digester)
     pending_file.write(signed_upgrade)
     (file,) = tmp_path.glob("raise-2-*.json")

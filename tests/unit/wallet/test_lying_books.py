@@ -40,15 +40,35 @@ TRUSTED_FIELDS = {
     "StatusAnswer": {"height", "time_zone"},
     "PaymentAnswer": {"place", "status", "reason"},  # for tokens without access to receipts
     "StatementAnswer": {"account", "first_height", "last_height", "totals", "lines", "as_of"},
-    "TotalsAnswer": {"asset", "exponent", "opening_minor", "in_minor", "out_minor", "closing_minor", "payments", "reserved_change_minor"},
+    "TotalsAnswer": {
+        "asset",
+        "exponent",
+        "opening_minor",
+        "in_minor",
+        "out_minor",
+        "closing_minor",
+        "payments",
+        "reserved_change_minor",
+    },
     # history of rule changes; each line identifies the receipt that proves it
     "ChangesAnswer": {"changes", "as_of", "next"},
     "ChangeAnswer": {"place", "time_ms", "account", "keys", "id", "decisions"},
-    "DecisionAnswer": {"kind", "from_height", "before", "after", "asset", "exponent", "rule", "tier", "account", "role"},
+    "DecisionAnswer": {
+        "kind",
+        "from_height",
+        "before",
+        "after",
+        "asset",
+        "exponent",
+        "rule",
+        "tier",
+        "account",
+        "role",
+    },
     # progress of historical proofs; the resulting statement is verified separately
     "ProofsAnswer": {"made"},
     "ProofsMade": {"why"},
-}  # fmt: skip
+}
 """Other fields that the SDK trusts. Statements are proven by `proven_statement`."""
 
 

@@ -21,11 +21,19 @@ CREDITOR = NETWORK.accounts[2]
 
 @pytest.mark.parametrize(
     ("changes", "said"),
-    [({"amount": 12.5}, "not the float 12.5"), ({"amount": 12}, "not the int 12"), ({"amount": None}, "not None"),
-     ({"creditor": NETWORK.signers[2]}, "not a LocalSigner"), ({"creditor": NETWORK.signers[2].key}, "public key"),
-     ({"creditor": "bank-b"}, "not an account"), ({"id": 5}, "not the int 5"), ({"id": b"INV-7"}, "your own reference as a string"),
-     ({"wait": "done"}, "received, accepted, ordered, final"), ({"asset": "usd"}, "it has JPY, USD")],
-)  # fmt: skip
+    [
+        ({"amount": 12.5}, "not the float 12.5"),
+        ({"amount": 12}, "not the int 12"),
+        ({"amount": None}, "not None"),
+        ({"creditor": NETWORK.signers[2]}, "not a LocalSigner"),
+        ({"creditor": NETWORK.signers[2].key}, "public key"),
+        ({"creditor": "bank-b"}, "not an account"),
+        ({"id": 5}, "not the int 5"),
+        ({"id": b"INV-7"}, "your own reference as a string"),
+        ({"wait": "done"}, "received, accepted, ordered, final"),
+        ({"asset": "usd"}, "it has JPY, USD"),
+    ],
+)
 async def test_wrong_payment_argument_types_give_clear_errors(
     changes: dict[str, Any], said: str
 ) -> None:
@@ -47,9 +55,13 @@ async def test_unverifiable_asset_raises_unreachable() -> None:
 
 @pytest.mark.parametrize(
     ("keys", "said"),
-    [([NETWORK.signers[2]], "pass the signer's `key`"), (NETWORK.signers[2].key, "not bytes"),
-     ([NETWORK.signers[2].key.hex()], "fromhex"), (NETWORK.signers[2], "not a LocalSigner")],
-)  # fmt: skip
+    [
+        ([NETWORK.signers[2]], "pass the signer's `key`"),
+        (NETWORK.signers[2].key, "not bytes"),
+        ([NETWORK.signers[2].key.hex()], "fromhex"),
+        (NETWORK.signers[2], "not a LocalSigner"),
+    ],
+)
 async def test_wrong_key_types_give_clear_errors(keys: Any, said: str) -> None:
     async with Wallet(FILE, NETWORK.signers[0]) as wallet:
         with pytest.raises(NotSent, match=said):

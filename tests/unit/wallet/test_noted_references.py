@@ -17,9 +17,21 @@ def test_history_shows_payer_references(tmp_path: Path) -> None:
         network.fund(network.account("bank-a"), "100.00", "USD")
         shop = network.account("bank-b").hex()
         salaries = tmp_path / "salaries.csv"
-        salaries.write_text(f"id,creditor,amount,asset\nMiete März 7,{shop},3.00,USD\n0002,{shop},4.00,USD\n")  # fmt: skip
+        salaries.write_text(
+            f"id,creditor,amount,asset\nMiete März 7,{shop},3.00,USD\n0002,{shop},4.00,USD\n"
+        )
         for args in (("--file", str(salaries)), (shop, "5.00", "USD", "--id", "Invoice 77")):
-            command = [sys.executable, "-c", LONG_TIMEOUT_SCRIPT, "pay", *args, "--as", "bank-a", "--network", str(network.folder)]  # fmt: skip
+            command = [
+                sys.executable,
+                "-c",
+                LONG_TIMEOUT_SCRIPT,
+                "pay",
+                *args,
+                "--as",
+                "bank-a",
+                "--network",
+                str(network.folder),
+            ]
             result = subprocess.run(command, capture_output=True, text=True, check=False)
             assert result.returncode == 0, result.stdout + result.stderr
         with network.blocking_wallet("bank-a") as bank:

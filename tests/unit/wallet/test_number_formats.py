@@ -52,9 +52,17 @@ def test_non_numeric_display_has_no_number(code: str) -> None:
 @pytest.mark.parametrize(
     ("code", "yes"),
     [
-        ("yyyy-mm-dd", True), ("[$-409]mmm\\-yy;@", True), ("[h]", True), ("h:mm AM/PM", True), ("General", False),
-        ('#,##0.00 "USD"', False), ("[Red]0.00", False), ("[Magenta]0", False), ("0\\d", False), ("0.00E+00", False),
+        ("yyyy-mm-dd", True),
+        ("[$-409]mmm\\-yy;@", True),
+        ("[h]", True),
+        ("h:mm AM/PM", True),
+        ("General", False),
+        ('#,##0.00 "USD"', False),
+        ("[Red]0.00", False),
+        ("[Magenta]0", False),
+        ("0\\d", False),
+        ("0.00E+00", False),
     ],
-)  # fmt: skip
+)
 def test_date_formats_are_recognized(code: str, yes: bool) -> None:
     assert is_date_format(code) is yes

@@ -33,8 +33,14 @@ EXPONENTS = {"USD": 2}
 
 def make_signed_transfer() -> Signed:
     transaction = tx_builder.transfer(
-        NETWORK.terms, account=PAYER, creditor=PAYEE, amount="4.00", asset="USD", id=PaymentId(bytes(32)), now_ms=NOW_MS
-    )  # fmt: skip
+        NETWORK.terms,
+        account=PAYER,
+        creditor=PAYEE,
+        amount="4.00",
+        asset="USD",
+        id=PaymentId(bytes(32)),
+        now_ms=NOW_MS,
+    )
     digest = NETWORK.digester.digest(transaction)
     return encode_signed(
         approvals.sign_transaction(transaction, digest, NETWORK.signers[1]), NETWORK.digester
@@ -48,8 +54,12 @@ def test_outcome_reports_payer_payee_and_amount(reason: RejectReason | None) -> 
     outcome = outcome_from_receipt(ledger.receipts[signed.reference.body_id], EXPONENTS)
     assert isinstance(outcome, Rejected if reason else Settled)
     assert (outcome.payer, outcome.payee, outcome.amount, outcome.amount_minor, outcome.asset) == (
-        PAYER, PAYEE, Decimal("4.00"), 400, "USD",
-    )  # fmt: skip
+        PAYER,
+        PAYEE,
+        Decimal("4.00"),
+        400,
+        "USD",
+    )
     assert outcome.height == 1
     line = str(outcome)
     assert f"4.00 USD from {PAYER.hex()} to {PAYEE.hex()}" in line
@@ -67,11 +77,13 @@ def make_proven_outcome(reason=None, signers=3, height=0, **fields):
 
 @pytest.mark.parametrize(
     ("kind", "reason", "said"),
-    [(Settled, None, {}),
-     (Rejected, RejectReason.INSUFFICIENT_FUNDS, {}),
-     (Expired, RejectReason.NOBODY_DECIDED, {"status": Status.EXPIRED}),
-     (Interim, RejectReason.INSUFFICIENT_FUNDS, {"status": Status.QUEUED, "final": False})],
-)  # fmt: skip
+    [
+        (Settled, None, {}),
+        (Rejected, RejectReason.INSUFFICIENT_FUNDS, {}),
+        (Expired, RejectReason.NOBODY_DECIDED, {"status": Status.EXPIRED}),
+        (Interim, RejectReason.INSUFFICIENT_FUNDS, {"status": Status.QUEUED, "final": False}),
+    ],
+)
 def test_outcome_equality_ignores_certificate(kind, reason, said) -> None:
     first, second = (make_proven_outcome(reason, signers, **said) for signers in (3, 4))
     assert isinstance(first, kind)
@@ -104,9 +116,14 @@ def test_checker_uses_network_decimals() -> None:
 
 @pytest.mark.parametrize(
     "wrong",
-    [lambda: tx_builder.parse_account("x"), lambda: tx_builder.parse_id(" "), lambda: NETWORK.terms.minor("1", "XYZ"),
-     lambda: approvals.from_bytes(b"{}", NETWORK.digester), lambda: tx_builder.validate_account_keys((), 1)],
-)  # fmt: skip
+    [
+        lambda: tx_builder.parse_account("x"),
+        lambda: tx_builder.parse_id(" "),
+        lambda: NETWORK.terms.minor("1", "XYZ"),
+        lambda: approvals.from_bytes(b"{}", NETWORK.digester),
+        lambda: tx_builder.validate_account_keys((), 1),
+    ],
+)
 def test_core_refusals_are_both_sdk_errors_and_refused(wrong) -> None:
     with pytest.raises(NotSent) as caught:
         wrong()

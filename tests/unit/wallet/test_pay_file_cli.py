@@ -57,8 +57,10 @@ def test_dry_run_previews_payments_without_side_effects(desk: CliHarness) -> Non
         {"asset": "USD", "amount": "1254.75", "payments": 2, "payees": 1},
     ]
     assert [(row["id"], row["payee"], row["state"]) for row in report["lines"]] == [
-        ("a", desk.creditor, "new"), ("b", desk.creditor, "new"), ("c", other_payee, "new"),
-    ]  # fmt: skip
+        ("a", desk.creditor, "new"),
+        ("b", desk.creditor, "new"),
+        ("c", other_payee, "new"),
+    ]
     assert {row["payer"] for row in report["lines"]} == {desk.network.accounts[1].hex()}
     output = desk.run("pay", "--file", str(path), "--dry-run").stdout
     assert "To pay: 3 payments to 2 payees" in output
@@ -71,7 +73,10 @@ def test_dry_run_reports_already_paid_lines(desk: CliHarness) -> None:
     assert pay_file(desk, path)[0] == 0
     save_as(path, "USD\n", f"USD\nb,{desk.creditor},5.00,USD\n")
     report = pay_file(desk, path, "--dry-run")[1]
-    assert [(row["state"], row.get("height")) for row in report["lines"]] == [("already paid", 1), ("new", None)]  # fmt: skip
+    assert [(row["state"], row.get("height")) for row in report["lines"]] == [
+        ("already paid", 1),
+        ("new", None),
+    ]
     assert report["totals"] == [{"asset": "USD", "amount": "5.00", "payments": 1, "payees": 1}]
     assert "already paid, in block 1" in desk.run("pay", "--file", str(path), "--dry-run").stdout
 
@@ -120,7 +125,7 @@ def test_rerun_reports_earlier_payments_as_already_paid(desk: CliHarness) -> Non
     assert (code, len(set(desk.node.asked))) == (0, 2)
     rows = [(row["outcome"], row["settled_before"], row.get("detail")) for row in report["results"]]
     assert rows == [("settled", True, "already paid, in block 1"), ("settled", False, None)]
-    assert report["summary"] == [{"outcome": "settled", "reason": None, "payments": 2}]  # fmt: skip
+    assert report["summary"] == [{"outcome": "settled", "reason": None, "payments": 2}]
     assert report["settled_before"] == 1
     assert [row["detail"] for row in read_results(path)] == ["already paid, in block 1", ""]
     output = desk.run("pay", "--file", str(path)).stdout
@@ -144,8 +149,14 @@ def test_results_file_lists_parties_and_escapes_formulas(
     path = desk.file(f"-A1,{desk.creditor},4,USD", f"-7,{desk.creditor},5.5,USD")
     assert pay_file(desk, path)[0] == 0
     payer = desk.network.accounts[1].hex()
-    rows = [(row["id"], row["payer"], row["payee"], row["amount"], row["asset"]) for row in read_results(path)]  # fmt: skip
-    assert rows == [("'-A1", payer, desk.creditor, "4.00", "USD"), ("-7", payer, desk.creditor, "5.50", "USD")]  # fmt: skip
+    rows = [
+        (row["id"], row["payer"], row["payee"], row["amount"], row["asset"])
+        for row in read_results(path)
+    ]
+    assert rows == [
+        ("'-A1", payer, desk.creditor, "4.00", "USD"),
+        ("-7", payer, desk.creditor, "5.50", "USD"),
+    ]
 
 
 def test_overlapping_runs_pay_once_and_report_paid(
@@ -207,7 +218,10 @@ def test_legacy_journal_recovers_ids_from_results(desk: CliHarness) -> None:
     journal.write_text(
         "".join(json.dumps({"raw": entry["raw"]}) + "\n" for entry in lines if "raw" in entry)
     )
-    assert "was '2026-12'" in pay_file(desk, save_as(path, "2026-12", "Dec-26"))[1]["faults"][0]["sentence"]  # fmt: skip
+    assert (
+        "was '2026-12'"
+        in pay_file(desk, save_as(path, "2026-12", "Dec-26"))[1]["faults"][0]["sentence"]
+    )
     path.with_name("payments.csv.results.csv").unlink()
     assert "was '0001'" in pay_file(desk, save_as(path, "0001", "1"))[1]["faults"][0]["sentence"]
 
@@ -248,7 +262,9 @@ def test_corrected_line_warns_first_payment_may_settle(desk: CliHarness) -> None
     assert pay_file(desk, path, "--timeout", "0.2")[0] == 3
     (error,) = pay_file(desk, save_as(path, "7.00", "7.50"))[1]["faults"]
     message = error["sentence"]
-    assert message.startswith(f"0003 was already signed for 7.00 USD to {desk.creditor}, and the outcome is not known")  # fmt: skip
+    assert message.startswith(
+        f"0003 was already signed for 7.00 USD to {desk.creditor}, and the outcome is not known"
+    )
     assert "may still settle" in message
     assert f"tallystick receipt show {desk.network.accounts[1].hex()} 0003" in message
     assert message.endswith("a new id would pay 7.50 USD in addition")

@@ -56,15 +56,27 @@ def test_unknown_columns_are_skipped_and_listed():
     [
         (b"", "no header row with the"),
         (b"name,iban\nAcme,x\n", "no header row with the"),
-        (f"name,account\nAcme, Inc.,{ACCOUNT_A}\n".encode(), "line 2: 3 fields where the header has 2"),
-        (f"name,account,bic,number\nAcme,{ACCOUNT_A},DEUTDEFF,1.2E+11\n".encode(), "line 2, column 4 (number): a spreadsheet has shortened this"),
+        (
+            f"name,account\nAcme, Inc.,{ACCOUNT_A}\n".encode(),
+            "line 2: 3 fields where the header has 2",
+        ),
+        (
+            f"name,account,bic,number\nAcme,{ACCOUNT_A},DEUTDEFF,1.2E+11\n".encode(),
+            "line 2, column 4 (number): a spreadsheet has shortened this",
+        ),
         (build_xlsx(GRID, hidden_rows=[2]), "row 2: hidden or filtered out"),
-        (build_xlsx([GRID[0], ["Acme", ACCOUNT_A, "", "DEUTDEFF", xlsx_cell(12, 2)]]), "cell E2 (number): the cell contains '12' but displays it"),
-        (build_xlsx([GRID[0], ["Acme", ACCOUNT_A, "", "DEUTDEFF", xlsx_cell(None, 0, "A1")]]), "cell E2 (number): the formula"),
+        (
+            build_xlsx([GRID[0], ["Acme", ACCOUNT_A, "", "DEUTDEFF", xlsx_cell(12, 2)]]),
+            "cell E2 (number): the cell contains '12' but displays it",
+        ),
+        (
+            build_xlsx([GRID[0], ["Acme", ACCOUNT_A, "", "DEUTDEFF", xlsx_cell(None, 0, "A1")]]),
+            "cell E2 (number): the formula",
+        ),
         (build_xlsx(GRID, GRID), "2 sheets have payees"),
         (b"\xd0\xcf\x11\xe0old", "the old .xls format"),
     ],
-)  # fmt: skip
+)
 def test_ambiguous_or_invalid_file_gives_clear_error(content, said):
     assert said in str(parse_payees(content).faults[0])
 

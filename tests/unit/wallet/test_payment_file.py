@@ -97,8 +97,11 @@ def test_invalid_line_error_has_line_and_column(line: str, fault: str) -> None:
 def test_all_errors_of_all_lines_are_reported() -> None:
     errors = parse_errors("#N/A,nobody,4,USD", VALID_LINE, "c,nobody,4,EUR")
     assert [text.split(":")[0] for text in errors] == [
-        "line 2, column 1 (id)", "line 2, column 2 (creditor)", "line 4, column 2 (creditor)", "line 4, column 4 (asset)",
-    ]  # fmt: skip
+        "line 2, column 1 (id)",
+        "line 2, column 2 (creditor)",
+        "line 4, column 2 (creditor)",
+        "line 4, column 4 (asset)",
+    ]
 
 
 def test_duplicate_id_is_reported_on_second_line() -> None:

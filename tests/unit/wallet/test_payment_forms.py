@@ -76,9 +76,11 @@ FILE_VARIANTS = {
     "texts guarded for Excel": CSV.replace("0001", '"=""0001"""'),
     "texts guarded in the other way": CSV.replace("0001", "'0001").replace("7,JPY", "'7,JPY"),
     "wide letters and digits": CSV.replace("1250.75,USD", "１２５０．７５,ＵＳＤ"),
-    "the currency beside the amount": CSV.replace("980.50", "$980.50").replace("1250.75", "1250.75 USD"),
+    "the currency beside the amount": CSV.replace("980.50", "$980.50").replace(
+        "1250.75", "1250.75 USD"
+    ),
     "what came along when copied": CSV.replace("0001", "\u200e0001\u200b"),
-}  # fmt: skip
+}
 
 
 @pytest.mark.parametrize("form", FILE_VARIANTS)
@@ -125,7 +127,9 @@ def test_ambiguous_amount_is_refused_with_cause(written: tuple[str, ...], cause:
 
 
 def test_separator_in_zero_decimal_asset_means_thousands() -> None:
-    assert summarize_payments(parse_content(f"id;creditor;amount;asset\na;{CREDITOR};1.250;JPY\n")) == (("a", 1250, "JPY"),)  # fmt: skip
+    assert summarize_payments(
+        parse_content(f"id;creditor;amount;asset\na;{CREDITOR};1.250;JPY\n")
+    ) == (("a", 1250, "JPY"),)
 
 
 def test_extra_column_is_refused_unless_ignored() -> None:
@@ -245,16 +249,28 @@ def test_workbook_is_read_as_displayed() -> None:
 @pytest.mark.parametrize(
     ("id_", "amount", "cause"),
     [
-        (xlsx_cell(46357, style=3), 4, "cell A2 (id): a spreadsheet has converted this id to the date '2026-12-01'"),
+        (
+            xlsx_cell(46357, style=3),
+            4,
+            "cell A2 (id): a spreadsheet has converted this id to the date '2026-12-01'",
+        ),
         (xlsx_cell(7, style=5), 4, "cell A2 (id): the cell contains the number 7"),
         (20261224000123456, 4, "a spreadsheet keeps 15 digits"),
-        ("a", xlsx_cell(46357, style=3), "cell C2 (amount): a spreadsheet has converted this amount to the date"),
+        (
+            "a",
+            xlsx_cell(46357, style=3),
+            "cell C2 (amount): a spreadsheet has converted this amount to the date",
+        ),
         ("a", xlsx_cell(4, style=4), "'4.00 €' includes the unit '€', but the asset is USD"),
         ("a", xlsx_cell(0.04, style=6), "'4%' includes the unit '%'"),
-        ("a", xlsx_cell(None, formula="B2*2"), "the formula '=B2*2' has no reliable result in the file"),
+        (
+            "a",
+            xlsx_cell(None, formula="B2*2"),
+            "the formula '=B2*2' has no reliable result in the file",
+        ),
         ("a", 4.005, "has more than 2 decimals"),
     ],
-)  # fmt: skip
+)
 def test_misleading_cell_is_refused(id_: object, amount: object, cause: str) -> None:
     assert cause in single_error(workbooks.build_xlsx([HEADER, [id_, CREDITOR, amount, "USD"]]))
 
@@ -278,7 +294,9 @@ def test_several_payment_sheets_require_sheet_option() -> None:
         assert summarize_payments(file) == ((id_, 400, "USD"),)
     (error,) = parse_payment_file(content, NETWORK.terms, PAYER, sheet="Sheet 1").faults
     assert "there is no sheet 'Sheet 1': the visible sheets are 'Sheet 2', " in error.sentence
-    assert "text files have no sheets" in str(parse_payment_file(CSV.encode(), NETWORK.terms, PAYER, sheet="x").faults[0])  # fmt: skip
+    assert "text files have no sheets" in str(
+        parse_payment_file(CSV.encode(), NETWORK.terms, PAYER, sheet="x").faults[0]
+    )
 
 
 @pytest.mark.parametrize(

@@ -60,7 +60,12 @@ def test_request_round_trips_as_short_text() -> None:
     assert text.startswith("TALLYSTICK:")
     assert len(text) < 320
     parsed = build_wallet(BANK_A).read_request(text)
-    assert (parsed.name, parsed.reference, parsed.amount_minor, parsed.asset) == ("bank-b", "order-1001", 1250, "USD")  # fmt: skip
+    assert (parsed.name, parsed.reference, parsed.amount_minor, parsed.asset) == (
+        "bank-b",
+        "order-1001",
+        1250,
+        "USD",
+    )
     assert parsed.payee == NETWORK.accounts[BANK_B]
 
 
@@ -242,10 +247,15 @@ def test_credential_digest_matches_eip712() -> None:
                 "Badge": [{"name": name, "type": kind} for name, kind in badge_fields],
             },
             "primaryType": "Badge",
-            "domain": {"name": "Tallystick", "version": "1", "chainId": NETWORK.terms.chain, "salt": hash_},
+            "domain": {
+                "name": "Tallystick",
+                "version": "1",
+                "chainId": NETWORK.terms.chain,
+                "salt": hash_,
+            },
             "message": {"account": SHOP, "bank": 3, "name": "Café", "untilMs": 5_000},
         }
-    )  # fmt: skip
+    )
     digest = keccak_256(b"\x19" + signable.version + signable.header + signable.body).digest()
     assert NETWORK.digester.badge(SHOP, 3, "Café", 5_000) == digest
 

@@ -99,13 +99,21 @@ async def test_second_payment_with_same_id_resolves_to_id_taken(world: FakeClust
     world.ledger.time_ms = first.valid_until_ms + WINDOW_MS
     outcome = await resolve_signed(wallet, second)
     assert isinstance(outcome, Rejected)
-    assert (outcome.reason, outcome.reference.digest) == (RejectReason.ID_TAKEN, second.reference.digest)  # fmt: skip
+    assert (outcome.reason, outcome.reference.digest) == (
+        RejectReason.ID_TAKEN,
+        second.reference.digest,
+    )
 
 
 async def test_wrong_key_copy_does_not_resolve_payment(world: FakeCluster) -> None:
     wallet = await world.start(settle_all)
     unordered = sign_payment(wallet, world)
-    forged_copy = encode(replace(decode(unordered.raw), witnesses=decode(sign_payment(wallet, world, amount_minor=1).raw).witnesses))  # fmt: skip
+    forged_copy = encode(
+        replace(
+            decode(unordered.raw),
+            witnesses=decode(sign_payment(wallet, world, amount_minor=1).raw).witnesses,
+        )
+    )
     world.ledger.add_block([forged_copy], RejectReason.WRONG_KEYS)
     receipts = dict(world.ledger.receipts)
     world.ledger.receipts.clear()  # an honest node would not return that receipt for this digest

@@ -78,11 +78,17 @@ def state_with_rows(*limit_rows: LimitRow) -> GovernanceState:
             LimitRow(6, 0, False, 7_250, REJECT, HOLD, 200),
         ),
         (
-            {"measure": "screening", "per": None, "threshold": None, "if_missing": "allow", "wait": "2 s"},
+            {
+                "measure": "screening",
+                "per": None,
+                "threshold": None,
+                "if_missing": "allow",
+                "wait": "2 s",
+            },
             LimitRow(7, 0, False, 0, REJECT, 0, 2_000),
         ),
     ],
-)  # fmt: skip
+)
 def test_threshold_is_parsed_in_measure_unit(
     genesis: Genesis, fields: dict[str, str | None], row: LimitRow
 ) -> None:

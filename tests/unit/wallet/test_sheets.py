@@ -63,7 +63,11 @@ def test_amount_matches_displayed_value(held: float, code: str, asset: str, mino
 @pytest.mark.parametrize(
     ("held", "code", "cause"),
     [
-        (12.5, "0", "cell C2 (amount): the cell shows 13 but contains 12.5: format the column as a number with 2 decimals"),
+        (
+            12.5,
+            "0",
+            "cell C2 (amount): the cell shows 13 but contains 12.5: format the column as a number with 2 decimals",
+        ),
         (1250, "#,##0.00,", "shows 1.25 but contains 1250"),
         (123456789.25, "General", "shows 123456789.3 but contains 123456789.25"),
         (0.125, "0.0%", "includes the unit '%'"),
@@ -73,7 +77,7 @@ def test_amount_matches_displayed_value(held: float, code: str, asset: str, mino
         (-12.5, "0.00;[Red]0.00", "'-12.50' is not an amount"),
         (12.505, "0.000", "'12.505' has more than 2 decimals"),
     ],
-)  # fmt: skip
+)
 def test_misleadingly_formatted_amount_is_refused(held: float, code: str, cause: str) -> None:
     assert cause in str(parse_formatted_amount(held, code))
 
@@ -82,7 +86,10 @@ def test_sixteen_digit_amount_is_not_silently_rounded() -> None:
     exact = '<c s="1"><v>12345678901234.56</v></c>'
     message = str(amount_or_error(workbooks.build_xlsx([HEADER, ["a", CREDITOR, exact, "USD"]])))
     assert "the cell contains 12345678901234.56, but spreadsheets keep only 15 digits" in message
-    assert amount_or_error(workbooks.build_xlsx([HEADER, ["a", CREDITOR, "12345678901234.56", "USD"]])) == 1_234_567_890_123_456  # fmt: skip
+    assert (
+        amount_or_error(workbooks.build_xlsx([HEADER, ["a", CREDITOR, "12345678901234.56", "USD"]]))
+        == 1_234_567_890_123_456
+    )
 
 
 def test_formula_result_is_used_unless_stale() -> None:
@@ -141,15 +148,25 @@ ODS_HEADER = (*HEADER, "settle_by", "note")
 def test_ods_sheet_is_read_as_displayed() -> None:
     rows: list[list[object]] = [
         [ods_cell(1, "0001"), CREDITOR, ods_cell("1250.75", "1.250,75 $", "currency"), "usd"],
-        ["Miete März", CREDITOR, ods_cell("333.333333333333", "333,33"), "USD", ods_cell("2026-12-31", "31.12.26", "date"), "x"],
+        [
+            "Miete März",
+            CREDITOR,
+            ods_cell("333.333333333333", "333,33"),
+            "USD",
+            ods_cell("2026-12-31", "31.12.26", "date"),
+            "x",
+        ],
         ["b", CREDITOR, ods_cell("1250", "1.250"), "USD"],
         ["c", CREDITOR, "1.250,50", "USD"],
-    ]  # fmt: skip
+    ]
     file = parse_workbook(workbooks.build_ods([["Salaries"], ODS_HEADER, *rows]))
     assert file.faults == ()
     assert [(line.number, line.id_text, line.amount_minor) for line in file.lines] == [
-        (3, "0001", 125_075), (4, "Miete März", 33_333), (5, "b", 125_000), (6, "c", 125_050),
-    ]  # fmt: skip
+        (3, "0001", 125_075),
+        (4, "Miete März", 33_333),
+        (5, "b", 125_000),
+        (6, "c", 125_050),
+    ]
     assert file.lines[1].settle_by_ms == 1_798_757_999_999
 
 
@@ -160,11 +177,17 @@ def test_ods_sheet_is_read_as_displayed() -> None:
         (ods_cell("1250", "1,25"), "shows 1,25 but contains 1250"),
         (ods_cell("0.125", "12,5%", "percentage"), "includes the unit '%'"),
         (ods_cell("4", "4", more='table:style-name="heir"'), "row 2: struck out"),
-        (ods_cell("2026-12-01", "Dez 26", "date"), "has converted this amount to the date '2026-12-01'"),
-        ('<table:table-cell table:formula="of:=[.A1]*2"/>', "the formula '=[.A1]*2' has no reliable result"),
+        (
+            ods_cell("2026-12-01", "Dez 26", "date"),
+            "has converted this amount to the date '2026-12-01'",
+        ),
+        (
+            '<table:table-cell table:formula="of:=[.A1]*2"/>',
+            "the formula '=[.A1]*2' has no reliable result",
+        ),
         ("#REF!", "is not an amount"),
     ],
-)  # fmt: skip
+)
 def test_ambiguous_ods_cell_is_refused(written: str, cause: str) -> None:
     content = workbooks.build_ods([HEADER, ["a", CREDITOR, written, "USD"]])
     assert cause in str(amount_or_error(content))
@@ -176,9 +199,13 @@ def test_ods_comments_are_ignored_and_hidden_parts_refused(
     comment = '<table:table-cell office:value-type="string"><office:annotation><text:p>ask Ann</text:p></office:annotation><text:p>U<text:span>S</text:span>D</text:p></table:table-cell>'
     row = ["a", CREDITOR, ods_cell(4, "4"), comment]
     assert amount_or_error(workbooks.build_ods([HEADER, row])) == 400
-    assert "hidden or filtered out" in str(amount_or_error(workbooks.build_ods([HEADER, row], rows='table:visibility="filter"')))  # fmt: skip
+    assert "hidden or filtered out" in str(
+        amount_or_error(workbooks.build_ods([HEADER, row], rows='table:visibility="filter"'))
+    )
     column = '<table:table-column table:number-columns-repeated="3"/><table:table-column table:visibility="collapse"/>'
-    assert "the column 'asset' is hidden" in str(amount_or_error(workbooks.build_ods([HEADER, row], columns=column)))  # fmt: skip
+    assert "the column 'asset' is hidden" in str(
+        amount_or_error(workbooks.build_ods([HEADER, row], columns=column))
+    )
     assert "2 sheets have payments" in str(
         amount_or_error(workbooks.build_ods([HEADER, row], [HEADER, row]))
     )
@@ -214,12 +241,24 @@ WITHDRAWN, DUE = ("a", CREDITOR, "4", "USD"), ("b", CREDITOR, "5", "USD")
     ("columns", "rows", "is_struck"),
     [
         ('<table:table-column table:default-cell-style-name="heir"/>', "", True),
-        ('<table:table-column table:number-columns-repeated="3"/><table:table-column table:number-columns-repeated="1020" table:default-cell-style-name="struck"/>', "", True),
-        ('<table:table-column table:number-columns-repeated="4"/><table:table-column table:default-cell-style-name="struck"/>', "", False),
+        (
+            '<table:table-column table:number-columns-repeated="3"/><table:table-column table:number-columns-repeated="1020" table:default-cell-style-name="struck"/>',
+            "",
+            True,
+        ),
+        (
+            '<table:table-column table:number-columns-repeated="4"/><table:table-column table:default-cell-style-name="struck"/>',
+            "",
+            False,
+        ),
         ("", 'table:default-cell-style-name="struck"', True),
-        ('<table:table-column table:default-cell-style-name="struck"/>', 'table:default-cell-style-name="Default"', False),
+        (
+            '<table:table-column table:default-cell-style-name="struck"/>',
+            'table:default-cell-style-name="Default"',
+            False,
+        ),
     ],
-)  # fmt: skip
+)
 def test_ods_cell_inherits_row_or_column_style(columns: str, rows: str, is_struck: bool) -> None:
     sheet = [apply_style(HEADER, "Default"), WITHDRAWN, apply_style(DUE, "Default")]
     result = list_paid_and_struck(workbooks.build_ods(sheet, rows=rows, columns=columns))

@@ -25,10 +25,30 @@ ID = PaymentId(bytes(range(32)))
 def sample_transactions() -> tuple[Transfer, Issue, OpenAccount]:
     terms, (issuer, payer, creditor) = NETWORK.terms, NETWORK.accounts
     return (
-        tx_builder.transfer(terms, account=payer, creditor=creditor, amount="4.00", asset="USD", id=ID, now_ms=NOW_MS, settle_by_ms=NOW_MS + 1),
-        tx_builder.build_issue(terms, account=issuer, creditor=payer, amount="7", asset="JPY", id=ID, now_ms=NOW_MS),
-        tx_builder.build_open_account(terms, account=payer, keys=[SIGNER.key], threshold=1, tier=2, seed=bytes(range(16)), id=ID, now_ms=NOW_MS),
-    )  # fmt: skip
+        tx_builder.transfer(
+            terms,
+            account=payer,
+            creditor=creditor,
+            amount="4.00",
+            asset="USD",
+            id=ID,
+            now_ms=NOW_MS,
+            settle_by_ms=NOW_MS + 1,
+        ),
+        tx_builder.build_issue(
+            terms, account=issuer, creditor=payer, amount="7", asset="JPY", id=ID, now_ms=NOW_MS
+        ),
+        tx_builder.build_open_account(
+            terms,
+            account=payer,
+            keys=[SIGNER.key],
+            threshold=1,
+            tier=2,
+            seed=bytes(range(16)),
+            id=ID,
+            now_ms=NOW_MS,
+        ),
+    )
 
 
 @pytest.mark.parametrize("transaction", sample_transactions(), ids=lambda each: type(each).__name__)

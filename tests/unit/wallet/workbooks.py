@@ -54,7 +54,10 @@ def build_xlsx(
         f'<numFmt numFmtId="{200 + n}" formatCode="{escape(code, {chr(34): "&quot;"})}"/>'
         for n, code in enumerate(formats)
     )
-    styles = "".join(f'<xf numFmtId="{200 + n}" fontId="{int(n in strikethrough_styles)}"/>' for n in range(len(formats)))  # fmt: skip
+    styles = "".join(
+        f'<xf numFmtId="{200 + n}" fontId="{int(n in strikethrough_styles)}"/>'
+        for n in range(len(formats))
+    )
     fonts = '<fonts><font><strike val="0"/></font><font><b/><strike/></font></fonts>'
     parts = {
         "_rels/.rels": f'<Relationships xmlns="{PACKAGE}"><Relationship Id="r" Type="{LINKS}/officeDocument" Target="/xl/workbook.xml"/></Relationships>',
@@ -111,14 +114,21 @@ def build_ods(*sheets: Sequence[Sequence[object]], rows: str = "", columns: str 
 
     body = "".join(
         f'<table:table table:name="Sheet {number}">{columns}'
-        + "".join(f"<table:table-row {rows}>{''.join(map(to_cell_xml, row))}</table:table-row>" for row in sheet)
+        + "".join(
+            f"<table:table-row {rows}>{''.join(map(to_cell_xml, row))}</table:table-row>"
+            for row in sheet
+        )
         + '<table:table-row table:number-rows-repeated="1048000"><table:table-cell table:number-columns-repeated="16384"/></table:table-row></table:table>'
         for number, sheet in enumerate(sheets, start=1)
-    )  # fmt: skip
-    namespaces = " ".join(f'xmlns:{name}="{OFFICE}:{name}:1.0"' for name in ("office", "table", "text", "style", "fo"))  # fmt: skip
+    )
+    namespaces = " ".join(
+        f'xmlns:{name}="{OFFICE}:{name}:1.0"' for name in ("office", "table", "text", "style", "fo")
+    )
     styles = (
         '<style:style style:name="struck" style:family="table-cell"><style:text-properties style:text-line-through-style="solid"/></style:style>'
         '<style:style style:name="heir" style:family="table-cell" style:parent-style-name="struck"/>'
     )
     document = f"<office:document-content {namespaces}><office:automatic-styles>{styles}</office:automatic-styles><office:body><office:spreadsheet>{body}</office:spreadsheet></office:body></office:document-content>"
-    return build_zip({"mimetype": "application/vnd.oasis.opendocument.spreadsheet", "content.xml": document})  # fmt: skip
+    return build_zip(
+        {"mimetype": "application/vnd.oasis.opendocument.spreadsheet", "content.xml": document}
+    )

@@ -48,7 +48,11 @@ def policy_changes(play: HistoryBuilder) -> None:
         (s.assign_role(s.governor, "compliance", NO_ACCOUNT), "UNKNOWN_HOLDER"),
         s.assign_role(s.governor, "limit-author", s.carol),
     )
-    self_endorsed, by_bank, by_network = s.set_limits(s.deputy, holder=s.alice), s.set_limits(s.reviewer, holder=s.alice), s.set_limits(s.compliance)  # fmt: skip
+    self_endorsed, by_bank, by_network = (
+        s.set_limits(s.deputy, holder=s.alice),
+        s.set_limits(s.reviewer, holder=s.alice),
+        s.set_limits(s.compliance),
+    )
     s.expect(
         (s.set_limits(s.reviewer, holder=s.alice), "ENDORSEMENT_MISSING"),
         s.endorse(s.deputy, self_endorsed),
@@ -71,7 +75,11 @@ def policy_changes(play: HistoryBuilder) -> None:
         in_notice,
         s.rekey(s.carol, by=s.birch),
     )
-    s.expect(s.endorse(s.central, locked_change := s.set_limits(s.compliance)), (s.endorse(s.carol, locked_change), "NOT_APPROVED"), (locked_change, "ENDORSEMENT_MISSING"))  # fmt: skip
+    s.expect(
+        s.endorse(s.central, locked_change := s.set_limits(s.compliance)),
+        (s.endorse(s.carol, locked_change), "NOT_APPROVED"),
+        (locked_change, "ENDORSEMENT_MISSING"),
+    )
     s.skip_to(s.now_ms + AUTHOR_NOTICE_MS)
     s.expect(
         s.set_limits(s.alder, for_bank=True),
@@ -94,7 +102,11 @@ def totals(play: HistoryBuilder) -> None:
             limit_row("sent_amount", 900, Period.DAY, per_customer=True, visible=True),
         ),
         s.set_limits(s.reviewer, limit_row("sent_count", 8, Period.WEEK), for_bank=True),
-        s.set_limits(s.reviewer, limit_row("sent_amount", 1_800, Period.MONTH, per_customer=True), holder=s.alice),
+        s.set_limits(
+            s.reviewer,
+            limit_row("sent_amount", 1_800, Period.MONTH, per_customer=True),
+            holder=s.alice,
+        ),
         s.transfer(s.alice, s.bob, 200),
         s.transfer(s.savings, s.bob, 300),
         (s.link(s.reviewer, 1, s.alice, s.bob), "NOT_PERMITTED"),
@@ -106,7 +118,7 @@ def totals(play: HistoryBuilder) -> None:
         (held := s.payment(s.alice, s.bob, 300), HELD),
         s.payment(s.alice, s.bob, 100),
         (s.payment(s.savings, s.bob, 1), "LIMIT_EXCEEDED"),
-    )  # fmt: skip
+    )
     s.expect(s.decide(s.reviewer, held, Ruling.LET_GO))
     for after_ms, amount, code in (
         (25 * HOUR_MS - 1, 1, "LIMIT_EXCEEDED"),
@@ -136,7 +148,13 @@ def incoming(play: HistoryBuilder) -> None:
     s = Scenario(play)
     s.expect(
         s.link(s.birch, 2, s.bob, s.carol),
-        s.set_limits(s.birch, limit_row("received_amount", 40, action=REPORT), limit_row("received_amount", 300, Period.DAY), limit_row("received_count", 4, Period.HOUR, per_customer=True), holder=s.carol),
+        s.set_limits(
+            s.birch,
+            limit_row("received_amount", 40, action=REPORT),
+            limit_row("received_amount", 300, Period.DAY),
+            limit_row("received_count", 4, Period.HOUR, per_customer=True),
+            holder=s.carol,
+        ),
         s.set_limits(s.birch, limit_row("balance", 10_400, per_customer=True), for_bank=True),
         s.transfer(s.alice, s.carol, 200),
         (s.transfer(s.alice, s.carol, 10_000), "INSUFFICIENT_FUNDS"),
@@ -151,7 +169,7 @@ def incoming(play: HistoryBuilder) -> None:
         (s.transfer(s.alice, s.carol, 1), "DECLINED"),
         s.restrict(s.alder, s.alice, REVIEW),
         (late_payment := s.payment(s.alice, s.bob, 1), HELD),
-    )  # fmt: skip
+    )
     s.expect(
         s.decide(s.bob, outgoing, Ruling.CANCEL),
         s.decide(s.reviewer, late_payment, Ruling.LET_GO),
@@ -165,7 +183,9 @@ def assessments(play: HistoryBuilder) -> None:
     """Cover scores, screening and monitoring from both kinds of service, and screening hits."""
     s = Scenario(play)
 
-    def assess_and_pay(amount: int, code: str, *assessors: tuple[bytes, dict[str, int]], payee: bytes = s.bob) -> None:  # fmt: skip
+    def assess_and_pay(
+        amount: int, code: str, *assessors: tuple[bytes, dict[str, int]], payee: bytes = s.bob
+    ) -> None:
         payment = s.payment(s.alice, payee, amount)
         s.expect(
             *(s.assess(service, payment, **assessment) for service, assessment in assessors),
@@ -176,9 +196,18 @@ def assessments(play: HistoryBuilder) -> None:
     s.expect(
         s.assign_role(s.governor, "score", s.carol),
         s.assign_role(s.governor, "screening", s.authority),
-        s.set_limits(s.compliance, limit_row("fraud_score", 7_000, action=HOLD, if_missing=REPORT, wait_ms=50), limit_row("screening", 0, if_missing=REJECT)),
-        s.set_limits(s.alder, limit_row("monitoring", 0, action=HOLD, if_missing=HOLD), limit_row("fraud_score", 9_000), for_bank=True),
-    )  # fmt: skip
+        s.set_limits(
+            s.compliance,
+            limit_row("fraud_score", 7_000, action=HOLD, if_missing=REPORT, wait_ms=50),
+            limit_row("screening", 0, if_missing=REJECT),
+        ),
+        s.set_limits(
+            s.alder,
+            limit_row("monitoring", 0, action=HOLD, if_missing=HOLD),
+            limit_row("fraud_score", 9_000),
+            for_bank=True,
+        ),
+    )
     assess_and_pay(1, "DECLINED")
     assess_and_pay(2, HELD, (s.authority, {"screening_hit": False}))
     assess_and_pay(3, "SETTLED", (s.attester, clean | {"score": 8_999}))
@@ -209,7 +238,12 @@ def assessments(play: HistoryBuilder) -> None:
         s.seize(s.alder, s.alice, s.blocked, 9_000, reference=first),
     )
     assess_and_pay(1, "SETTLED", (s.attester, clean))
-    s.expect(*(s.restrict(s.alder, s.alice, NO_CREDITS, reference=bytes([index]) * 32) for index in range(1, 17)))  # fmt: skip
+    s.expect(
+        *(
+            s.restrict(s.alder, s.alice, NO_CREDITS, reference=bytes([index]) * 32)
+            for index in range(1, 17)
+        )
+    )
     assess_and_pay(1, "DECLINED", (s.attester, clean | {"screening_hit": True}))
     assess_and_pay(1, "DECLINED", (s.attester, clean))
     s.expect(

@@ -27,13 +27,18 @@ def splits(play: HistoryBuilder) -> None:
         (s.split(s.bob, (s.alice, 1), (s.bob, 1)), "SAME_ACCOUNT"),
         (s.split(s.bob, (s.alice, 1), (NOBODY, 1)), "UNKNOWN_CREDITOR"),
         (s.split(s.bob, (s.alice, 1), (s.carol, 9_994, "JPY")), "INSUFFICIENT_FUNDS"),
-        s.set_limits(s.alder, limit_row("sent_amount", 100, visible=True), limit_row("sent_count", 4, Period.DAY), holder=s.alice),
+        s.set_limits(
+            s.alder,
+            limit_row("sent_amount", 100, visible=True),
+            limit_row("sent_count", 4, Period.DAY),
+            holder=s.alice,
+        ),
         s.set_limits(s.birch, limit_row("received_amount", 60, Period.DAY), for_bank=True),
         (s.split(s.alice, (s.bob, 50), (s.carol, 51)), "LIMIT_EXCEEDED"),
         (s.split(s.alice, (s.bob, 30), (s.carol, 61)), "DECLINED"),
         s.split(s.alice, (s.bob, 60), (s.carol, 40)),
         (s.split(s.alice, (s.savings, 1), (s.carol, 1), (s.blocked, 1)), "DECLINED"),
-    )  # fmt: skip
+    )
     s.expect(
         s.set_limits(s.birch, for_bank=True),
         s.issue(s.central, 50),
@@ -82,7 +87,9 @@ def reviews(play: HistoryBuilder) -> None:
         s.resolve(s.deputy, rekeyed, RELEASE),
     )
     s.skip_to(expired.settle_by_ms + 1)
-    s.expect((s.resolve(s.deputy, expired, RELEASE), "NOT_PENDING"), s.resolve(s.alice, expired, CANCEL))  # fmt: skip
+    s.expect(
+        (s.resolve(s.deputy, expired, RELEASE), "NOT_PENDING"), s.resolve(s.alice, expired, CANCEL)
+    )
     expected = ["SETTLED", "DENIED", "CANCELLED", "DECLINED", "KEYS_REPLACED", "NOBODY_DECIDED"]
     assert [s.final_label(instruction) for instruction in held] == expected
 
@@ -132,7 +139,10 @@ def authorizations(play: HistoryBuilder) -> None:
     s.sweep()
     s.expect((s.authorize(s.alice, s.bob, 1, id=swept.id), "ID_TAKEN"))
     s.skip_to(s.now_ms + 2 * HOUR_MS + 60_000)
-    s.expect((reauthorized := s.authorize(s.alice, s.bob, 1, id=swept.id), AUTHORIZED), s.resolve(s.bob, reauthorized, VOID))  # fmt: skip
+    s.expect(
+        (reauthorized := s.authorize(s.alice, s.bob, 1, id=swept.id), AUTHORIZED),
+        s.resolve(s.bob, reauthorized, VOID),
+    )
     expected = ["SETTLED", "SETTLED", "VOIDED", "DENIED", *["AUTHORIZATION_EXPIRED"] * 2]
     assert [s.final_label(instruction) for instruction in pending] == expected
 
@@ -204,7 +214,12 @@ def queue_options(play: HistoryBuilder) -> None:
     """Cover the options that this level reserves for the next one."""
     s = Scenario(play)
     options = InstructionOption.MAY_QUEUE, InstructionOption.FOR_CUSTOMER
-    s.expect(*((s.split(s.alder, (s.birch, 1), options=int(option)), "QUEUES_NOT_ENABLED") for option in options))  # fmt: skip
+    s.expect(
+        *(
+            (s.split(s.alder, (s.birch, 1), options=int(option)), "QUEUES_NOT_ENABLED")
+            for option in options
+        )
+    )
 
 
 SCENES = (splits, reviews, authorizations, deals, expiry)

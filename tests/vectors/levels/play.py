@@ -171,7 +171,9 @@ class HistoryBuilder:
         fields = {"creditor": AccountId(payee), "asset": "EUR", "amount_minor": amount} | overrides
         return self.sign_transaction(Issue, self.root(ParticipantId(secret)), (secret,), **fields)
 
-    def open_account(self, bank: ParticipantId, secrets: tuple[int, ...], keys: tuple[int, ...], **overrides: Any) -> bytes:  # fmt: skip
+    def open_account(
+        self, bank: ParticipantId, secrets: tuple[int, ...], keys: tuple[int, ...], **overrides: Any
+    ) -> bytes:
         fields = {
             "keys": public_keys(*keys),
             "threshold": 1,
@@ -196,7 +198,14 @@ class HistoryBuilder:
         fields = {"limits": (), "tiers": (), "assets": (), "roles": ()} | overrides
         return self.sign_transaction(Change, self.root(bank), secrets, **fields)
 
-    def activate_spare(self, bank: ParticipantId, secrets: tuple[int, ...], old_id: int, spare: int, **overrides: Any) -> bytes:  # fmt: skip
+    def activate_spare(
+        self,
+        bank: ParticipantId,
+        secrets: tuple[int, ...],
+        old_id: int,
+        spare: int,
+        **overrides: Any,
+    ) -> bytes:
         entry = make_member(spare, bank)
         fields = {
             "member": NodeId(old_id),

@@ -183,9 +183,14 @@ def cover_governance_changes(builder: HistoryBuilder) -> None:
         )
         return NewLimit(rule, asset, 1, minor, at, setting_digest(current))
 
-    gbp_fields = {"assets": (NewAsset("GBP", BIRCH, 9_000),), "limits": (new_limit(50, 1, "GBP"), new_limit(70, 4, "GBP"))}  # fmt: skip
+    gbp_fields = {
+        "assets": (NewAsset("GBP", BIRCH, 9_000),),
+        "limits": (new_limit(50, 1, "GBP"), new_limit(70, 4, "GBP")),
+    }
     builder.block(
-        builder.change(1, limits=(new_limit(600), new_limit(2_000, at=builder.ledger.height + 3, rule=4))),
+        builder.change(
+            1, limits=(new_limit(600), new_limit(2_000, at=builder.ledger.height + 3, rule=4))
+        ),
         builder.change(1, limits=(new_limit(700),)),
         builder.change(3, bank=BIRCH, limits=(new_limit(700),)),
         builder.change(1, limits=(new_limit(1, rule=5),)),
@@ -198,8 +203,14 @@ def cover_governance_changes(builder: HistoryBuilder) -> None:
         builder.change(1, tiers=(NewTier(unknown_account, 3, ZERO),)),
         builder.change(1, roles=(NewRole("compliance", unknown_account, 0, ZERO),)),
         builder.change(1, roles=(NewRole("treasurer", alder, 0, ZERO),)),
-        builder.change(1, roles=(NewRole("compliance", alder, 0, ZERO), NewRole("successor", birch, 24 * HOUR_MS, ZERO))),
-    )  # fmt: skip
+        builder.change(
+            1,
+            roles=(
+                NewRole("compliance", alder, 0, ZERO),
+                NewRole("successor", birch, 24 * HOUR_MS, ZERO),
+            ),
+        ),
+    )
     builder.block(
         builder.change(1, limits=(new_limit(800),)),
         builder.change(2, 9, bank=ALDER, limits=(new_limit(800),)),
@@ -241,7 +252,9 @@ def cover_held_payments(builder: HistoryBuilder) -> None:
             Decide, account, secrets, payment=body.digest, verdict=verdict, **fields
         )
 
-    def make_appointment(*reviewers: bytes, above: int | None = None, replaces: bytes = ZERO, **overrides: Any) -> bytes:  # fmt: skip
+    def make_appointment(
+        *reviewers: bytes, above: int | None = None, replaces: bytes = ZERO, **overrides: Any
+    ) -> bytes:
         dual_approval = () if above is None else (TwoAbove("EUR", above),)
         fields = {
             "deciders": tuple(sorted(reviewers)),
@@ -336,7 +349,13 @@ def cover_mass_expiry(builder: HistoryBuilder) -> None:
     eve = account_id(builder.ledger.chain, BIRCH, record.next_serial)
     builder.block(builder.open_account(BIRCH, (3,), (40,)))
     builder.block(builder.issue(eve, 20_000))
-    fields = {"creditor": builder.root(GOVERNOR), "asset": "EUR", "amount_minor": 801, "priority": 0, "request": ZERO}  # fmt: skip
+    fields = {
+        "creditor": builder.root(GOVERNOR),
+        "asset": "EUR",
+        "amount_minor": 801,
+        "priority": 0,
+        "request": ZERO,
+    }
     fields["valid_until_ms"] = builder.time_ms + 60_000
     held = [builder.sign_transaction(Payment, eve, (40,), **fields) for _ in range(20)]
     held.append(
@@ -412,7 +431,11 @@ def cover_fraud_scores(builder: HistoryBuilder) -> None:
         *reversed(with_score(make_payment(), 0)),
         *with_score(make_payment(801), 0),
     )
-    builder.block(too_old, *with_score(builder.transfer(fay, builder.root(BIRCH), 9, 41), 10_000), builder.transfer(fay, builder.root(BIRCH), 9, 41))  # fmt: skip
+    builder.block(
+        too_old,
+        *with_score(builder.transfer(fay, builder.root(BIRCH), 9, 41), 10_000),
+        builder.transfer(fay, builder.root(BIRCH), 9, 41),
+    )
     set_rule(2, 6)
     builder.block(
         *with_score(make_payment(6), 7_000),

@@ -253,10 +253,17 @@ class Scenario(TransactionBuilders):
         """Open one account per bank in `roots`, each with a key of its own."""
         self.expect(
             *(
-                self.sign(OpenAccount, root, keys=public_keys(key), threshold=1, tier=2, seed=bytes([key]) * 16)
+                self.sign(
+                    OpenAccount,
+                    root,
+                    keys=public_keys(key),
+                    threshold=1,
+                    tier=2,
+                    seed=bytes([key]) * 16,
+                )
                 for key, root in enumerate(roots, start=first_key)
             )
-        )  # fmt: skip
+        )
         return [outcome.opened for _, outcome in self.outcomes[: len(roots)]]
 
     def issue(self, payee: bytes, amount: int, asset: str = "EUR") -> Issue:

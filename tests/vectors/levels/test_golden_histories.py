@@ -138,7 +138,13 @@ def test_level_4_keeps_its_costs_and_field_limits() -> None:
 
     assert_field_limit(policy, "limit_sets", (limits,) * 32, (limits,) * 33)
     assert_field_limit(policy, "limit_sets", with_rows(*[rule] * 8), with_rows(*[rule] * 9))
-    for field, largest in {"measure": 49, "period": 4, "action": 3, "if_missing": 3, "wait_ms": 2_000}.items():  # fmt: skip
+    for field, largest in {
+        "measure": 49,
+        "period": 4,
+        "action": 3,
+        "if_missing": 3,
+        "wait_ms": 2_000,
+    }.items():
         fits, exceeds = (with_rows(replace(rule, **{field: largest + excess})) for excess in (0, 1))
         assert_field_limit(policy, "limit_sets", fits, exceeds)
     assert_field_limit(link, "holders", (account,) * 32, (account,) * 33)

@@ -18,9 +18,55 @@ from tallystick.wallet.tabular.spreadsheet_writer import escape_formulas
 BYTE_ORDER_MARK: Final = "\ufeff"
 """Without it, Excel reads Zürich as ZÃ¼rich."""
 
-_DECIMAL_COMMA_LANGUAGES: Final = frozenset(["az", "be", "bg", "ca", "cs", "da", "de", "el", "es", "et", "eu", "fi", "fr", "gl", "hr", "hu", "hy", "id", "is", "it", "ka", "kk", "lt", "lv", "mk", "nb", "nl", "nn", "no", "pl", "pt", "ro", "ru", "sk", "sl", "sq", "sr", "sv", "tr", "uk", "vi"])  # fmt: skip
+_DECIMAL_COMMA_LANGUAGES: Final = frozenset(
+    [
+        "az",
+        "be",
+        "bg",
+        "ca",
+        "cs",
+        "da",
+        "de",
+        "el",
+        "es",
+        "et",
+        "eu",
+        "fi",
+        "fr",
+        "gl",
+        "hr",
+        "hu",
+        "hy",
+        "id",
+        "is",
+        "it",
+        "ka",
+        "kk",
+        "lt",
+        "lv",
+        "mk",
+        "nb",
+        "nl",
+        "nn",
+        "no",
+        "pl",
+        "pt",
+        "ro",
+        "ru",
+        "sk",
+        "sl",
+        "sq",
+        "sr",
+        "sv",
+        "tr",
+        "uk",
+        "vi",
+    ]
+)
 """Languages whose countries mostly use a decimal comma, as in 1.250,75."""
-_DECIMAL_POINT_COUNTRIES: Final = frozenset(["CH", "LI", "DO", "GT", "HN", "MX", "NI", "PA", "PE", "PR", "SV", "US"])  # fmt: skip
+_DECIMAL_POINT_COUNTRIES: Final = frozenset(
+    ["CH", "LI", "DO", "GT", "HN", "MX", "NI", "PA", "PE", "PR", "SV", "US"]
+)
 """Countries that use one of those languages but write a decimal point."""
 
 

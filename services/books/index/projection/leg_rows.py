@@ -217,7 +217,18 @@ class BlockRows:
                     )
                 )
             payment_fields = payer, payee, cache.codes[leg.asset], amount_minor
-            batch.payments.append((position, leg.number, kind, *payment_fields, *outcome_fields, findings, reference, payer_minor))  # fmt: skip
+            batch.payments.append(
+                (
+                    position,
+                    leg.number,
+                    kind,
+                    *payment_fields,
+                    *outcome_fields,
+                    findings,
+                    reference,
+                    payer_minor,
+                )
+            )
             findings = None
         return moves
 
@@ -259,7 +270,21 @@ class BlockRows:
             raw_outcome.id,
             *id_suffixes([raw_outcome.id, raw_outcome.digest]),
         )
-        self.sheet.payments.append((position, leg, raw_outcome.kind, sender, subject, None, None, *outcome_fields, None, None, None))  # fmt: skip
+        self.sheet.payments.append(
+            (
+                position,
+                leg,
+                raw_outcome.kind,
+                sender,
+                subject,
+                None,
+                None,
+                *outcome_fields,
+                None,
+                None,
+                None,
+            )
+        )
 
     def _record_settled_effects(self, position: int, transaction: Any) -> None:
         """Record what a settled transaction changes apart from balances."""
@@ -308,7 +333,20 @@ class BlockRows:
                 self.cache.existing_assets[leg.asset],
                 leg.amount_minor,
             )
-            pending.waits.append((outcome.digest, leg.number, int(state), position, *payment_fields, until_ms, None, reference, None, None))  # fmt: skip
+            pending.waits.append(
+                (
+                    outcome.digest,
+                    leg.number,
+                    int(state),
+                    position,
+                    *payment_fields,
+                    until_ms,
+                    None,
+                    reference,
+                    None,
+                    None,
+                )
+            )
 
     def _record_screening_hits(
         self,

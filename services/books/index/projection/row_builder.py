@@ -310,4 +310,23 @@ def _add_transaction_rows(rows: BlockRows, pairs: Sequence[TransactionWithOutcom
         else:
             is_time_critical, reference = False, get_payment_reference(transfer) or ZERO
         add_move((quarter, payer_bank, payee_bank, asset, amount_minor, 0, is_time_critical))
-        add_payment((position, 0, kind, payer, payee, asset, amount_minor, SETTLED, 0, outcome.cause, outcome.id, id_end, digest_end, encode_notable_findings(outcome.findings), None if reference == ZERO else reference, None))  # fmt: skip
+        add_payment(
+            (
+                position,
+                0,
+                kind,
+                payer,
+                payee,
+                asset,
+                amount_minor,
+                SETTLED,
+                0,
+                outcome.cause,
+                outcome.id,
+                id_end,
+                digest_end,
+                encode_notable_findings(outcome.findings),
+                None if reference == ZERO else reference,
+                None,
+            )
+        )

@@ -118,5 +118,9 @@ def test_alert_uses_only_exported_metrics_and_labels(
         assert name in metrics
         labels = set(re.findall(r"(\w+)\s*[=!]", matchers))
         if name.startswith("tallystick_"):
-            labels |= {label for group_by in re.findall(r"by \(([^)]*)\)", alarm.expression) for label in group_by.split(", ")}  # fmt: skip
+            labels |= {
+                label
+                for group_by in re.findall(r"by \(([^)]*)\)", alarm.expression)
+                for label in group_by.split(", ")
+            }
         assert labels <= metrics[name] | PROMETHEUS_LABELS

@@ -153,7 +153,12 @@ def test_every_alert_has_unique_name_and_trigger() -> None:
 
 def test_alerts_and_manual_sections_match() -> None:
     text = (ROOT / MANUAL).read_text()
-    sections = {heading.lower() for heading in re.findall(r"^### (\w+)$|^## (Expires)$", text, re.MULTILINE) for heading in heading if heading}  # fmt: skip
+    sections = {
+        heading.lower()
+        for heading in re.findall(r"^### (\w+)$|^## (Expires)$", text, re.MULTILINE)
+        for heading in heading
+        if heading
+    }
     assert {alert.anchor for alert in ALERTS} == sections
 
 

@@ -49,7 +49,12 @@ def test_new_validator_and_existing_peers_add_each_other(network: Path) -> None:
     assert {peer.name for peer in newcomer.peers} == {"bank-a", "bank-b", "regulator"}
     assert newcomer.joining
     for name in ("bank-a", "bank-b"):
-        result = run_node_cli("add-peer", json.loads(preparation.stdout)["card"], "--config", node_config_path(network, name))  # fmt: skip
+        result = run_node_cli(
+            "add-peer",
+            json.loads(preparation.stdout)["card"],
+            "--config",
+            node_config_path(network, name),
+        )
         assert result.exit_code == 0, result.output
         added_peer = load_config(node_config_path(network, name)).peers[-1]
         assert (added_peer.id, added_peer.host, added_peer.port) == (7, "192.0.2.7", 7600)
@@ -96,7 +101,12 @@ def test_invitation_and_descriptor_contain_no_private_key(network: Path) -> None
     key_files = [path for path in network.parent.rglob("*.key") if path.is_file()]
     assert key_files
     assert "PRIVATE" not in exchanged_text
-    assert not any(line in exchanged_text for path in key_files for line in path.read_text().splitlines() if len(line) > 40)  # fmt: skip
+    assert not any(
+        line in exchanged_text
+        for path in key_files
+        for line in path.read_text().splitlines()
+        if len(line) > 40
+    )
 
 
 def test_invitation_omits_key_in_certificate_file(network: Path) -> None:
@@ -160,7 +170,9 @@ def test_add_peer_refuses_inline_peers_array(network: Path) -> None:
 
 def test_add_peer_refuses_different_key_for_known_id(network: Path) -> None:
     first = json.loads(prepare_node(network, "--host", "192.0.2.7").stdout)["card"]
-    second = json.loads(prepare_node(network, "--host", "192.0.2.7", "--participant", "bank-c", name="other").stdout)["card"]  # fmt: skip
+    second = json.loads(
+        prepare_node(network, "--host", "192.0.2.7", "--participant", "bank-c", name="other").stdout
+    )["card"]
     assert run_node_cli("add-peer", first, "--config", node_config_path(network)).exit_code == 0
     result = run_node_cli("add-peer", second, "--config", node_config_path(network))
     assert result.exit_code == 1
@@ -218,7 +230,18 @@ def test_prepare_refuses_invitation_with_swapped_certificate(network: Path) -> N
         "certificate"
     ]
     file.write_text(json.dumps(document))
-    result = run_node_cli("prepare", file, "--id", 8, "--name", "bank-c", "--host", "192.0.2.8", "--folder", network / "new")  # fmt: skip
+    result = run_node_cli(
+        "prepare",
+        file,
+        "--id",
+        8,
+        "--name",
+        "bank-c",
+        "--host",
+        "192.0.2.8",
+        "--folder",
+        network / "new",
+    )
     assert result.exit_code == 1
     assert "the invitation has been modified" in result.output
 

@@ -40,11 +40,17 @@ def service(tmp_path: Path) -> Service:
         kind="node",
         description="a node",
         user="tallystick",
-        command=("/opt/tallystick/bin/tallystick", "node", "run", "--config", str(node / "node.toml")),
+        command=(
+            "/opt/tallystick/bin/tallystick",
+            "node",
+            "run",
+            "--config",
+            str(node / "node.toml"),
+        ),
         config=node / "node.toml",
         writable=(node / "data",),
         private=(node / "keys" / "vote.key",),
-    )  # fmt: skip
+    )
 
 
 def read_owners(folder: Path) -> dict[str, int]:
@@ -53,7 +59,12 @@ def read_owners(folder: Path) -> dict[str, int]:
 
 def test_install_gives_keys_and_data_to_service_user(root: Path, service: Service) -> None:
     install_service(service, root)
-    assert read_owners(service.config.parent) == {"keys": UID, "vote.key": UID, "tls.crt": 0, "data": UID}  # fmt: skip
+    assert read_owners(service.config.parent) == {
+        "keys": UID,
+        "vote.key": UID,
+        "tls.crt": 0,
+        "data": UID,
+    }
     assert service.private[0].stat().st_mode & 0o777 == 0o600
     unit = root / "etc/systemd/system/tallystick-bank-a.service"
     assert unit.read_text() == service.text
@@ -63,7 +74,10 @@ def test_reinstall_applies_only_changes(root: Path, service: Service) -> None:
     install_service(service, root)
     _, changes = install_service(replace(service, ports=(443,)), root)
     assert len(changes) == 1
-    assert "CAP_NET_BIND_SERVICE" in (root / "etc/systemd/system/tallystick-bank-a.service").read_text()  # fmt: skip
+    assert (
+        "CAP_NET_BIND_SERVICE"
+        in (root / "etc/systemd/system/tallystick-bank-a.service").read_text()
+    )
 
 
 def test_install_refuses_to_overwrite_unrelated_unit(root: Path, service: Service) -> None:

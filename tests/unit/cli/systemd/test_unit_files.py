@@ -127,8 +127,11 @@ def test_validator_can_write_only_ledger_and_guard(
     assert get_unit_setting(validator_service, "ProtectSystem") == ["strict"]
     assert get_unit_setting(validator_service, "User") == ["tallystick"]
     assert {path.name for path in validator_service.private} == {
-        "tls.key", "vote.key", "checkpoint.key", "storage.key",
-    }  # fmt: skip
+        "tls.key",
+        "vote.key",
+        "checkpoint.key",
+        "storage.key",
+    }
 
 
 @pytest.mark.control("PCI 7.2.5", "the books service runs as a different user from the nodes")
@@ -235,7 +238,12 @@ def test_scheduled_tasks_are_valid_oneshot_units(
         if shutil.which("systemd-analyze") is None:
             continue
         units = [str(tmp_path / f"{task.unit}.{kind}") for kind in ("timer", "service")]
-        completed = subprocess.run(["systemd-analyze", "verify", "--man=no", *units], capture_output=True, text=True, check=False)  # fmt: skip
+        completed = subprocess.run(
+            ["systemd-analyze", "verify", "--man=no", *units],
+            capture_output=True,
+            text=True,
+            check=False,
+        )
         assert (completed.returncode, completed.stderr) == (0, "")
 
 

@@ -56,7 +56,11 @@ def test_refusal_leaves_record_unchanged() -> None:
     assert not guard.may_commit(V1, H1, B)
     assert not guard.may_commit(V0, H1, A)
     after = GUARD_RECORD.decode(guard.record())
-    assert (after.slots, after.floor, after.prepared) == (before.slots, before.floor, before.prepared)  # fmt: skip
+    assert (after.slots, after.floor, after.prepared) == (
+        before.slots,
+        before.floor,
+        before.prepared,
+    )
 
 
 def test_slot_view_never_decreases() -> None:
@@ -188,7 +192,12 @@ def test_new_epoch_clears_slots_but_keeps_sequence() -> None:
 
 
 def test_malformed_record_is_refused() -> None:
-    for junk in (b"", b"\x00", b"junk", GUARD_RECORD.encode(GUARD_RECORD.decode(new_guard().record())) + b"\x00"):  # fmt: skip
+    for junk in (
+        b"",
+        b"\x00",
+        b"junk",
+        GUARD_RECORD.encode(GUARD_RECORD.decode(new_guard().record())) + b"\x00",
+    ):
         with pytest.raises(Refused):
             DoubleSignGuard(0, junk)
 

@@ -76,7 +76,9 @@ def cluster_with_double_vote(phase: Phase) -> EvidenceCluster:
     return cluster
 
 
-@pytest.mark.parametrize(("phase", "kind"), [(Phase.PREPARE, Kind.PREPARE), (Phase.COMMIT, Kind.COMMIT)])  # fmt: skip
+@pytest.mark.parametrize(
+    ("phase", "kind"), [(Phase.PREPARE, Kind.PREPARE), (Phase.COMMIT, Kind.COMMIT)]
+)
 def test_double_vote_produces_evidence(phase: Phase, kind: Kind) -> None:
     cluster = cluster_with_double_vote(phase)
     (evidence,) = cluster.found[1]
@@ -95,7 +97,11 @@ def test_same_conflict_is_reported_once() -> None:
 
 def test_votes_in_different_views_or_phases_are_not_evidence() -> None:
     cluster = EvidenceCluster()
-    for view, phase, link in ((0, Phase.PREPARE, OTHER), (0, Phase.COMMIT, GENESIS), (1, Phase.PREPARE, GENESIS)):  # fmt: skip
+    for view, phase, link in (
+        (0, Phase.PREPARE, OTHER),
+        (0, Phase.COMMIT, GENESIS),
+        (1, Phase.PREPARE, GENESIS),
+    ):
         cluster.handle_event(
             1, message_event(3, build_signed_vote(3, phase, view, 1, link, GENESIS))
         )
@@ -151,11 +157,18 @@ def build_view_change(signer: int, view: int, certificate: Certificate | None) -
             certificate.link,
         )
     message = build_view_change_message(CHAIN, 0, Epoch(0), View(view), *certificate_fields)
-    return ViewChange(Epoch(0), View(view), NodeId(signer), certificate, Keys(NodeId(signer)).sign(message))  # fmt: skip
+    return ViewChange(
+        Epoch(0), View(view), NodeId(signer), certificate, Keys(NodeId(signer)).sign(message)
+    )
 
 
-def build_certificate(link: Link, phase: Phase = Phase.PREPARE, signers: tuple[int, ...] = (0, 1, 2)) -> Certificate:  # fmt: skip
-    votes = tuple(CertVote(NodeId(signer), build_signed_vote(signer, phase, 0, 1, link, GENESIS).signature) for signer in signers)  # fmt: skip
+def build_certificate(
+    link: Link, phase: Phase = Phase.PREPARE, signers: tuple[int, ...] = (0, 1, 2)
+) -> Certificate:
+    votes = tuple(
+        CertVote(NodeId(signer), build_signed_vote(signer, phase, 0, 1, link, GENESIS).signature)
+        for signer in signers
+    )
     return Certificate(phase, Epoch(0), View(0), Height(1), link, GENESIS, votes)
 
 
@@ -164,7 +177,12 @@ def test_conflicting_view_changes_produce_evidence() -> None:
     cluster.handle_event(2, message_event(3, build_view_change(3, 1, None)))
     cluster.handle_event(2, message_event(3, build_view_change(3, 1, build_certificate(OTHER))))
     (evidence,) = cluster.found[2]
-    assert (evidence.signer, evidence.kind, evidence.view, evidence.height) == (3, Kind.VIEW_CHANGE, 1, 0)  # fmt: skip
+    assert (evidence.signer, evidence.kind, evidence.view, evidence.height) == (
+        3,
+        Kind.VIEW_CHANGE,
+        1,
+        0,
+    )
 
 
 def test_certificate_with_other_signers_is_not_conflict() -> None:

@@ -14,7 +14,8 @@ def find_violations(state: PbftState) -> list[str]:
         "the final certificate is of the final height": final is None
         or final.height == state.final_height,
         "no certificate is above the highest": all(
-            certificate is None or (high is not None and certificate.rank <= high.rank) for certificate in (final, tip)
+            certificate is None or (high is not None and certificate.rank <= high.rank)
+            for certificate in (final, tip)
         ),
         "the tip is of an earlier view": tip is None or tip.view < view,
         "no view change of ours is ahead": state.change is None or state.change.view <= view,
@@ -23,7 +24,9 @@ def find_violations(state: PbftState) -> list[str]:
         or (state.new_view is not None and state.new_view.view == view),
         "only later view changes are kept in an open view": not state.active
         or all(change.view > view for change in state.changes.values()),
-        "no proposal is final or above the head": all(height >= state.final_height for height in proposals)
+        "no proposal is final or above the head": all(
+            height >= state.final_height for height in proposals
+        )
         and (head is None or max(proposals, default=0) <= head[0]),
         "we prepare what was proposed": prepares.items() <= proposals.items()
         and state.prepared <= proposals.keys(),
@@ -32,5 +35,5 @@ def find_violations(state: PbftState) -> list[str]:
         "the head is not below our last prepare": None in (last, head) or last[0] <= head[0],
         "only a leader makes blocks": state.building_on is None or state.leads,
         "a proposal is judged": state.validating is None or state.validating in proposals.values(),
-    }  # fmt: skip
+    }
     return [name for name, satisfied in invariants.items() if not satisfied]

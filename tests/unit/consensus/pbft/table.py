@@ -149,12 +149,25 @@ class PbftCluster:
     # -- starting and stopping --
 
     def setup(self, node: NodeId) -> Setup:
-        return Setup(node, build_vote_keys(self.members), CHAIN, 0, Epoch(0), GENESIS, self.pipeline, self.block_max, TIMING, decode_block)  # fmt: skip
+        return Setup(
+            node,
+            build_vote_keys(self.members),
+            CHAIN,
+            0,
+            Epoch(0),
+            GENESIS,
+            self.pipeline,
+            self.block_max,
+            TIMING,
+            decode_block,
+        )
 
     def start(self, node: int) -> None:
         validator = self.validators[NodeId(node)]
         disk = validator.disk
-        restored = Restored(disk.record, disk.guard, disk.final, disk.height, disk.link, tuple(disk.blocks.values()))  # fmt: skip
+        restored = Restored(
+            disk.record, disk.guard, disk.final, disk.height, disk.link, tuple(disk.blocks.values())
+        )
         validator.engine = Pbft(
             self.setup(validator.node), Keys(validator.node), restored, self.now_ms
         )

@@ -62,7 +62,9 @@ class EpochCluster(PbftCluster):
         self, validator: object, effect: engine_api.Effect
     ) -> engine_api.Event | None:
         if isinstance(effect, engine_api.MakeBlock) and effect.height == self.closing_height:
-            return engine_api.BlockMade(effect.parent_link, build_epoch_block(effect.height, effect.parent_link, "last"), 1)  # fmt: skip
+            return engine_api.BlockMade(
+                effect.parent_link, build_epoch_block(effect.height, effect.parent_link, "last"), 1
+            )
         return super()._apply_effect(validator, effect)  # type: ignore[arg-type]
 
     def start_next_epoch(self, *nodes: int) -> None:

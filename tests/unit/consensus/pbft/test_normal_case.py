@@ -26,7 +26,9 @@ from tests.unit.consensus.pbft.table import (
 
 
 def build_proposal(leader: int, view: int, block: engine_api.Block) -> Proposal:
-    message = build_proposal_message(CHAIN, 0, Epoch(0), View(view), block.height, block.link, block.parent_link)  # fmt: skip
+    message = build_proposal_message(
+        CHAIN, 0, Epoch(0), View(view), block.height, block.link, block.parent_link
+    )
     return Proposal(Epoch(0), View(view), block.data, Keys(NodeId(leader)).sign(message))
 
 
@@ -79,7 +81,10 @@ def test_child_certificate_commits_ancestors() -> None:
         )
     )
     assert cluster.heights() == [2, 2, 2, 2]
-    assert all(validator.disk.final is not None and validator.disk.final.height == 2 for validator in cluster.validators.values())  # fmt: skip
+    assert all(
+        validator.disk.final is not None and validator.disk.final.height == 2
+        for validator in cluster.validators.values()
+    )
 
 
 def test_proposal_waits_until_parent_is_prepared() -> None:
@@ -129,7 +134,7 @@ def test_restarted_validator_refuses_conflicting_proposal() -> None:
         ("another epoch", lambda b: (0, Proposal(Epoch(1), View(0), b.data, bytes(64)))),
         ("no block", lambda _: (0, Proposal(Epoch(0), View(0), b"junk", bytes(64)))),
     ],
-)  # fmt: skip
+)
 def test_invalid_proposal_gets_no_vote(why: str, message: object) -> None:
     cluster = PbftCluster(4)
     sender, invalid_proposal = message(make_block(1, GENESIS, "a"))  # type: ignore[operator]
@@ -187,7 +192,11 @@ def test_malformed_message_is_traced_and_ignored() -> None:
     valid = MESSAGE.encode(StatusReport(Epoch(0), View(0), True, Height(0)))
     for junk in (b"", b"\x90", b"\xff" * 40, valid[:-1], valid + b"\x00"):
         effects = cluster.handle_event(1, engine_api.MessageReceived(NodeId(2), junk))
-        assert [(effect.name, effect.facts["sender"]) for effect in effects if isinstance(effect, engine_api.Trace)] == [("garbage", 2)]  # fmt: skip
+        assert [
+            (effect.name, effect.facts["sender"])
+            for effect in effects
+            if isinstance(effect, engine_api.Trace)
+        ] == [("garbage", 2)]
     cluster.announce_work()
     cluster.deliver()
     assert min(cluster.heights()) >= 1
@@ -226,7 +235,12 @@ def test_votes_from_different_views_do_not_combine() -> None:
     block = make_block(1, GENESIS, "a")
     cluster.handle_event(3, message_event(0, build_proposal(0, 0, block)))
     for signer, view in ((0, 0), (1, 0), (2, 1)):
-        cluster.handle_event(3, message_event(signer, build_signed_vote(signer, Phase.COMMIT, view, 1, block.link, GENESIS)))  # fmt: skip
+        cluster.handle_event(
+            3,
+            message_event(
+                signer, build_signed_vote(signer, Phase.COMMIT, view, 1, block.link, GENESIS)
+            ),
+        )
     assert cluster.heights()[3] == 0
     cluster.handle_event(
         3, message_event(2, build_signed_vote(2, Phase.COMMIT, 0, 1, block.link, GENESIS))
@@ -367,7 +381,10 @@ def test_fetch_during_validation_does_not_block_voting() -> None:
     cluster.announce_work()
     cluster.deliver()
     assert min(cluster.heights()) >= 2
-    assert any(vote.height == 2 for vote in cluster.engine(3)._state.ballots[View(0), Height(2), Phase.PREPARE].values())  # fmt: skip
+    assert any(
+        vote.height == 2
+        for vote in cluster.engine(3)._state.ballots[View(0), Height(2), Phase.PREPARE].values()
+    )
 
 
 def test_carried_over_tip_is_not_validated_as_fresh() -> None:

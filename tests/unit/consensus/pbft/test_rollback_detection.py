@@ -360,7 +360,12 @@ def test_forged_statement_blames_sender_without_halting() -> None:
     cluster.drop_messages()
     cluster.restart(1)
     wrong_signer = make_statement(2, VotePhase.COMMIT, 5, 7, LINK_X)
-    wrong_view = Statement(wrong_signer.kind, View(6), Height(7), make_statement(1, VotePhase.COMMIT, 5, 7, LINK_X).said)  # fmt: skip
+    wrong_view = Statement(
+        wrong_signer.kind,
+        View(6),
+        Height(7),
+        make_statement(1, VotePhase.COMMIT, 5, 7, LINK_X).said,
+    )
     for forged in (wrong_signer, wrong_view):
         cluster.handle_event(1, message_event(2, make_reply(cluster, 1, forged)))
         assert cluster.validators[NodeId(1)].traces[-1] == "forged-statement"

@@ -42,7 +42,9 @@ def make_certificate(
     phase: Phase, view: int, height: int, link: Link, parent: Link, signers: tuple[int, ...]
 ) -> Certificate:
     message = vote_message(CHAIN, 0, Epoch(0), View(view), Height(height), phase, link, parent)
-    votes = tuple(CertVote(NodeId(signer), Keys(NodeId(signer)).sign(message)) for signer in signers)  # fmt: skip
+    votes = tuple(
+        CertVote(NodeId(signer), Keys(NodeId(signer)).sign(message)) for signer in signers
+    )
     return Certificate(phase, Epoch(0), View(view), Height(height), link, parent, votes)
 
 
@@ -475,7 +477,9 @@ def test_retransmissions_wait_for_disk_sync() -> None:
         for effect in cluster.handle_event(0, engine_api.MessageReceived(NodeId(2), status_report))
         if isinstance(effect, engine_api.SendMessage)
     ]
-    statements = [send for send in repeated if isinstance(MESSAGE.decode(send.message), Proposal | Vote)]  # fmt: skip
+    statements = [
+        send for send in repeated if isinstance(MESSAGE.decode(send.message), Proposal | Vote)
+    ]
     assert statements
     assert all(send.after_sync for send in statements)
 

@@ -241,7 +241,13 @@ class Cluster:
         member.executed.clear()
         member.pending_validations.clear()
         if member.pool:
-            self._apply_effects(member, member.engine.handle(WorkWaiting(member.pool, member.pool, member.pool), self.now_ms), step)  # fmt: skip
+            self._apply_effects(
+                member,
+                member.engine.handle(
+                    WorkWaiting(member.pool, member.pool, member.pool), self.now_ms
+                ),
+                step,
+            )
 
     def _apply_effects(self, member: Member, effects: list[Effect], step: Step) -> None:
         events: list[Event] = []
@@ -276,7 +282,10 @@ class Cluster:
                 parent = member.executed.get(parent_link)
                 require(parent is None or not parent.closes, "a block above the end of its epoch")
                 require(not empty or not member.state.opened, "only a term's first block is empty")
-                closes = not empty and height >= [*self.closes, 2**62][min(member.epoch, len(self.closes))]  # fmt: skip
+                closes = (
+                    not empty
+                    and height >= [*self.closes, 2**62][min(member.epoch, len(self.closes))]
+                )
                 require(epoch_after(member.final) == member.epoch, "an old engine makes a block")
                 block = make_block(
                     height, parent_link, member.node, next(self.nonces) | CLOSING * closes

@@ -118,7 +118,14 @@ def test_entry_above_closing_block_raises_alarm_without_ack() -> None:
     block = get_state(cluster, 1).log.entries[-1].block
     child = make_block(3, block.link, 0, 77)
     cluster.drop_messages()
-    inject_message(cluster, 1, 0, AppendEntries(Epoch(0), View(1), Height(2), View(1), (LogEntry(View(1), child.data),), Height(1), 9))  # fmt: skip
+    inject_message(
+        cluster,
+        1,
+        0,
+        AppendEntries(
+            Epoch(0), View(1), Height(2), View(1), (LogEntry(View(1), child.data),), Height(1), 9
+        ),
+    )
     cluster.sync(1)
     assert "last block of the epoch" in cluster.members[NodeId(1)].alarms[-1]
     assert get_state(cluster, 1).halted
@@ -367,15 +374,22 @@ def test_cluster_converges_after_partition_at_epoch_boundary() -> None:
 # -- the next epoch's engine --
 
 
-def make_next_epoch_engine(node: int, validator_count: int, epoch: int = 1, restored: engine_api.Restored | None = None) -> Raft:  # fmt: skip
+def make_next_epoch_engine(
+    node: int, validator_count: int, epoch: int = 1, restored: engine_api.Restored | None = None
+) -> Raft:
     cluster = cluster_with_closing_block()
     cluster.quiesce()
     validator = cluster.members[NodeId(0)]
-    keys = {NodeId(node_id): (bytes([node_id]) * 32 if node_id > 8 else KEYS[NodeId(node_id)]) for node_id in range(validator_count)}  # fmt: skip
+    keys = {
+        NodeId(node_id): (bytes([node_id]) * 32 if node_id > 8 else KEYS[NodeId(node_id)])
+        for node_id in range(validator_count)
+    }
     restored_state = restored or engine_api.Restored(
         None, None, validator.certificate, Height(2), validator.link, ()
     )
-    setup = engine_api.Setup(NodeId(node), keys, 7, 0, Epoch(epoch), GENESIS, 2, 10, cluster.timing, describe_block)  # fmt: skip
+    setup = engine_api.Setup(
+        NodeId(node), keys, 7, 0, Epoch(epoch), GENESIS, 2, 10, cluster.timing, describe_block
+    )
     return Raft(setup, FakeCrypto(0), restored_state, generate_jitter(b"x"), 0)
 
 

@@ -21,10 +21,30 @@ EMPTY_ROOT = "0x" + keccak(b"\x80").hex()
 """The root of an empty Merkle-Patricia trie: the hash of the RLP-encoded empty string."""
 QUANTITY = re.compile("0x(0|[1-9a-f][0-9a-f]*)")
 NUMBERS = {
-    "blockNumber", "timestamp", "blockTimestamp", "transactionIndex", "logIndex", "number", "size", "difficulty", "totalDifficulty",
-    "baseFeePerGas", "gasLimit", "gasUsed", "cumulativeGasUsed", "effectiveGasPrice", "gas", "gasPrice", "value", "chainId", "type", "status",
-    "v", "r", "s",
-}  # fmt: skip
+    "blockNumber",
+    "timestamp",
+    "blockTimestamp",
+    "transactionIndex",
+    "logIndex",
+    "number",
+    "size",
+    "difficulty",
+    "totalDifficulty",
+    "baseFeePerGas",
+    "gasLimit",
+    "gasUsed",
+    "cumulativeGasUsed",
+    "effectiveGasPrice",
+    "gas",
+    "gasPrice",
+    "value",
+    "chainId",
+    "type",
+    "status",
+    "v",
+    "r",
+    "s",
+}
 """Fields that go-ethereum parses as numbers. A block's nonce is the exception: it is 8 bytes."""
 
 

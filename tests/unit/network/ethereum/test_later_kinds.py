@@ -28,9 +28,16 @@ KNOWN_PLACE = KNOWN.outcome.height, KNOWN.outcome.index
 
 def build_log(place: tuple[int, int]) -> Any:
     payment = EthereumPayment(
-        KNOWN.outcome.digest, *place, bytes(32), 0, TRANSFER.account, TRANSFER.creditor,
-        TRANSFER.asset, TRANSFER.amount_minor, settled=True,
-    )  # fmt: skip
+        KNOWN.outcome.digest,
+        *place,
+        bytes(32),
+        0,
+        TRANSFER.account,
+        TRANSFER.creditor,
+        TRANSFER.asset,
+        TRANSFER.amount_minor,
+        settled=True,
+    )
     return log_to_json(payment, ASSETS)
 
 

@@ -37,9 +37,13 @@ ORIGINAL_FIELDS = (
     f"<OrgnlEndToEndId>E-1</OrgnlEndToEndId><OrgnlUETR>{UETR}</OrgnlUETR>"
 )
 CUSTOMERS = (
-    party_xml("Dbtr", "Müller &amp; Söhne") + account_xml("DbtrAcct") + agent_xml("DbtrAgt", "BANKDEFF") + agent_xml("CdtrAgt", "BANKFRPP")
-    + party_xml("Cdtr", "Boulangerie Petit", "Paris", "FR") + account_xml("CdtrAcct", "FR1420041010050500013M02606")
-)  # fmt: skip
+    party_xml("Dbtr", "Müller &amp; Söhne")
+    + account_xml("DbtrAcct")
+    + agent_xml("DbtrAgt", "BANKDEFF")
+    + agent_xml("CdtrAgt", "BANKFRPP")
+    + party_xml("Cdtr", "Boulangerie Petit", "Paris", "FR")
+    + account_xml("CdtrAcct", "FR1420041010050500013M02606")
+)
 ORDER = (
     "<CdtTrfTxInf><PmtId><EndToEndId>E-1</EndToEndId></PmtId>"
     '<Amt><InstdAmt Ccy="EUR">20.50</InstdAmt></Amt>'
@@ -74,7 +78,7 @@ BODIES = {
     f"<CxlDtls><TxInfAndSts>{ORIGINAL_FIELDS}<CxlStsRsnInf><Rsn><Cd>CUST</Cd></Rsn></CxlStsRsnInf></TxInfAndSts></CxlDtls></RsltnOfInvstgtn>",
     "camt.018.001.05": "<GetBizDayInf><MsgHdr><MsgId>M-1</MsgId></MsgHdr><BizDayInfQryDef><Crit><NewCrit><SchCrit>"
     "<SysCcy>EUR</SysCcy></SchCrit></NewCrit></Crit></BizDayInfQryDef></GetBizDayInf>",
-}  # fmt: skip
+}
 BODIES["pacs.004.001.10"] = BODIES["pacs.004.001.09"]
 BODIES["pain.001.001.03"] = (
     BODIES["pain.001.001.09"].replace("BICFI>", "BIC>").replace(f"<Dt>{DAY}</Dt>", DAY)

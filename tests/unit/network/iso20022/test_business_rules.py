@@ -55,13 +55,25 @@ def test_payment_fields_are_parsed() -> None:
         (UETR, UETR.upper(), f"{PAYMENT}/PmtId/UETR (line 1): '{UETR.upper()}' is not a UETR"),
         (f"<UETR>{UETR}</UETR>", "", f"{PAYMENT}/PmtId/UETR (line 1): is missing"),
         ("BANKDEFF", "BANKQQFF", "'BANKQQFF' is not a BIC: QQ is not a country code"),
-        (IBAN, "DE88370400440532013000", "'DE88370400440532013000' is not an IBAN: its check digits are wrong (MOD 97)"),
+        (
+            IBAN,
+            "DE88370400440532013000",
+            "'DE88370400440532013000' is not an IBAN: its check digits are wrong (MOD 97)",
+        ),
         (IBAN, IBAN[:-1], "it has 21 characters, but DE requires 22"),
         (IBAN, "DE89 3704 0044 0532 0130 00", "in electronic format (without spaces)"),
         ("FR1420041010050500013M02606", "FR14200410100505000X3M02606", "its check digits"),
-        ("FR1420041010050500013M02606", "FR14A0041010050500013M02606", "do not match the format for FR"),
+        (
+            "FR1420041010050500013M02606",
+            "FR14A0041010050500013M02606",
+            "do not match the format for FR",
+        ),
         (IBAN, "US89370400440532013000", "US is not an IBAN country"),
-        ('Ccy="EUR">1250.75', 'Ccy="JPY">1250.75', "'1250.75' has too many decimal places: JPY allows 0"),
+        (
+            'Ccy="EUR">1250.75',
+            'Ccy="JPY">1250.75',
+            "'1250.75' has too many decimal places: JPY allows 0",
+        ),
         ('Ccy="EUR">1250.75', 'Ccy="EUR">1250.755', "too many decimal places: EUR allows 2"),
         ('Ccy="EUR"', 'Ccy="XAU"', "is in XAU, which is not an ISO 4217 currency"),
         ('Ccy="EUR"', 'Ccy="DEM"', "is in DEM, which is a withdrawn currency"),
@@ -74,18 +86,42 @@ def test_payment_fields_are_parsed() -> None:
         ("1250.75", "0.00", "must be greater than zero"),
         ("1250.75", "99999999999999999.9", "exceeds the maximum amount"),
         ("<TwnNm>Paris</TwnNm>", "", f"{PAYMENT}/Cdtr/PstlAdr/TwnNm (line 1): is missing"),
-        ("</Ctry>", "</Ctry><AdrLine>a</AdrLine><AdrLine>b</AdrLine><AdrLine>c</AdrLine>", "occurs 3 times"),
-        ("<Ctry>FR</Ctry>", "<Ctry>FR</Ctry><AdrLine>1 rue X, 75001 PARIS</AdrLine>", "repeats the town"),
+        (
+            "</Ctry>",
+            "</Ctry><AdrLine>a</AdrLine><AdrLine>b</AdrLine><AdrLine>c</AdrLine>",
+            "occurs 3 times",
+        ),
+        (
+            "<Ctry>FR</Ctry>",
+            "<Ctry>FR</Ctry><AdrLine>1 rue X, 75001 PARIS</AdrLine>",
+            "repeats the town",
+        ),
         ("<NbOfTxs>1<", "<NbOfTxs>2<", "'2' does not match the number of payments, which is 1"),
-        ("<NbOfTxs>1</NbOfTxs>", "<NbOfTxs>1</NbOfTxs><CtrlSum>1250.7</CtrlSum>", "does not match the sum"),
-        ("<NbOfTxs>1</NbOfTxs>", '<NbOfTxs>1</NbOfTxs><TtlIntrBkSttlmAmt Ccy="EUR">9</TtlIntrBkSttlmAmt>', "does not match the sum"),
+        (
+            "<NbOfTxs>1</NbOfTxs>",
+            "<NbOfTxs>1</NbOfTxs><CtrlSum>1250.7</CtrlSum>",
+            "does not match the sum",
+        ),
+        (
+            "<NbOfTxs>1</NbOfTxs>",
+            '<NbOfTxs>1</NbOfTxs><TtlIntrBkSttlmAmt Ccy="EUR">9</TtlIntrBkSttlmAmt>',
+            "does not match the sum",
+        ),
         (">I-1<", ">/I-1<", "'/I-1' must not start or end with a slash"),
         (">I-1<", ">I-ü<", "contains 'ü', which is not allowed"),
-        ("Invoice 2026-117", "Card 4111 1111 1111 1111", "'Card …1111' contains a payment card number"),
+        (
+            "Invoice 2026-117",
+            "Card 4111 1111 1111 1111",
+            "'Card …1111' contains a payment card number",
+        ),
         ("<ChrgBr>SHAR</ChrgBr>", "", "is missing"),
-        ("<ChrgBr>SHAR</ChrgBr>", "<ChrgBr>SHAR</ChrgBr><Thing/>", "Thing (line 1): is not allowed here"),
+        (
+            "<ChrgBr>SHAR</ChrgBr>",
+            "<ChrgBr>SHAR</ChrgBr><Thing/>",
+            "Thing (line 1): is not allowed here",
+        ),
     ],
-)  # fmt: skip
+)
 def test_errors_name_element_value_and_rule(old: str, new: str, sentence: str) -> None:
     text = sample_document().replace(old, new)
     assert text != sample_document()
@@ -96,11 +132,23 @@ def test_errors_name_element_value_and_rule(old: str, new: str, sentence: str) -
 @pytest.mark.parametrize(
     ("old", "new", "sentence"),
     [
-        ("<MsgDefIdr>pacs.008.001.08", "<MsgDefIdr>pacs.009.001.08", "does not match the document, which is a pacs.008.001.08"),
-        ("<FIId><FinInstnId><BICFI>BANKDEFF", "<FIId><FinInstnId><BICFI>BANKITMM", "whose InstgAgt is BANKDEFF"),
-        ("<FIId><FinInstnId><BICFI>BANKFRPP", "<FIId><FinInstnId><BICFI>BANKITMM", "whose InstdAgt is BANKFRPPXXX"),
+        (
+            "<MsgDefIdr>pacs.008.001.08",
+            "<MsgDefIdr>pacs.009.001.08",
+            "does not match the document, which is a pacs.008.001.08",
+        ),
+        (
+            "<FIId><FinInstnId><BICFI>BANKDEFF",
+            "<FIId><FinInstnId><BICFI>BANKITMM",
+            "whose InstgAgt is BANKDEFF",
+        ),
+        (
+            "<FIId><FinInstnId><BICFI>BANKFRPP",
+            "<FIId><FinInstnId><BICFI>BANKITMM",
+            "whose InstdAgt is BANKFRPPXXX",
+        ),
     ],
-)  # fmt: skip
+)
 def test_header_must_match_document(old: str, new: str, sentence: str) -> None:
     assert sentence in validation_errors(sample_with_header().replace(old, new))[0]
 
@@ -157,11 +205,22 @@ def test_card_numbers_are_detected_without_false_positives(text: str, holds: boo
 @pytest.mark.parametrize(
     "iban",
     [
-        "GB29NWBK60161331926819", "NL91ABNA0417164300", "CH9300762011623852957", "NO9386011117947", "MT84MALT011000012345MTLCAST001S",
-        "BR1800360305000010009795493C1", "SA0380000000608010167519", "PL61109010140000071219812874", "SE4550000000058398257466",
-        "ES9121000418450200051332", "IT60X0542811101000000123456", "BE68539007547034", "AT611904300234573201", "LU280019400644750000",
+        "GB29NWBK60161331926819",
+        "NL91ABNA0417164300",
+        "CH9300762011623852957",
+        "NO9386011117947",
+        "MT84MALT011000012345MTLCAST001S",
+        "BR1800360305000010009795493C1",
+        "SA0380000000608010167519",
+        "PL61109010140000071219812874",
+        "SE4550000000058398257466",
+        "ES9121000418450200051332",
+        "IT60X0542811101000000123456",
+        "BE68539007547034",
+        "AT611904300234573201",
+        "LU280019400644750000",
     ],
-)  # fmt: skip
+)
 def test_iban_registry_examples_are_valid(iban: str) -> None:
     assert identifier_codes.find_iban_error(iban) is None
     assert (

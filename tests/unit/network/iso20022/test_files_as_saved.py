@@ -50,13 +50,22 @@ def read_in_small_chunks(content: bytes) -> tuple[Message, ...]:
         sample_document().encode().ljust(8_000, b"\0"),
         sample_document().replace("><", "><!-- a note --><?tool x?><").encode(),
         sample_document().replace("1250.75", "12<!-- x -->50.75").encode(),
-        sample_document().replace("<", "<pay:").replace("<pay:/", "</pay:").replace(" xmlns=", " xmlns:pay=").encode(),
+        sample_document()
+        .replace("<", "<pay:")
+        .replace("<pay:/", "</pay:")
+        .replace(" xmlns=", " xmlns:pay=")
+        .encode(),
         sample_document().replace("1250.75", "<![CDATA[1250.75]]>").encode(),
         sample_document().replace("Müller", "M&#252;ller").encode(),
-        sample_document().replace("<Document", '<Document xmlns:i="http://www.w3.org/2001/XMLSchema-instance" i:schemaLocation="a b"').encode(),
+        sample_document()
+        .replace(
+            "<Document",
+            '<Document xmlns:i="http://www.w3.org/2001/XMLSchema-instance" i:schemaLocation="a b"',
+        )
+        .encode(),
         f"<s:Envelope xmlns:s='soap'><s:Body><Document><x/>{sample_document()}</Document></s:Body></s:Envelope>".encode(),
     ],
-)  # fmt: skip
+)
 def test_message_parses_identically_in_any_saved_form(content: bytes) -> None:
     for messages in (read([content]), read_in_small_chunks(content)):
         [message] = messages

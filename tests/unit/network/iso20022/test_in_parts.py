@@ -52,9 +52,16 @@ def test_each_streamed_order_is_standalone_message() -> None:
         assert not reparsed.faults
         assert (reparsed.canonical, reparsed.content) == (message.canonical, message.content)
     contents = [message.content for message in order_messages]
-    assert [content.batches[0].batch_id for content in contents if isinstance(content, Initiation)] == [
-        "B-1", "B-1", "B-1", "B-2", "B-2", "B-2",
-    ]  # fmt: skip
+    assert [
+        content.batches[0].batch_id for content in contents if isinstance(content, Initiation)
+    ] == [
+        "B-1",
+        "B-1",
+        "B-1",
+        "B-2",
+        "B-2",
+        "B-2",
+    ]
 
 
 def test_wrong_control_sum_is_reported_on_last_part() -> None:

@@ -74,7 +74,11 @@ def test_payment_status_is_schema_valid_and_round_trips(
     judged, name: str, by: RespondingBank, spelled: str
 ) -> None:
     message = make_message(name, spelled)
-    for status, reason, text in [("ACSC", None, None), ("RJCT", "AM04", "Too little money."), ("PDNG", "R04", HOSTILE_TEXT)]:  # fmt: skip
+    for status, reason, text in [
+        ("ACSC", None, None),
+        ("RJCT", "AM04", "Too little money."),
+        ("PDNG", "R04", HOSTILE_TEXT),
+    ]:
         content = status_writer.build_payment_status_report(
             by, message, 1, status, reason, text, NOW, "A-1"
         )
@@ -189,10 +193,23 @@ def test_rejection_includes_error_location_and_description(judged) -> None:
         "<b>]]>&amp; \ufffd\ufffd\ufffd Ünïcödé 💶"
     )
 
-    invalid_message = parse_single_message(sample_with_header().replace("BANKDEFF</BICFI></FinInstnId></InstgAgt>", "X</BICFI></FinInstnId></InstgAgt>"))  # fmt: skip
+    invalid_message = parse_single_message(
+        sample_with_header().replace(
+            "BANKDEFF</BICFI></FinInstnId></InstgAgt>", "X</BICFI></FinInstnId></InstgAgt>"
+        )
+    )
     [fault] = invalid_message.faults
     assert invalid_message.reference == "M-1"
-    content = status_writer.build_rejection_file(WRITER, invalid_message.reference, "FF01", str(fault), fault.element, NOW, "A-2", invalid_message.header)  # fmt: skip
+    content = status_writer.build_rejection_file(
+        WRITER,
+        invalid_message.reference,
+        "FF01",
+        str(fault),
+        fault.element,
+        NOW,
+        "A-2",
+        invalid_message.header,
+    )
     parts = judged(content)
     assert find_texts(parts["admi.002.001.01"], "ErrLctn") == [fault.element]
     assert find_texts(parts["head.001.001.02"], "BICFI") == ["BANKFRPP", "BANKDEFF"]

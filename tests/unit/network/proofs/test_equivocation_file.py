@@ -154,7 +154,10 @@ def test_forged_epoch_chain_cannot_frame_validator() -> None:
     framed = replace(make_member(20), id=NodeId(2), name="m2")
     next_members = EpochMembers(1, (make_member(0), make_member(1), framed, make_member(3)))
     forged_step = make_epoch_step(0, 5, next_members, 1, 3)
-    assert get_failure_reason(EvidenceFile(make_equivocation(2, 1, key=21), (forged_step,))) == "members: fewer votes than a quorum"  # fmt: skip
+    assert (
+        get_failure_reason(EvidenceFile(make_equivocation(2, 1, key=21), (forged_step,)))
+        == "members: fewer votes than a quorum"
+    )
     tampered_step = replace(FIRST, members=next_members)
     assert "names other members" in get_failure_reason(
         EvidenceFile(make_equivocation(2, 1, key=21), (tampered_step,))

@@ -159,10 +159,14 @@ class OffsettingLedger:
         scenario, alder = self.scenario, self.holders["alder"]
         amount = {"asset": "USD", "amount_minor": 50_00}
         scenario.town.seal(
-            scenario.make_restriction(alder, scenario.alice, RestrictionFlag.BLOCK_AMOUNT, **amount),
+            scenario.make_restriction(
+                alder, scenario.alice, RestrictionFlag.BLOCK_AMOUNT, **amount
+            ),
             scenario.make_restriction(alder, scenario.blocked, RestrictionFlag.NO_DEBITS),
-            scenario.make_transaction(Appoint, alder, deciders=(scenario.attester.account,), two_above=(), replaces=ZERO),
-        )  # fmt: skip
+            scenario.make_transaction(
+                Appoint, alder, deciders=(scenario.attester.account,), two_above=(), replaces=ZERO
+            ),
+        )
         parties = {"holder": scenario.alice.account, "creditor": scenario.blocked.account}
         grounds = {"by_authority": False, "reference": ZERO, "cosigner": scenario.attester.account}
         seize = scenario.make_transaction(Seize, alder, **parties, **amount, **grounds)

@@ -63,9 +63,17 @@ def test_every_valid_non_inclusion_proof_verifies(name: str) -> None:
     assert verdict.ok, verdict.failed
     assert (verdict.exit_code, verdict.assurance, verdict.status) == (EXIT_VERIFIED, "BFT", None)
     assert [check.name for check in verdict.checks] == [
-        "form", "members", "header", "link", "certificate",
-        "transaction", "identity", "closed", "window", "absent",
-    ]  # fmt: skip
+        "form",
+        "members",
+        "header",
+        "link",
+        "certificate",
+        "transaction",
+        "identity",
+        "closed",
+        "window",
+        "absent",
+    ]
 
 
 @pytest.mark.parametrize("name", FORGED_PROOFS)

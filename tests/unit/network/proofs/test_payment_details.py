@@ -59,8 +59,14 @@ def test_expected_values_accept_every_input_form(receipt: Receipt) -> None:
         ("0x" + transfer.creditor.hex().upper(), transfer.id, Decimal("125.5")),
     ):
         verdict = verify_receipt(
-            receipt, GENESIS, payee=account, payer=transfer.account, amount=amount, asset="USD", reference=reference
-        )  # fmt: skip
+            receipt,
+            GENESIS,
+            payee=account,
+            payer=transfer.account,
+            amount=amount,
+            asset="USD",
+            reference=reference,
+        )
         assert verdict.ok, verdict.failed
         names = [check.name for check in verdict.checks][-6:]
         assert names == ["settled", "payee", "payer", "amount", "asset", "reference"]
@@ -69,9 +75,15 @@ def test_expected_values_accept_every_input_form(receipt: Receipt) -> None:
 
 @pytest.mark.parametrize(
     "expected",
-    [{"payee": "00" * 20}, {"payer": bytes(20)}, {"amount": "125.51"}, {"asset": "EUR"}, {"reference": "INV-7"},
-     {"reference": bytes(32)}],
-)  # fmt: skip
+    [
+        {"payee": "00" * 20},
+        {"payer": bytes(20)},
+        {"amount": "125.51"},
+        {"asset": "EUR"},
+        {"reference": "INV-7"},
+        {"reference": bytes(32)},
+    ],
+)
 def test_mismatched_expectation_fails_named_check(receipt: Receipt, expected: dict) -> None:
     verdict = verify_receipt(receipt, GENESIS, **expected)
     assert (verdict.ok, verdict.exit_code) == (False, EXIT_NOT_VERIFIED)
@@ -82,10 +94,16 @@ def test_mismatched_expectation_fails_named_check(receipt: Receipt, expected: di
 
 @pytest.mark.parametrize(
     ("expected", "said"),
-    [({"amount": 125.5}, "float 125.5"), ({"amount": "125,50"}, "125,50"), ({"payee": "bank-b"}, "bank-b"),
-     ({"payee": b"x" * 33}, "public key"), ({"reference": 7}, "int 7"), ({"asset": b"USD"}, "bytes"),
-     ({"amount": True}, "bool")],
-)  # fmt: skip
+    [
+        ({"amount": 125.5}, "float 125.5"),
+        ({"amount": "125,50"}, "125,50"),
+        ({"payee": "bank-b"}, "bank-b"),
+        ({"payee": b"x" * 33}, "public key"),
+        ({"reference": 7}, "int 7"),
+        ({"asset": b"USD"}, "bytes"),
+        ({"amount": True}, "bool"),
+    ],
+)
 def test_unparsable_expectation_fails_verification(
     receipt: Receipt, expected: dict, said: str
 ) -> None:

@@ -159,8 +159,16 @@ def test_signature_line_count_is_limited() -> None:
 
 
 @pytest.mark.parametrize(
-    "vkey", ["", "a", "a+b", "a+00000000+AQ==", "a b+c74f20a3+ARpc", "PeterNeumann+c74f20a4+ARpc2QcUPDhMQegwxbzhKqiBfsVkmqq/LDE4izWy10TW"]
-)  # fmt: skip
+    "vkey",
+    [
+        "",
+        "a",
+        "a+b",
+        "a+00000000+AQ==",
+        "a b+c74f20a3+ARpc",
+        "PeterNeumann+c74f20a4+ARpc2QcUPDhMQegwxbzhKqiBfsVkmqq/LDE4izWy10TW",
+    ],
+)
 def test_malformed_verifier_key_is_refused(vkey: str) -> None:
     with pytest.raises(Refused):
         parse_vkey(vkey)

@@ -63,7 +63,9 @@ class StatementFixture:
         other. Some are rejected.
         """
         payer, payee = rng.sample((self.alice, self.bob), 2)
-        return self.town.make_transfer(payer, payee, rng.choice((1_00, 2_00, 6_000_00)), rng.choice(("USD", "EUR")))  # fmt: skip
+        return self.town.make_transfer(
+            payer, payee, rng.choice((1_00, 2_00, 6_000_00)), rng.choice(("USD", "EUR"))
+        )
 
     def _build_add_validator(self, number: int) -> bytes:
         """Return a transaction that adds a validator, so that later certificates require proofs of
@@ -128,7 +130,16 @@ def get_failed_check(statement: ProvenStatement) -> tuple[str, str]:
 def test_complete_statement_verifies_against_genesis() -> None:
     verdict = verify_statement(statement(), get_fixture().town.genesis)
     assert verdict.ok, verdict
-    assert [check.name for check in verdict.checks] == ["form", "records", "period", "payments", "balances", "hours", "waits", "complete"]  # fmt: skip
+    assert [check.name for check in verdict.checks] == [
+        "form",
+        "records",
+        "period",
+        "payments",
+        "balances",
+        "hours",
+        "waits",
+        "complete",
+    ]
     assert (verdict.exit_code, verdict.height) == (0, len(get_fixture().town.blocks))
     assert "did not settle are not listed" in verdict.checks[-1].sentence
     assert len(statement().epochs) == 2
@@ -215,7 +226,11 @@ def test_unsettled_or_unrelated_receipts_are_rejected() -> None:
     bob_receipt = next(
         receipt for receipt in get_settled_receipts("bob") if receipt not in receipts
     )
-    for extra, expected in ((rejected_receipt, "did not settle"), (open_receipt, "does not affect this account"), (bob_receipt, "does not affect this account")):  # fmt: skip
+    for extra, expected in (
+        (rejected_receipt, "did not settle"),
+        (open_receipt, "does not affect this account"),
+        (bob_receipt, "does not affect this account"),
+    ):
         listed = sorted(
             [*receipts, extra],
             key=lambda candidate: (candidate.outcome.height, candidate.outcome.index),

@@ -38,9 +38,18 @@ from tests.unit.network.proofs.evidence import (
 from tests.unit.network.wire.examples import opening
 
 STEPS = [
-    "form", "members", "header", "link", "certificate", "transaction", "identity", "signatures", "ordered",
-    "executed", "outcome",
-]  # fmt: skip
+    "form",
+    "members",
+    "header",
+    "link",
+    "certificate",
+    "transaction",
+    "identity",
+    "signatures",
+    "ordered",
+    "executed",
+    "outcome",
+]
 
 
 def get_failed_check(receipt: Receipt) -> tuple[str, str]:

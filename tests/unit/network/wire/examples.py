@@ -232,7 +232,10 @@ _HOLDER, _PAYEE = AccountId(b"\x12" * 20), AccountId(b"\x44" * 20)
 
 def change_policy() -> ChangePolicy:
     rows = (LimitRow(1, 4, True, 15_000, 3, visible=True), LimitRow(6, 0, False, 7_000, 2, 1, 250))
-    limit_sets = (LimitSet("GBP", 1, NO_ACCOUNT, rows, bytes(32)), LimitSet("USD", 2, NO_ACCOUNT, (), b"\x55" * 32))  # fmt: skip
+    limit_sets = (
+        LimitSet("GBP", 1, NO_ACCOUNT, rows, bytes(32)),
+        LimitSet("USD", 2, NO_ACCOUNT, (), b"\x55" * 32),
+    )
     base_change = change()
     return ChangePolicy(
         *_COMMON,

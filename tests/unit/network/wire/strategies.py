@@ -146,16 +146,36 @@ GOVERNANCE_CHANGES: st.SearchStrategy[Change] = st.builds(
     Change,
     **_COMMON,
     limits=st.lists(
-        st.builds(NewLimit, integers_between(1, 30), ASSETS, integers_between(0, 3), integers_between(0, 2**63 - 1), integers_between(0, 2**63 - 1), bytes_of_size(32)),
+        st.builds(
+            NewLimit,
+            integers_between(1, 30),
+            ASSETS,
+            integers_between(0, 3),
+            integers_between(0, 2**63 - 1),
+            integers_between(0, 2**63 - 1),
+            bytes_of_size(32),
+        ),
         max_size=_LIST_SIZE_MAX,
     ).map(tuple),
-    tiers=st.lists(st.builds(NewTier, ACCOUNTS, integers_between(0, 3), bytes_of_size(32)), max_size=_LIST_SIZE_MAX).map(tuple),
-    assets=st.lists(st.builds(NewAsset, ASSETS, integers_between(0, 2**32 - 1), AMOUNTS), max_size=_LIST_SIZE_MAX).map(tuple),
+    tiers=st.lists(
+        st.builds(NewTier, ACCOUNTS, integers_between(0, 3), bytes_of_size(32)),
+        max_size=_LIST_SIZE_MAX,
+    ).map(tuple),
+    assets=st.lists(
+        st.builds(NewAsset, ASSETS, integers_between(0, 2**32 - 1), AMOUNTS),
+        max_size=_LIST_SIZE_MAX,
+    ).map(tuple),
     roles=st.lists(
-        st.builds(NewRole, st.from_regex(r"\A[a-z]{1,9}(-[a-z]{1,4}){0,2}\Z"), ACCOUNTS, TIMES, bytes_of_size(32)),
+        st.builds(
+            NewRole,
+            st.from_regex(r"\A[a-z]{1,9}(-[a-z]{1,4}){0,2}\Z"),
+            ACCOUNTS,
+            TIMES,
+            bytes_of_size(32),
+        ),
         max_size=_LIST_SIZE_MAX,
     ).map(tuple),
-)  # fmt: skip
+)
 PAYMENTS: st.SearchStrategy[Payment] = st.builds(
     Payment,
     **_COMMON,

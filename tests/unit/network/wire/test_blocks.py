@@ -58,9 +58,17 @@ def test_header_and_result_codecs_refuse_garbage(data: bytes) -> None:
 
 def test_largest_header_fits_and_overflow_is_refused() -> None:
     largest = Header(
-        2**16 - 1, 2**52 - 1, 2**16 - 1, 2**63 - 1, 2**63 - 1, b"\xff" * 32, b"\xff" * 32, 2**63 - 1,
-        2**16 - 1, b"\xff" * 32,
-    )  # fmt: skip
+        2**16 - 1,
+        2**52 - 1,
+        2**16 - 1,
+        2**63 - 1,
+        2**63 - 1,
+        b"\xff" * 32,
+        b"\xff" * 32,
+        2**63 - 1,
+        2**16 - 1,
+        b"\xff" * 32,
+    )
     assert HEADER.decode(HEADER.encode(largest)) == largest
     assert len(HEADER.encode(largest)) < HEADER.bytes_max
     for name in ("version", "chain", "lane", "epoch", "height", "time_ms", "proposer"):

@@ -120,8 +120,14 @@ BANK_POLICY = replace(POLICY, for_bank=True, limits=(), tiers=(), assets=())
         (replace(POLICY, limit_sets=POLICY.limit_sets[:1] * 2), "unique and sorted"),
         (replace(POLICY, for_bank=True), "only its own limit rows"),
         (replace(BANK_POLICY, roles=(), limit_sets=()), "no limit rows and no roles"),
-        (replace(BANK_POLICY, limit_sets=(replace(POLICY.limit_sets[0], holder=THIRD),)), "tier must be 0"),
-        (replace(POLICY, limit_sets=(replace(POLICY.limit_sets[0], tier=0, holder=THIRD),)), "only a bank"),
+        (
+            replace(BANK_POLICY, limit_sets=(replace(POLICY.limit_sets[0], holder=THIRD),)),
+            "tier must be 0",
+        ),
+        (
+            replace(POLICY, limit_sets=(replace(POLICY.limit_sets[0], tier=0, holder=THIRD),)),
+            "only a bank",
+        ),
         (replace(LINK, customer=bytes(32)), "all zeros"),
         (replace(LINK, holders=(THIRD, THIRD)), "unique and sorted"),
         (replace(ORDER, reference=bytes(32)), "hash of its order"),
@@ -132,18 +138,27 @@ BANK_POLICY = replace(POLICY, for_bank=True, limits=(), tiers=(), assets=())
         (replace(ORDER, amount_minor=0), "if, and only if"),
         (replace(ORDER, whole_customer=True), "not on a customer"),
         (replace(DEAL, legs=(COUNTER_LEG,)), "the sender must pay"),
-        (replace(DEAL, legs=(OWN_LEG, COUNTER_LEG, replace(OWN_LEG, debtor=THIRD, asset="EUR"))), "at most one other"),
+        (
+            replace(DEAL, legs=(OWN_LEG, COUNTER_LEG, replace(OWN_LEG, debtor=THIRD, asset="EUR"))),
+            "at most one other",
+        ),
         (replace(DEAL, legs=(OWN_LEG, OWN_LEG)), "appears twice"),
-        (replace(DEAL, legs=(OWN_LEG, replace(OWN_LEG, creditor=THIRD, amount_minor=2**63 - 1))), "largest amount"),
+        (
+            replace(DEAL, legs=(OWN_LEG, replace(OWN_LEG, creditor=THIRD, amount_minor=2**63 - 1))),
+            "largest amount",
+        ),
         (replace(DEAL, capturer=THIRD), "exactly one leg"),
         (replace(SINGLE, capturer=DEAL.account), "its own authorization"),
         (replace(DEAL, request=bytes(32)), "must have a name"),
         (replace(DEAL, options=1), "cannot also be held"),
-        (replace(DEAL, legs=(OWN_LEG, replace(OWN_LEG, creditor=THIRD)), options=2), "exactly one leg"),
+        (
+            replace(DEAL, legs=(OWN_LEG, replace(OWN_LEG, creditor=THIRD)), options=2),
+            "exactly one leg",
+        ),
         (replace(SINGLE, earliest_ms=1), "earliest_ms"),
         (replace(SINGLE, options=1, settle_by_ms=0), "must have a settle_by_ms"),
         (replace(DEAL, settle_by_ms=DEAL.valid_until_ms + 30 * 86_400_000 + 1), "30 days"),
     ],
-)  # fmt: skip
+)
 def test_inconsistent_controls_and_instructions_are_refused(bad: Transaction, message: str) -> None:
     assert message in (find_field_error(bad) or "")

@@ -102,14 +102,51 @@ def test_digest_matches_python_for_every_byte_change(draft: Transfer | Payment) 
 
 PAYMENT_TYPES = (Transfer, Payment)
 # a transfer with typed, fixed-length fields but no range limits
-LOOSE_TRANSFER = Codec(msgspec.defstruct("Transfer", [
-    ("chain", int), ("lane", int), ("account", bytes), ("id", bytes), ("valid_until_ms", int), ("payload_root", bytes),
-    ("creditor", bytes), ("asset", str), ("amount_minor", int), ("settle_by_ms", int), ("witnesses", tuple[tuple[int, bytes, bytes], ...]),
-], array_like=True, forbid_unknown_fields=True, tag=3), bytes_max=10_000)  # fmt: skip
-LOOSE_PAYMENT = Codec(msgspec.defstruct("Payment", [
-    ("chain", int), ("lane", int), ("account", bytes), ("id", bytes), ("valid_until_ms", int), ("payload_root", bytes), ("creditor", bytes),
-    ("asset", str), ("amount_minor", int), ("priority", int), ("request", bytes), ("witnesses", tuple[tuple[int, bytes, bytes], ...]),
-], array_like=True, forbid_unknown_fields=True, tag=9), bytes_max=10_000)  # fmt: skip
+LOOSE_TRANSFER = Codec(
+    msgspec.defstruct(
+        "Transfer",
+        [
+            ("chain", int),
+            ("lane", int),
+            ("account", bytes),
+            ("id", bytes),
+            ("valid_until_ms", int),
+            ("payload_root", bytes),
+            ("creditor", bytes),
+            ("asset", str),
+            ("amount_minor", int),
+            ("settle_by_ms", int),
+            ("witnesses", tuple[tuple[int, bytes, bytes], ...]),
+        ],
+        array_like=True,
+        forbid_unknown_fields=True,
+        tag=3,
+    ),
+    bytes_max=10_000,
+)
+LOOSE_PAYMENT = Codec(
+    msgspec.defstruct(
+        "Payment",
+        [
+            ("chain", int),
+            ("lane", int),
+            ("account", bytes),
+            ("id", bytes),
+            ("valid_until_ms", int),
+            ("payload_root", bytes),
+            ("creditor", bytes),
+            ("asset", str),
+            ("amount_minor", int),
+            ("priority", int),
+            ("request", bytes),
+            ("witnesses", tuple[tuple[int, bytes, bytes], ...]),
+        ],
+        array_like=True,
+        forbid_unknown_fields=True,
+        tag=9,
+    ),
+    bytes_max=10_000,
+)
 
 
 def _assert_digest_consistent(raw: bytes) -> None:

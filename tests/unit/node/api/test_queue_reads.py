@@ -39,7 +39,9 @@ def queue_payment(api: ApiCaller, payer: int, payee: int, earliest_ms: int) -> b
     harness = api.harness
     legs = (Leg(harness.root(payer), harness.root(payee), "USD", AMOUNT),)
     times = {"earliest_ms": earliest_ms, "settle_by_ms": earliest_ms + 60_000}
-    raw = harness.build_signed(payer, Instruction, payer, legs=legs, options=InstructionOption.MAY_QUEUE.value, **times)  # fmt: skip
+    raw = harness.build_signed(
+        payer, Instruction, payer, legs=legs, options=InstructionOption.MAY_QUEUE.value, **times
+    )
     assert harness.outcome(raw).status == Status.QUEUED
     return raw
 

@@ -28,7 +28,12 @@ def describe(phase: Phase, needed: int, *awaited: int) -> str:
         (Phase.TIP, 1, (1, 2), "the view's latest block from one of bank-b, bank-c"),
         (Phase.LEADER, 1, (1, 2), "one of bank-b, bank-c to become the leader"),
         (Phase.ELECTION_VOTES, 1, (1, 2), "an election vote from one of bank-b, bank-c"),
-        (Phase.ROLLBACK_CHECK, 2, (1, 2, 3), "responses from two of bank-b, bank-c, bank-d about what this node's key has signed"),
+        (
+            Phase.ROLLBACK_CHECK,
+            2,
+            (1, 2, 3),
+            "responses from two of bank-b, bank-c, bank-d about what this node's key has signed",
+        ),
         (Phase.CATCH_UP, 0, (), "final blocks from any validator"),
         (Phase.BODIES, 1, (9,), "transaction bodies from validator 9"),
         (Phase.JUDGEMENT, 1, (1,), "bank-b to validate the proposed block"),
@@ -36,7 +41,7 @@ def describe(phase: Phase, needed: int, *awaited: int) -> str:
         (Phase.DISK, 1, (0,), "the disk of bank-a"),
         (Phase.PEOPLE, 0, (), "people: read the log"),
     ],
-)  # fmt: skip
+)
 def test_wait_description_matches_phase(
     phase: Phase, needed: int, awaited: tuple[int, ...], sentence: str
 ) -> None:

@@ -58,9 +58,16 @@ class ControlsNetwork(ReviewNetwork):
 
     def capture(self, id_: bytes, digest: bytes, amount_minor: int) -> bytes:
         return self.build_signed(
-            SHOP, Resolve, SHOP, payer=self.customer, payment_id=id_, payment=digest,
-            action=int(ResolveAction.CAPTURE), asset="USD", amount_minor=amount_minor,
-        )  # fmt: skip
+            SHOP,
+            Resolve,
+            SHOP,
+            payer=self.customer,
+            payment_id=id_,
+            payment=digest,
+            action=int(ResolveAction.CAPTURE),
+            asset="USD",
+            amount_minor=amount_minor,
+        )
 
     def outcome(self, raw: bytes) -> Outcome:
         answer = self.submit_and_wait(raw)

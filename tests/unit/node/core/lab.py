@@ -113,7 +113,10 @@ class ReplicaNetwork:
         self.readable: set[int] = set()
         self.replies: dict[int, tuple[Answer, ...]] = {}
         self._count = 0
-        self.nodes = {NodeId(node): FakeNode(NodeId(node), MemoryStore(), MemoryGuard()) for node in range(members)}  # fmt: skip
+        self.nodes = {
+            NodeId(node): FakeNode(NodeId(node), MemoryStore(), MemoryGuard())
+            for node in range(members)
+        }
         for node in range(members) if running is None else running:
             self.start(node)
         self.run_until_idle()
@@ -130,7 +133,9 @@ class ReplicaNetwork:
         test_node = self.get_node(node)
         test_node.incarnation += 1
         signer = Signer(test_node.node, self.keys)
-        test_node.replica = self.make_replica(self.genesis, test_node.store, signer, test_node.guard, self.now_ms, self.keys.verify)  # fmt: skip
+        test_node.replica = self.make_replica(
+            self.genesis, test_node.store, signer, test_node.guard, self.now_ms, self.keys.verify
+        )
         self.post(test_node, Tick())
         for other in self.nodes.values():
             if other is not test_node and other.replica is not None:
@@ -172,7 +177,11 @@ class ReplicaNetwork:
         """Advance the clock by `for_ms`, sending a tick at each node's deadlines."""
         end_ms = self.now_ms + for_ms
         while True:
-            deadlines = [test_node.deadline_ms for test_node in self.nodes.values() if test_node.replica is not None and test_node.deadline_ms is not None]  # fmt: skip
+            deadlines = [
+                test_node.deadline_ms
+                for test_node in self.nodes.values()
+                if test_node.replica is not None and test_node.deadline_ms is not None
+            ]
             at_ms = max(self.now_ms + 1, min(deadlines, default=end_ms))
             if at_ms > end_ms:
                 self.now_ms = end_ms
@@ -236,7 +245,11 @@ class ReplicaNetwork:
                 self.sent.append((test_node.node, to, frame))
                 for other in self.nodes.values():
                     is_recipient = other is not test_node and to in (None, other.node)
-                    if is_recipient and other.replica is not None and (test_node.node, other.node) not in self.cut:  # fmt: skip
+                    if (
+                        is_recipient
+                        and other.replica is not None
+                        and (test_node.node, other.node) not in self.cut
+                    ):
                         self.post(other, PeerFrame(test_node.node, frame))
             case CheckBodies():
                 if test_node.delayed_checks is not None:
@@ -252,7 +265,13 @@ class ReplicaNetwork:
 
     # -- test inputs --
 
-    def submit(self, node: int, *transactions: bytes, wait: Wait = Wait.FINAL, participant: int | None = None) -> int:  # fmt: skip
+    def submit(
+        self,
+        node: int,
+        *transactions: bytes,
+        wait: Wait = Wait.FINAL,
+        participant: int | None = None,
+    ) -> int:
         """Submit transactions to `node` and return the submission's token."""
         self._count += 1
         bank = None if participant is None else ParticipantId(participant)
@@ -270,7 +289,9 @@ class ReplicaNetwork:
     def deliver_bodies(self, sender: int, to: int, message: BodyMessage) -> None:
         self.deliver_frame(sender, to, Channel.BODIES, BODY_MESSAGE.encode(message))
 
-    def deliver_catch_up(self, sender: int, to: int, message: CatchUpMessage, asked: bool = True) -> None:  # fmt: skip
+    def deliver_catch_up(
+        self, sender: int, to: int, message: CatchUpMessage, asked: bool = True
+    ) -> None:
         """Deliver a catch-up message. Blocks arrive as a response if `asked` is True, and
         unsolicited otherwise.
         """
@@ -282,13 +303,25 @@ class ReplicaNetwork:
         self.deliver_event(to, PeerFrame(NodeId(sender), pack(channel, payload)))
 
     def sent_body_messages(self, sender: int) -> list[BodyMessage]:
-        return [BODY_MESSAGE.decode(frame[1:]) for source, _, frame in self.sent if source == sender and frame[0] == Channel.BODIES]  # fmt: skip
+        return [
+            BODY_MESSAGE.decode(frame[1:])
+            for source, _, frame in self.sent
+            if source == sender and frame[0] == Channel.BODIES
+        ]
 
     def sent_catch_up_messages(self, sender: int) -> list[CatchUpMessage]:
-        return [CATCH_UP_MESSAGE.decode(frame[1:]) for source, _, frame in self.sent if source == sender and frame[0] == Channel.CATCH_UP]  # fmt: skip
+        return [
+            CATCH_UP_MESSAGE.decode(frame[1:])
+            for source, _, frame in self.sent
+            if source == sender and frame[0] == Channel.CATCH_UP
+        ]
 
     def sent_consensus_messages(self, sender: int) -> list[Message]:
-        return [MESSAGE.decode(frame[1:]) for source, _, frame in self.sent if source == sender and frame[0] == Channel.CONSENSUS]  # fmt: skip
+        return [
+            MESSAGE.decode(frame[1:])
+            for source, _, frame in self.sent
+            if source == sender and frame[0] == Channel.CONSENSUS
+        ]
 
     # -- transactions --
 
@@ -306,7 +339,9 @@ class ReplicaNetwork:
             "payload_root": bytes(32),
         }
 
-    def transfer(self, payer: int = 0, creditor: int = 1, amount_minor: int = 10, **changes: object) -> Transfer:  # fmt: skip
+    def transfer(
+        self, payer: int = 0, creditor: int = 1, amount_minor: int = 10, **changes: object
+    ) -> Transfer:
         payment_fields = {
             "creditor": self.root(creditor),
             "asset": "USD",
@@ -314,7 +349,9 @@ class ReplicaNetwork:
         }
         return Transfer(**(self._common_fields(payer) | payment_fields | changes))  # type: ignore[arg-type]
 
-    def pay(self, payer: int = 0, creditor: int = 1, amount_minor: int = 10, **changes: object) -> bytes:  # fmt: skip
+    def pay(
+        self, payer: int = 0, creditor: int = 1, amount_minor: int = 10, **changes: object
+    ) -> bytes:
         return self.sign(self.transfer(payer, creditor, amount_minor, **changes), payer)
 
     def issue(self, creditor: int = 0, amount_minor: int = 40_000) -> bytes:

@@ -141,7 +141,11 @@ class DowngradedCluster(UpgradeCluster):
 
     def _dispatch(self, box: FakeNode, outgoing: Outgoing) -> None:
         frame = getattr(outgoing, "frame", b"")
-        if not (self._is_dropping_last_phase and frame[:1] == bytes([Channel.CONSENSUS]) and self._is_last_phase(frame[1:])):  # fmt: skip
+        if not (
+            self._is_dropping_last_phase
+            and frame[:1] == bytes([Channel.CONSENSUS])
+            and self._is_last_phase(frame[1:])
+        ):
             super()._dispatch(box, outgoing)
 
     def _is_last_phase(self, message: bytes) -> bool:

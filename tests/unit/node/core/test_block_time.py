@@ -25,7 +25,9 @@ def test_time_is_acceptable_within_precision() -> None:
     assert earliest_acceptance_ms(10_500, PARAMETERS) == 10_000
 
 
-@pytest.mark.parametrize(("view_age", "allowed_ms"), [(0, 5_000), (1, 10_000), (3, 20_000), (-2, 5_000)])  # fmt: skip
+@pytest.mark.parametrize(
+    ("view_age", "allowed_ms"), [(0, 5_000), (1, 10_000), (3, 20_000), (-2, 5_000)]
+)
 def test_lateness_limit_grows_with_failed_views(view_age: int, allowed_ms: int) -> None:
     seen_ms = 100_000
     assert not is_timestamp_too_old(seen_ms - allowed_ms, seen_ms, view_age, PARAMETERS)
@@ -86,7 +88,9 @@ def test_fast_clock_advances_block_time_only_by_elapsed_time() -> None:
     assert clock.estimate_block_time(103_000, 100_000) == 100_000
 
 
-@pytest.mark.parametrize(("off_ms", "alarms"), [(5_000, False), (5_001, True), (-500, False), (-501, True)])  # fmt: skip
+@pytest.mark.parametrize(
+    ("off_ms", "alarms"), [(5_000, False), (5_001, True), (-500, False), (-501, True)]
+)
 def test_clock_alarm_starts_beyond_vote_tolerance(off_ms: int, alarms: bool) -> None:
     assert (describe_clock_skew(off_ms, 100_000, PARAMETERS) is not None) == alarms
 

@@ -89,9 +89,15 @@ class EpochNetwork(ReplicaNetwork):
 
     def change(self, leaving: tuple[int, ...] = (), joining: tuple[int, ...] = ()) -> bytes:
         entries = tuple(
-            MemberEntry(NodeId(node), f"new-{node}", ParticipantId(2), self.keys.public[node], bytes([node]) * 32)
+            MemberEntry(
+                NodeId(node),
+                f"new-{node}",
+                ParticipantId(2),
+                self.keys.public[node],
+                bytes([node]) * 32,
+            )
             for node in joining
-        )  # fmt: skip
+        )
         fields = {"leaving": tuple(map(NodeId, leaving)), "joining": entries, "spares": ()}
         fields |= {"checkpoint_keys": self.checkpoint_keys_for(*joining)}
         return self.sign(ChangeMembers(**(self._common_fields(0) | fields)), 0)  # type: ignore[arg-type]
@@ -104,7 +110,9 @@ class EpochNetwork(ReplicaNetwork):
         )
 
     def epochs_by_node(self) -> dict[int, int]:
-        return {node: box.core.ledger.members.epoch for node, box in self.nodes.items() if box.replica}  # fmt: skip
+        return {
+            node: box.core.ledger.members.epoch for node, box in self.nodes.items() if box.replica
+        }
 
     def sent_votes(self, node: int) -> list[Vote]:
         return [
@@ -113,13 +121,26 @@ class EpochNetwork(ReplicaNetwork):
 
     def is_in_sync(self) -> bool:
         """Return True if all running nodes have the same block hash and state root."""
-        return len({(box.core.ledger.link, box.core.ledger.state.root) for box in self.nodes.values() if box.replica}) == 1  # fmt: skip
+        return (
+            len(
+                {
+                    (box.core.ledger.link, box.core.ledger.state.root)
+                    for box in self.nodes.values()
+                    if box.replica
+                }
+            )
+            == 1
+        )
 
 
 def summarize_blocks(ledger: Ledger) -> list[tuple[int, int, bool]]:
     """Return (height, epoch, closes its epoch) for every final block."""
     records = [ledger.block(height) for height in range(1, ledger.height + 1)]
-    return [(record.header.height, record.header.epoch, record.result.next_epoch != NO_CHANGE) for record in records if record]  # fmt: skip
+    return [
+        (record.header.height, record.header.epoch, record.result.next_epoch != NO_CHANGE)
+        for record in records
+        if record
+    ]
 
 
 def settle_transaction(lab: EpochNetwork, node: int, raw: bytes) -> int:
@@ -141,7 +162,14 @@ def test_spare_replaces_validator_and_payments_continue() -> None:
     closing_height = settle_transaction(lab, 2, lab.build_spare_activation())
     lab.advance_time(500)
     assert lab.epochs_by_node() == dict.fromkeys((0, 1, 2, 3, SPARE, NEW_NODE), 1)
-    assert [lab.get_replica(node).is_voter for node in (0, 1, 2, 3, SPARE, NEW_NODE)] == [True, False, True, True, True, False]  # fmt: skip
+    assert [lab.get_replica(node).is_voter for node in (0, 1, 2, 3, SPARE, NEW_NODE)] == [
+        True,
+        False,
+        True,
+        True,
+        True,
+        False,
+    ]
     lab.sent.clear()
     payment_heights = [settle_transaction(lab, node, lab.pay()) for node in (0, 2, 3, SPARE)]
     assert min(payment_heights) > closing_height
@@ -381,7 +409,9 @@ def test_unanswered_hint_does_not_delay_catch_up() -> None:
     assert request is not None
     assert request[0] == 3
     vote = CertVote(NodeId(0), bytes(64))
-    missing_certificate = Certificate(2, Epoch(0), View(0), Height(5), Link(b"\x05" * 32), Link(bytes(32)), (vote,))  # fmt: skip
+    missing_certificate = Certificate(
+        2, Epoch(0), View(0), Height(5), Link(b"\x05" * 32), Link(bytes(32)), (vote,)
+    )
     catch_up.set_target(missing_certificate, now_ms)
     assert catch_up.ask(now_ms + REQUEST_DELAY_MS, peers) is not None
     assert catch_up.ask(now_ms + 2 * REQUEST_DELAY_MS, peers) is None

@@ -38,7 +38,11 @@ def lab() -> EpochNetwork:
 
 
 def sent_messages(lab: EpochNetwork, node: int) -> list[Message]:
-    return [MESSAGE.decode(frame[1:]) for sender, _, frame in lab.sent if sender == node and frame[0] == Channel.CONSENSUS]  # fmt: skip
+    return [
+        MESSAGE.decode(frame[1:])
+        for sender, _, frame in lab.sent
+        if sender == node and frame[0] == Channel.CONSENSUS
+    ]
 
 
 def sent_countersignatures(lab: EpochNetwork, node: int) -> list[Countersignature]:
@@ -48,7 +52,11 @@ def sent_countersignatures(lab: EpochNetwork, node: int) -> list[Countersignatur
 
 
 def leader(lab: EpochNetwork) -> int:
-    (leader_id,) = {box.core._engine.status().leader for box in lab.nodes.values() if box.replica and box.core.is_voter}  # fmt: skip
+    (leader_id,) = {
+        box.core._engine.status().leader
+        for box in lab.nodes.values()
+        if box.replica and box.core.is_voter
+    }
     return leader_id
 
 
@@ -57,7 +65,14 @@ def test_spare_replaces_validator_and_payments_continue(lab: EpochNetwork) -> No
     closing_height = settle_transaction(lab, 2, lab.build_spare_activation())
     lab.advance_time(3_000)
     assert lab.epochs_by_node() == dict.fromkeys((0, 1, 2, 3, SPARE, NEW_NODE), 1)
-    assert [lab.get_replica(node).is_voter for node in (0, 1, 2, 3, SPARE, NEW_NODE)] == [True, False, True, True, True, False]  # fmt: skip
+    assert [lab.get_replica(node).is_voter for node in (0, 1, 2, 3, SPARE, NEW_NODE)] == [
+        True,
+        False,
+        True,
+        True,
+        True,
+        False,
+    ]
     assert isinstance(lab.get_replica(SPARE)._engine, Raft)
     assert isinstance(lab.get_replica(1)._engine, NonVoterEngine)
     lab.sent.clear()
@@ -77,7 +92,12 @@ def test_validators_sign_only_for_their_own_epoch(lab: EpochNetwork) -> None:
     """
     settle_transaction(lab, 0, lab.issue())
     tokens = [lab.submit(node, lab.pay()) for node in (0, 1, 2, 3)]
-    token = lab.submit(0, *[lab.pay() for _ in range(10)], lab.build_spare_activation(), *[lab.pay() for _ in range(10)])  # fmt: skip
+    token = lab.submit(
+        0,
+        *[lab.pay() for _ in range(10)],
+        lab.build_spare_activation(),
+        *[lab.pay() for _ in range(10)],
+    )
     lab.advance_time(4_000)
     assert all(
         response.state == "final"

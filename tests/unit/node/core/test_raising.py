@@ -43,7 +43,7 @@ def test_upgrade_refusal_names_unready_validator() -> None:
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
 @pytest.mark.parametrize("leader", [0, 6])
-def test_old_release_never_receives_upgrade_and_halts(engine: str, leader: int) -> None:  # fmt: skip
+def test_old_release_never_receives_upgrade_and_halts(engine: str, leader: int) -> None:
     """One of seven validators, possibly the leader, runs the old release. The others continue
     without it, and it resumes once upgraded.
     """
@@ -131,7 +131,7 @@ def test_downgraded_validators_do_not_block_payments(
 
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
-def test_payments_settle_after_full_downgrade_mid_upgrade(engine: str) -> None:  # fmt: skip
+def test_payments_settle_after_full_downgrade_mid_upgrade(engine: str) -> None:
     """The upgrade block is prepared on every node and may be committed on some, so it cannot be
     dropped and its bytes must still be stored.
     """
@@ -144,7 +144,7 @@ def test_payments_settle_after_full_downgrade_mid_upgrade(engine: str) -> None: 
 
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
-def test_upgrade_deleted_by_old_release_can_be_resubmitted(engine: str) -> None:  # fmt: skip
+def test_upgrade_deleted_by_old_release_can_be_resubmitted(engine: str) -> None:
     lab = DowngradedCluster(engine=engine)
     lab.drops_unknown_data = True
     raw = lab.build_upgrade(valid_for_ms=5_000)

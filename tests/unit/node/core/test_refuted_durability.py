@@ -66,7 +66,10 @@ def test_pending_block_above_final_height_is_not_swept() -> None:
     record = require_present(core.ledger.block(core.ledger.height), "the issue's block")
     prepared = BlockData(replace(record.header, height=1_000), record.result, b"")
     stale = BlockData(replace(record.header, height=1), record.result, b"")
-    rows = {schema.PENDING + encode_block(data).link: BLOCK_DATA.encode(data) for data in (prepared, stale)}  # fmt: skip
+    rows = {
+        schema.PENDING + encode_block(data).link: BLOCK_DATA.encode(data)
+        for data in (prepared, stale)
+    }
     lab.crash(1)
     lab.get_node(1).store.write([rows])
     lab.start(1)

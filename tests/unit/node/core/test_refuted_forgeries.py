@@ -12,7 +12,10 @@ from tests.unit.node.core.lab import ReplicaNetwork
 
 
 def list_blamed_peers(lab: ReplicaNetwork, node: int) -> list[tuple[object, object]]:
-    return [(note.facts["peer"], note.facts["reason"]) for note in lab.get_node(node).find_traces("peer-garbage")]  # fmt: skip
+    return [
+        (note.facts["peer"], note.facts["reason"])
+        for note in lab.get_node(node).find_traces("peer-garbage")
+    ]
 
 
 def latest_certificate(lab: ReplicaNetwork) -> Certificate:

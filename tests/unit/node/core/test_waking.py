@@ -21,7 +21,11 @@ class EarlyWakeNetwork(UpgradeCluster):
         end_ms = self.now_ms + for_ms
         while self.now_ms < end_ms:
             self.run_until_idle()
-            next_deadline_ms = min(end_ms if box.deadline_ms is None else box.deadline_ms for box in self.nodes.values() if box.replica is not None)  # fmt: skip
+            next_deadline_ms = min(
+                end_ms if box.deadline_ms is None else box.deadline_ms
+                for box in self.nodes.values()
+                if box.replica is not None
+            )
             at_ms = min(end_ms, max(self.now_ms + 1, next_deadline_ms))
             if at_ms - 1 > self.now_ms:
                 self.now_ms = at_ms - 1
@@ -33,7 +37,11 @@ class EarlyWakeNetwork(UpgradeCluster):
     def _tick_early(self, box: FakeNode) -> None:
         box.core._quiet_until_ms = 0  # force a full check
         effects = box.core.handle(Tick(), self.now_ms)
-        actions = [*effects.immediate, *effects.after_persist, *([effects.persist] if effects.persist else [])]  # fmt: skip
+        actions = [
+            *effects.immediate,
+            *effects.after_persist,
+            *([effects.persist] if effects.persist else []),
+        ]
         self.early_effects += [f"{type(action).__name__} at {box.node}" for action in actions]
         self._apply_effects(box, effects)
 

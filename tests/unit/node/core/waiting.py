@@ -45,7 +45,15 @@ class ReviewNetwork(UpgradeCluster):
         review_limits = (NewLimit(R02, "USD", 2, 10**9, 0, ZERO),)
         score_roles = (NewRole("score", self.root(2), 0, ZERO),)
         self.ordered(0, Change, 0, limits=review_limits, tiers=(), assets=(), roles=score_roles)
-        opened = self.ordered(BANK, OpenAccount, BANK, keys=(derive_spend_public_key(KEY),), threshold=1, tier=2, seed=bytes(16))  # fmt: skip
+        opened = self.ordered(
+            BANK,
+            OpenAccount,
+            BANK,
+            keys=(derive_spend_public_key(KEY),),
+            threshold=1,
+            tier=2,
+            seed=bytes(16),
+        )
         self.customer = AccountId(opened.opened)
         self.ordered(0, Issue, 0, creditor=self.customer, asset="USD", amount_minor=9 * CAP_MINOR)
 
@@ -71,9 +79,16 @@ class ReviewNetwork(UpgradeCluster):
     def waits(self) -> Outcome:
         """Order a payment above the customer's limit, which is held for review."""
         return self.ordered(
-            BANK, Payment, KEY, account=self.customer, creditor=self.root(2), asset="USD",
-            amount_minor=CAP_MINOR + 1, priority=0, request=ZERO,
-        )  # fmt: skip
+            BANK,
+            Payment,
+            KEY,
+            account=self.customer,
+            creditor=self.root(2),
+            asset="USD",
+            amount_minor=CAP_MINOR + 1,
+            priority=0,
+            request=ZERO,
+        )
 
     def attest_score(self, payment: bytes) -> None:
         outcome = self.ordered(
@@ -83,9 +98,15 @@ class ReviewNetwork(UpgradeCluster):
 
     def decide_payment(self, payment: bytes, ruling: Ruling = Ruling.LET_GO) -> Outcome:
         return self.ordered(
-            BANK, Decide, BANK, payment=payment, creditor=self.root(2), asset="USD",
-            amount_minor=CAP_MINOR + 1, verdict=int(ruling),
-        )  # fmt: skip
+            BANK,
+            Decide,
+            BANK,
+            payment=payment,
+            creditor=self.root(2),
+            asset="USD",
+            amount_minor=CAP_MINOR + 1,
+            verdict=int(ruling),
+        )
 
 
 SHORT: Parameters = replace(BUSY, max_validity_ms=70_000)

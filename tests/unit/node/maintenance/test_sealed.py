@@ -112,7 +112,10 @@ def test_backup_is_encrypted_and_restores_under_other_key(
         tmp_path / "again",
     )
     assert find_plaintext_files(backup, bytes(cluster.root(1))) == []
-    with pytest.raises(OperationalError, match=f"rows-000000.seg is encrypted with the key with the id {OTHER_KEY.id}"):  # fmt: skip
+    with pytest.raises(
+        OperationalError,
+        match=f"rows-000000.seg is encrypted with the key with the id {OTHER_KEY.id}",
+    ):
         restore_backup(
             backup, restore_directory, cluster.genesis, keys=[KEY], check_vote=cluster.keys.verify
         )

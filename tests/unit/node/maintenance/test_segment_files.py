@@ -31,7 +31,9 @@ def test_segment_opens_only_with_its_key() -> None:
     assert b"known text" not in data
     assert decrypt_segment(SEGMENT_PATH, data, [OLD_KEY, NEW_KEY]) == PLAINTEXT
     for keys, hint in (((), ""), ((OLD_KEY,), f"; key 1 has the id {OLD_KEY.id}")):
-        with pytest.raises(OperationalError, match=f"the id {NEW_KEY.id}: specify that key with --key{hint}$"):  # fmt: skip
+        with pytest.raises(
+            OperationalError, match=f"the id {NEW_KEY.id}: specify that key with --key{hint}$"
+        ):
             decrypt_segment(SEGMENT_PATH, data, keys)
 
 

@@ -104,7 +104,10 @@ def test_invalid_key_file_gives_clear_error(tmp_path: Path) -> None:
         write_vote_key(encrypted)
 
 
-@pytest.mark.parametrize("spoil", [lambda data: b"\xef\xbb\xbf" + data, lambda data: data.replace(b"\n", b"\r\n"), bytes.strip])  # fmt: skip
+@pytest.mark.parametrize(
+    "spoil",
+    [lambda data: b"\xef\xbb\xbf" + data, lambda data: data.replace(b"\n", b"\r\n"), bytes.strip],
+)
 def test_key_files_tolerate_editor_changes(tmp_path: Path, spoil: Callable[[bytes], bytes]) -> None:
     path = tmp_path / "key"
     for write, load in (

@@ -38,9 +38,14 @@ def empty_pages() -> Pages:
 
 
 @given(
-    st.lists(st.tuples(st.lists(st.tuples(NAMES, ROWS), max_size=8), st.sampled_from([ALL, b"\0" + ALL[1:]])), max_size=8),
+    st.lists(
+        st.tuples(
+            st.lists(st.tuples(NAMES, ROWS), max_size=8), st.sampled_from([ALL, b"\0" + ALL[1:]])
+        ),
+        max_size=8,
+    ),
     NAMES,
-)  # fmt: skip
+)
 def test_c_and_python_match_model_for_any_history(
     history: list[tuple[list[tuple[bytes, bytes | None]], bytes]], asked: bytes
 ) -> None:

@@ -17,7 +17,9 @@ PURE = load_pure_python(row_crypto, "tallystick.node.storage._rows")
 
 KEY, SALT = bytes(range(32)), bytes(range(8))
 NAMES = st.binary(min_size=1, max_size=row_crypto.NAME_BYTES_MAX)
-HEIGHTS = st.builds(bytes.__add__, st.sampled_from([b"B", b"L", b"t"]), st.binary(min_size=8, max_size=8))  # fmt: skip
+HEIGHTS = st.builds(
+    bytes.__add__, st.sampled_from([b"B", b"L", b"t"]), st.binary(min_size=8, max_size=8)
+)
 
 
 @compiled

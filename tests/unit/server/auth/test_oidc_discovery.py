@@ -296,12 +296,24 @@ async def test_bound_token_requires_its_certificate(issuer: FakeIssuer, tmp_path
 @pytest.mark.parametrize(
     ("path", "answer", "why"),
     [
-        ("/keys", lambda: web.Response(status=302, headers={"Location": "https://127.0.0.1:1/"}), "returned HTTP 302"),
-        ("/keys", lambda: web.Response(body=b" " * (RESPONSE_BYTES_MAX + 1)), "response from .* exceeds"),
+        (
+            "/keys",
+            lambda: web.Response(status=302, headers={"Location": "https://127.0.0.1:1/"}),
+            "returned HTTP 302",
+        ),
+        (
+            "/keys",
+            lambda: web.Response(body=b" " * (RESPONSE_BYTES_MAX + 1)),
+            "response from .* exceeds",
+        ),
         ("/.well-known/openid-configuration", lambda: web.json_response([]), "JSON object"),
-        ("/.well-known/openid-configuration", lambda: web.json_response({"issuer": "https://other"}), "reports the issuer https://other"),
+        (
+            "/.well-known/openid-configuration",
+            lambda: web.json_response({"issuer": "https://other"}),
+            "reports the issuer https://other",
+        ),
     ],
-)  # fmt: skip
+)
 async def test_invalid_discovery_response_gives_clear_error(
     issuer: FakeIssuer, path: str, answer: object, why: str
 ) -> None:

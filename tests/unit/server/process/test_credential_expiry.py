@@ -138,9 +138,18 @@ def test_token_expiry_is_read_from_exp_claim() -> None:
 
 @pytest.mark.parametrize(
     "content",
-    [b"", b"no token", b"a.b.c", b"\xff.\xff.\xff", make_token([1]), make_token({}), make_token({"exp": "soon"}),
-     make_token({"exp": True}), make_token({"exp": 1e999})],
-)  # fmt: skip
+    [
+        b"",
+        b"no token",
+        b"a.b.c",
+        b"\xff.\xff.\xff",
+        make_token([1]),
+        make_token({}),
+        make_token({"exp": "soon"}),
+        make_token({"exp": True}),
+        make_token({"exp": 1e999}),
+    ],
+)
 def test_unreadable_credential_has_no_expiry(tmp_path: Path, content: bytes) -> None:
     path = tmp_path / "books.jwt"
     path.write_bytes(content)

@@ -100,7 +100,12 @@ async def test_erasure_removes_all_traces_and_spares_others(bank, vault, url, tm
         line.reference for line in (await books.ask(payments, BANK_VIEWER, PaymentQuery())).lines
     ]
     assert [reference for reference in references if reference] == ["Gebühr Max"]
-    assert [note.text for note in await books.database.read(notes.list_notes, vault, BANK_VIEWER, max_.account, None)] == ["Max rief an"]  # fmt: skip
+    assert [
+        note.text
+        for note in await books.database.read(
+            notes.list_notes, vault, BANK_VIEWER, max_.account, None
+        )
+    ] == ["Max rief an"]
     page = await books.ask(payments, BANK_VIEWER, PaymentQuery(id="gebühr max"))
     assert len(page.lines) == 1, "others are still found under the new secret"
     assert vault.search_tokens("mustermann, miete", "reference") != tokens

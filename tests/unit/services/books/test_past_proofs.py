@@ -41,7 +41,9 @@ async def test_past_period_is_proven_by_replaying_blocks(database: Database) -> 
     begin, end = (proven.records[index].block.header.height for index in (0, -1))
     assert (begin, end) == (4, last_height)
     indexed_totals = await books.ask(fetch_statement_totals, BANK, account, 5, last_height)
-    assert {total.asset: total.closing_minor for total in compute_asset_totals(proven)} == {total.asset.code: total.closing_minor for total in indexed_totals}  # fmt: skip
+    assert {total.asset: total.closing_minor for total in compute_asset_totals(proven)} == {
+        total.asset.code: total.closing_minor for total in indexed_totals
+    }
     assert progress[-1] == (last_height, last_height)
     job = await database.read(find_proof_job, account, 5, last_height)
     assert job is not None

@@ -90,7 +90,9 @@ async def test_statement_proof_must_include_held_payments(database: Database) ->
         for omitted in [*map(set, combinations(listed_entries, 1)), *filter(None, random_subsets)]:
             assert not check_statement(verifier, omit_entries(proven_statement, omitted)).ok
 
-    proven_statement = await build_proven_statement(books, Viewer("a", participant=ALDER), scenario.alice.account, heights[0] + 1, heights[-1])  # fmt: skip
+    proven_statement = await build_proven_statement(
+        books, Viewer("a", participant=ALDER), scenario.alice.account, heights[0] + 1, heights[-1]
+    )
     denied_entries = {
         entry
         for block in proven_statement.blocks

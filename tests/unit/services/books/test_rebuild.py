@@ -153,7 +153,11 @@ async def test_older_tables_are_rebuilt_and_newer_ones_refused(
     await database.write(index_ranges, writer, ranges)
 
     async def set_format(format_: int) -> None:
-        await database.write(lambda connection: connection.execute(update(GENERATIONS).values(format=format_)) and None)  # fmt: skip
+        await database.write(
+            lambda connection: (
+                connection.execute(update(GENERATIONS).values(format=format_)) and None
+            )
+        )
 
     await set_format(FORMAT - 1)
     await database.write(initialize_books, ledger.genesis)

@@ -48,7 +48,10 @@ async def test_only_payers_bank_sees_findings(
     ledger, position = make_level_2_ledger()
     books = await load_books(database, ledger)
     payer, payee = [await books.ask(get_payment, viewer, position) for viewer in BANKS.values()]
-    assert [(finding.rule, finding.observed_minor) for finding in payer.findings] == [(1, CAP_MINOR), (4, CAP_MINOR)]  # fmt: skip
+    assert [(finding.rule, finding.observed_minor) for finding in payer.findings] == [
+        (1, CAP_MINOR),
+        (4, CAP_MINOR),
+    ]
     assert payee.findings == ()
     assert payee.status is Status.SETTLED
 

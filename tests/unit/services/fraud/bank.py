@@ -55,7 +55,9 @@ class FraudHarness:
     async def start(self, watch: PaymentScorer | None = None) -> None:
         """Start a new service instance that resumes after the last recorded result."""
         watch = watch or PaymentScorer(strict_model())
-        self.answers = ScoreRequestHandler(self.books, watch, ScoreAttester(self.town.genesis, self.attester.account, self.signer))  # fmt: skip
+        self.answers = ScoreRequestHandler(
+            self.books, watch, ScoreAttester(self.town.genesis, self.attester.account, self.signer)
+        )
         results = ResultBuffer(await self.books.database.read(read_recorded_position), HIGH_SCORE)
         self.stream = ScoringStream(self.books, watch, results, self.answers)
 
@@ -91,9 +93,13 @@ class FraudHarness:
         """Map each alert's position to its score, whether the score is high, and its reasons."""
         rows = await self.books.database.read(lambda db: db.execute(select(NOTICES)).all())
         return {
-            row.position: (row.score, row.is_high, [reason.text for reason in msgspec.json.decode(row.reasons, type=list[Reason])])
+            row.position: (
+                row.score,
+                row.is_high,
+                [reason.text for reason in msgspec.json.decode(row.reasons, type=list[Reason])],
+            )
             for row in rows
-        }  # fmt: skip
+        }
 
 
 def outcome_position(outcome: Outcome) -> int:

@@ -63,8 +63,10 @@ def test_model_train_approve_evaluate_rollback_lifecycle(office: Path) -> None:
     )
     evaluation = run_fraud(office, "evaluate", name[:8], *SMALL, "--json")
     assert {line["ranked_by"] for line in json.loads(evaluation.stdout)} == {
-        "the model", "rules alone", "the amount",
-    }  # fmt: skip
+        "the model",
+        "rules alone",
+        "the amount",
+    }
     assert "No model is approved" in run_fraud(office, "rollback", by="anna").stdout
 
 

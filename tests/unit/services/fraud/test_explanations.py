@@ -18,10 +18,12 @@ def test_strongest_reason_is_first_and_shows_usual_value() -> None:
     features = replace(
         BASELINE, new_payees_hour=11, payee_known_days=-1, new_payees_month=5, amount_of_usual=750
     )
-    assert explain_score(features, build_weights(amount_of_usual=1, new_payees_hour=2, new_payees_month=0.5)) == (
+    assert explain_score(
+        features, build_weights(amount_of_usual=1, new_payees_hour=2, new_payees_month=0.5)
+    ) == (
         Reason("12 new payees within an hour; usually 1 a week"),
         Reason("the amount is 7 times the payer's average payment"),
-    )  # fmt: skip
+    )
 
 
 def test_negative_weight_gives_no_reason() -> None:

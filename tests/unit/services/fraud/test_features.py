@@ -57,9 +57,15 @@ def test_first_payment_has_unknown_history_features() -> None:
     assert (result.sent_hour, result.sent_day, result.payers_day) == (0, 0, 0)
     assert result.amount_of_limit == 5
     unknown = (
-        result.payee_known_days, result.amount_of_usual, result.amount_of_greatest, result.passed_on,
-        result.minutes_since_got, result.payer_days, result.silent_days, result.payee_days,
-    )  # fmt: skip
+        result.payee_known_days,
+        result.amount_of_usual,
+        result.amount_of_greatest,
+        result.passed_on,
+        result.minutes_since_got,
+        result.payer_days,
+        result.silent_days,
+        result.payee_days,
+    )
     assert set(unknown) == {UNKNOWN}
 
 

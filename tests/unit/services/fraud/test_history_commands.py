@@ -42,8 +42,13 @@ def test_model_trained_on_history_detects_later_fraud(office: Path) -> None:
         run_fraud(office, "evaluate", training.stdout[:12], *file, *evaluate_args).stdout
     )
     assert evaluation["model"] == {
-        "payments": 1_120, "fraud": 56, "alerts": 56, "found": 56, "precision": 100, "recall": 100,
-    }  # fmt: skip
+        "payments": 1_120,
+        "fraud": 56,
+        "alerts": 56,
+        "found": 56,
+        "precision": 100,
+        "recall": 100,
+    }
 
 
 def test_history_options_require_history_file(office: Path) -> None:

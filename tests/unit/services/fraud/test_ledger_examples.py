@@ -65,8 +65,11 @@ async def test_label_precedence_is_supervisor_bank_then_decision(bank):
     )
     labels = await bank.books.ask(read_alert_labels)
     assert labels.is_fraud == {
-        outcome_position(denied): True, outcome_position(released): False, outcome_position(corrected): False, disputed_position: True,
-    }  # fmt: skip
+        outcome_position(denied): True,
+        outcome_position(released): False,
+        outcome_position(corrected): False,
+        disputed_position: True,
+    }
     assert outcome_position(undecided) in labels.unknown
     today = [
         example
@@ -74,13 +77,20 @@ async def test_label_precedence_is_supervisor_bank_then_decision(bank):
         if example.time_ms > town.now_ms - 60_000
     ]
     assert [(example.is_judged, example.pattern) for example in today] == [
-        (True, CONFIRMED_FRAUD_PATTERN), (True, ""), (True, ""), (True, CONFIRMED_FRAUD_PATTERN),
-    ]  # fmt: skip
+        (True, CONFIRMED_FRAUD_PATTERN),
+        (True, ""),
+        (True, ""),
+        (True, CONFIRMED_FRAUD_PATTERN),
+    ]
 
 
 async def test_bank_labels_are_capped_at_sum_of_others(bank, monkeypatch):
     monkeypatch.setattr(ledger_examples, "BANK_QUOTA_MIN", 2)
-    await record_dispositions(bank, *((index, ALDER, False) for index in range(50)), *((index, BIRCH, True) for index in range(50, 53)))  # fmt: skip
+    await record_dispositions(
+        bank,
+        *((index, ALDER, False) for index in range(50)),
+        *((index, BIRCH, True) for index in range(50, 53)),
+    )
     labels = await bank.books.ask(read_alert_labels)
     assert sorted(labels.is_fraud) == [47, 48, 49, 50, 51, 52]
     assert labels.unknown >= set(range(47))

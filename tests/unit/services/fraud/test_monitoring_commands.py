@@ -89,11 +89,17 @@ def test_rules_propose_backtest_activate_rollback_lifecycle():
     report = run_rules_json("backtest", second[:8], *BACKTEST, "--output", "flagged.csv")
     assert (report["payments"], report["changes"]) == (4, {"test": "changed"})
     assert report["draft"] == {"flagged": 3, "fraud": 2, "precision": 2 / 3, "recall": 1, "held": 0}
-    assert (report["active"]["recall"], report["added"]["fraud"], report["removed"]["flagged"]) == (0.5, 1, 0)  # fmt: skip
+    assert (report["active"]["recall"], report["added"]["fraud"], report["removed"]["flagged"]) == (
+        0.5,
+        1,
+        0,
+    )
     rows = csv.DictReader(Path("flagged.csv").read_text("utf-8-sig").splitlines())
     assert [(row["payment"], row["payee"], row["active_rules"]) for row in rows] == [
-        ("p2", "'=bob", ""), ("p3", "bob", "test"), ("p4", "bob", "test"),
-    ]  # fmt: skip
+        ("p2", "'=bob", ""),
+        ("p3", "bob", "test"),
+        ("p4", "bob", "test"),
+    ]
     text = run_rules("backtest", "draft.toml", *BACKTEST, "--since", "2027-03-02").stdout
     assert "3 payments from 2027-03-02" in text
     assert "1 (1 fraud) newly flagged, 0 (0 fraud) no longer flagged" in text

@@ -37,10 +37,20 @@ class MonitorHarness:
         banks = [OWN_BANK if name.islower() else OTHER_BANK for name in (payer, payee)]
         kinds = [CustomerKind(name == "shop") for name in (payer, payee)]
         payment = ObservedPayment(
-            self.history.position + 1, self.now_ms, payer.encode().ljust(20), payee.encode().ljust(20),
-            "USD", amount_minor, PaymentResult.SETTLED, bank=banks[0], payee_bank=banks[1],
-            payer_kind=kinds[0], payee_kind=kinds[1], tier=2, payee_tier=1,
-        )  # fmt: skip
+            self.history.position + 1,
+            self.now_ms,
+            payer.encode().ljust(20),
+            payee.encode().ljust(20),
+            "USD",
+            amount_minor,
+            PaymentResult.SETTLED,
+            bank=banks[0],
+            payee_bank=banks[1],
+            payer_kind=kinds[0],
+            payee_kind=kinds[1],
+            tier=2,
+            payee_tier=1,
+        )
         return replace(payment, **overrides)
 
     def pay(
@@ -255,32 +265,74 @@ def test_rule_file_tolerates_utf16_and_smart_quotes():
 @pytest.mark.parametrize(
     ("text", "error"),
     [
-        (build_rule_file("amount > 1", "pair_aeg < 3 days"), "line 7: unknown variable 'pair_aeg' (did you mean pair_age"),
+        (
+            build_rule_file("amount > 1", "pair_aeg < 3 days"),
+            "line 7: unknown variable 'pair_aeg' (did you mean pair_age",
+        ),
         (build_rule_file("pair_age < 3"), "line 6: '3' is not a duration"),
         (build_rule_file("passed_on_24h > 0.8"), "line 6: '0.8' is not a whole percentage"),
-        (build_rule_file("amount > 2,500"), "line 6: '2,500' may mean 2500 or 2.500: write 2500.00"),
+        (
+            build_rule_file("amount > 2,500"),
+            "line 6: '2,500' may mean 2500 or 2.500: write 2500.00",
+        ),
         (build_rule_file("amount > 5 EUR"), "line 6: '5 EUR' includes the unit 'EUR'"),
-        (build_rule_file("amount > 5", fields=""), "line 6: amount is an amount, so the rule needs exactly one asset"),
+        (
+            build_rule_file("amount > 5", fields=""),
+            "line 6: amount is an amount, so the rule needs exactly one asset",
+        ),
         (build_rule_file("amount != 5"), "line 6: unknown operator '!='"),
-        (build_rule_file("amount > 5 and amount < 9"), "line 6: 'amount > 5 and amount < 9' combines"),
-        (build_rule_file("amount > 9", "amount < 5"), "line 7: no value of amount meets its conditions"),
-        (build_rule_file("amount > 9", "in_band_7d > 33"), "line 7: in_band_7d is measured only up to 33"),
+        (
+            build_rule_file("amount > 5 and amount < 9"),
+            "line 6: 'amount > 5 and amount < 9' combines",
+        ),
+        (
+            build_rule_file("amount > 9", "amount < 5"),
+            "line 7: no value of amount meets its conditions",
+        ),
+        (
+            build_rule_file("amount > 9", "in_band_7d > 33"),
+            "line 7: in_band_7d is measured only up to 33",
+        ),
         (build_rule_file("in_band_7d > 3"), "line 6: in_band_7d counts payments that meet"),
         (build_rule_file(), "line 5: when is an empty list"),
-        (build_rule_file("payments_1h > 3", fields='direction = "incoming"'), "line 6: payments_1h is available only"),
-        (build_rule_file("pair_age < 1 h", fields='acton = "hold"'), "line 4: unknown field 'acton' (did you mean action?)"),
-        (build_rule_file("pair_age < 1 h", fields='customer = "persons"'), "line 4: customer cannot be 'persons' (did you mean person?)"),
-        (build_rule_file("pair_age < 1 h", fields='action = "hold"\ndirection = "incoming"'), "line 4: an incoming payment cannot be held"),
-        (build_rule_file("pair_age < 1 h", fields='enabled = "no"'), "line 4: enabled must be true or false"),
-        (build_rule_file("amount > 1", "amount < 5").replace('1",', '1"'), "previous condition ends with a comma"),
-        (build_rule_file("amount > 1").replace("[[rule]]", "[[rules]]"), "line 2: unknown setting or table 'rules' (did you mean rule?)"),
-        (build_rule_file("amount > 1").replace("[[rule]]", "[rule]"), "line 2: start each rule with [[rule]]"),
+        (
+            build_rule_file("payments_1h > 3", fields='direction = "incoming"'),
+            "line 6: payments_1h is available only",
+        ),
+        (
+            build_rule_file("pair_age < 1 h", fields='acton = "hold"'),
+            "line 4: unknown field 'acton' (did you mean action?)",
+        ),
+        (
+            build_rule_file("pair_age < 1 h", fields='customer = "persons"'),
+            "line 4: customer cannot be 'persons' (did you mean person?)",
+        ),
+        (
+            build_rule_file("pair_age < 1 h", fields='action = "hold"\ndirection = "incoming"'),
+            "line 4: an incoming payment cannot be held",
+        ),
+        (
+            build_rule_file("pair_age < 1 h", fields='enabled = "no"'),
+            "line 4: enabled must be true or false",
+        ),
+        (
+            build_rule_file("amount > 1", "amount < 5").replace('1",', '1"'),
+            "previous condition ends with a comma",
+        ),
+        (
+            build_rule_file("amount > 1").replace("[[rule]]", "[[rules]]"),
+            "line 2: unknown setting or table 'rules' (did you mean rule?)",
+        ),
+        (
+            build_rule_file("amount > 1").replace("[[rule]]", "[rule]"),
+            "line 2: start each rule with [[rule]]",
+        ),
         (STARTER.replace('"fan-in"', '"Structuring"'), "another rule is already named"),
         ("", "must start with your bank's number"),
         ("bank = 2\n" + "[[rule]]\n" * (RULES_MAX + 1), "the limit is 100"),
     ],
     ids=lambda each: each[-30:],
-)  # fmt: skip
+)
 def test_rule_error_gives_line_and_advice(text, error):
     with pytest.raises(RuleFileError) as exc_info:
         parse_text(text)

@@ -37,7 +37,13 @@ def config(tmp_path):
         MonitoredBank(bank, {name: KEYS[name].key.hex() for name in names})
         for bank, names in STAFF.items()
     )
-    return FraudConfig(tmp_path / "models", listen="127.0.0.1:0", state=tmp_path / "state", rules=tmp_path / "rules", monitoring=banks)  # fmt: skip
+    return FraudConfig(
+        tmp_path / "models",
+        listen="127.0.0.1:0",
+        state=tmp_path / "state",
+        rules=tmp_path / "rules",
+        monitoring=banks,
+    )
 
 
 def open_rule_store(config, bank=ALDER):
@@ -97,7 +103,7 @@ async def test_alerts_are_stored_once_despite_crash_and_rescoring(ledger, config
     assert await run_stream() == expected
 
 
-async def test_service_recreates_alerts_lost_in_restore(ledger, config, monkeypatch):  # fmt: skip
+async def test_service_recreates_alerts_lost_in_restore(ledger, config, monkeypatch):
     books, expected = ledger
     monkeypatch.setattr(service, "tune_garbage_collector", lambda _: None)
     monkeypatch.setattr("tallystick.services.fraud.stream_scorer.HEALTH_REPORT_INTERVAL_S", 0)
@@ -173,7 +179,10 @@ def test_modified_rule_file_keeps_old_rules_and_blocks_start(config):
     open_rule_store(config).path(second).write_text(build_rule_file("amount > 999", bank=ALDER))
     birch_version = activate_rules(config, build_rule_file("amount > 3", bank=BIRCH), BIRCH)
     monitor.reload()
-    assert {bank: rule_set.version for bank, rule_set in monitor.active.items()} == {ALDER: first, BIRCH: birch_version}  # fmt: skip
+    assert {bank: rule_set.version for bank, rule_set in monitor.active.items()} == {
+        ALDER: first,
+        BIRCH: birch_version,
+    }
     assert list(monitor.errors) == [ALDER]
     with pytest.raises(OperationalError, match="was modified after it was proposed"):
         start_monitor(config, make_test_genesis())

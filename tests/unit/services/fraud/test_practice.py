@@ -33,7 +33,11 @@ def test_payments_are_valid_and_in_ledger_order(seed: int) -> None:
 
 
 def test_payments_above_limit_are_refused() -> None:
-    over_limit = [labelled for labelled in generate_payments(5, 20, 400) if labelled.payment.amount_minor > labelled.payment.limit_minor]  # fmt: skip
+    over_limit = [
+        labelled
+        for labelled in generate_payments(5, 20, 400)
+        if labelled.payment.amount_minor > labelled.payment.limit_minor
+    ]
     assert over_limit
     assert {labelled.payment.went for labelled in over_limit} == {PaymentResult.REFUSED}
 

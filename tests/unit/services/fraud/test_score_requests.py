@@ -62,9 +62,12 @@ async def test_node_scores_over_http_and_holds_unscored_payment(bank):
     await bank.start()
     async with TestServer(FraudHttpServer(bank.stream.progress, bank.answers, "").app()) as server:
         node = ScoredSubmitter(
-            FakeNode(), str(server.make_url("/")), rules,
-            lambda: bank.town.now_ms, CollectorRegistry(),
-        )  # fmt: skip
+            FakeNode(),
+            str(server.make_url("/")),
+            rules,
+            lambda: bank.town.now_ms,
+            CollectorRegistry(),
+        )
         assert await pay_and_get_status(node) == Status.HELD  # the service has not caught up yet
         await bank.catch_up()
         assert await pay_and_get_status(node) == Status.SETTLED
@@ -76,7 +79,10 @@ async def test_attestation_names_payment_and_model_and_is_reused(bank):
     raw = bank.town.make_holdable_payment(bank.alice, bank.bob, 21_00)
     (encoded,) = await bank.answers.scores([raw], bank.town.now_ms)
     attestation = decode(encoded)
-    assert (attestation.account, attestation.id) == (bank.attester.account, bank.town.purse.digest(decode(raw)))  # fmt: skip
+    assert (attestation.account, attestation.id) == (
+        bank.attester.account,
+        bank.town.purse.digest(decode(raw)),
+    )
     assert (attestation.subject, attestation.basis) == (Subject.SCORE, strict_model().digest)
     assert attestation.value < HIGH_SCORE
     assert await bank.answers.scores([raw, raw], bank.town.now_ms + 1_000) == [encoded]

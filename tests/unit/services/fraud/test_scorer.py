@@ -88,7 +88,13 @@ def test_probing_affects_only_probing_payer():
         sample_payments()[-40],
     )
     assert prober_payment.payer != other_payment.payer
-    probes = reposition_payments(scorer, [replace(prober_payment, amount_minor=minor) for minor in range(4_990_00, 4_500_00, -50_00)])  # fmt: skip
+    probes = reposition_payments(
+        scorer,
+        [
+            replace(prober_payment, amount_minor=minor)
+            for minor in range(4_990_00, 4_500_00, -50_00)
+        ],
+    )
     scores = scorer.score_batch([(item, in_flight.compute_features(item)) for item in probes])
     assert [item.features.just_below_day for item in scores] == list(range(1, 11))
     assert min(item.score for item in scores[3:]) >= HIGH
@@ -100,7 +106,13 @@ def test_probing_affects_only_probing_payer():
 def test_in_flight_features_match_streamed_features():
     scorer = warmed_scorer(small_model())
     in_flight = InFlightPayments(scorer.memory, 300_000)
-    payments = reposition_payments(scorer, [replace(sample_payments()[-1], payee=bytes([n]), went=PaymentResult.SETTLED) for n in range(5)])  # fmt: skip
+    payments = reposition_payments(
+        scorer,
+        [
+            replace(sample_payments()[-1], payee=bytes([n]), went=PaymentResult.SETTLED)
+            for n in range(5)
+        ],
+    )
     in_flight_features = [in_flight.compute_features(item) for item in payments[:3]]
     streamed = scorer.process_payments(payments[:2])
     for item in payments[:2]:
@@ -127,7 +139,11 @@ def test_poisoning_affects_only_own_bank_online_trees():
         )[-1].score
 
     poisoned = warmed_scorer(None)
-    poisoned.process_payments(reposition_payments(poisoned, [payment for n in range(450) for payment in build_thefts(b"%d" % n, 5, 1)]))  # fmt: skip
+    poisoned.process_payments(
+        reposition_payments(
+            poisoned, [payment for n in range(450) for payment in build_thefts(b"%d" % n, 5, 1)]
+        )
+    )
     assert (
         score_theft(poisoned, 1)
         < HIGH

@@ -169,7 +169,9 @@ class ModelApprovers:
     def __init__(self, folder):
         self.keys = {name: LocalSigner(name.encode().ljust(32, b".")) for name in ("anna", "ben")}
         people = {name: signer.key.hex() for name, signer in self.keys.items()}
-        self.config = FraudConfig(folder / "models", listen="127.0.0.1:0", state=folder / "state", people=people)  # fmt: skip
+        self.config = FraudConfig(
+            folder / "models", listen="127.0.0.1:0", state=folder / "state", people=people
+        )
 
     def made(self, model_card):
         name = save_model(self.config.models, training_result(), "practice", b"[]", model_card)
@@ -212,7 +214,7 @@ async def test_only_approved_unmodified_model_is_active(bank, tmp_path):
     assert reload_models()[0] == DIGEST.hex()
 
 
-async def test_rolled_back_model_stops_even_if_previous_is_lost(bank, tmp_path):  # fmt: skip
+async def test_rolled_back_model_stops_even_if_previous_is_lost(bank, tmp_path):
     approvers = ModelApprovers(tmp_path)
     approvals = DecisionLogReader(approvers.config.models, approvers.config.keys)
     first, second = approvers.made("the first"), approvers.made("the second")
@@ -226,7 +228,7 @@ async def test_rolled_back_model_stops_even_if_previous_is_lost(bank, tmp_path):
     assert bank.stream.scorer.digest == DIGEST
 
 
-async def test_lost_results_are_rescored_by_running_service(bank, tmp_path, monkeypatch):  # fmt: skip
+async def test_lost_results_are_rescored_by_running_service(bank, tmp_path, monkeypatch):
     async def wait_for_alert():
         while outcome_position(last_outcome) not in await bank.read_alerts():
             assert not task.done()
@@ -253,7 +255,7 @@ async def test_lost_results_are_rescored_by_running_service(bank, tmp_path, monk
     assert (await replay_scores(bank.books, load_test_model)).differ == ()
 
 
-async def test_service_saves_state_on_shutdown(bank, tmp_path, monkeypatch):  # fmt: skip
+async def test_service_saves_state_on_shutdown(bank, tmp_path, monkeypatch):
     monkeypatch.setattr(service, "tune_garbage_collector", lambda _: None)
     config = ModelApprovers(tmp_path).config
     task = asyncio.create_task(service.serve_fraud(config, bank.books, None, lambda _: None))

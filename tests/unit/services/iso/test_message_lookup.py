@@ -62,8 +62,10 @@ def fetch_statements(
 ) -> list[StatementPage]:
     alice = build_statement_scenario().alice
     return [
-        page for day in list_closed_days(ZONE) for page in fetch_pages(filled, alice, day, STATEMENT, known=report_data)
-    ]  # fmt: skip
+        page
+        for day in list_closed_days(ZONE)
+        for page in fetch_pages(filled, alice, day, STATEMENT, known=report_data)
+    ]
 
 
 def make_interbank_message(paid: ReportedPayment) -> NewMessage:
@@ -72,8 +74,17 @@ def make_interbank_message(paid: ReportedPayment) -> NewMessage:
     other_bank = paid.payee_bank if is_outbound else paid.payer_bank
     message = parse_single_message(sample_document())
     content = AnnouncedPayment(
-        paid.id, paid.payer, paid.payee, paid.asset, paid.amount_minor, 1, bytes(32), message.name, message.canonical, None
-    )  # fmt: skip
+        paid.id,
+        paid.payer,
+        paid.payee,
+        paid.asset,
+        paid.amount_minor,
+        1,
+        bytes(32),
+        message.name,
+        message.canonical,
+        None,
+    )
     key = Key(Side.GIVEN if is_outbound else Side.GOT, other_bank or 0, paid.id)
     acknowledgement = MessageAcknowledgement(1, bytes(32), bytes(64))
     return NewMessage(key, b"\1" * 32, message.content, content, acknowledgement, None, State.ENDED)

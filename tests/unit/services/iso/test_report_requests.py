@@ -117,17 +117,47 @@ def test_account_is_found_by_ledger_number_or_alias(filled: PopulatedBooks) -> N
 @pytest.mark.parametrize(
     ("asked", "code", "said"),
     [
-        (lambda: make_request().replace(IBAN, "FR1420041010050500013M02606"), "AC01", "is not an account at this bank"),
-        (lambda: make_request().replace(f"<IBAN>{IBAN}</IBAN>", "<Othr><Id>2-99</Id></Othr>"), "AC01", "account"),
-        (lambda: make_request().replace(f"<IBAN>{IBAN}</IBAN>", "<Othr><Id>4-1</Id></Othr>"), "AC01", "is not an account at this bank"),
-        (lambda: make_request("camt.005.001.08"), "NARR", "camt.005.001.08 is not supported. Request one of camt.052.001.08"),
+        (
+            lambda: make_request().replace(IBAN, "FR1420041010050500013M02606"),
+            "AC01",
+            "is not an account at this bank",
+        ),
+        (
+            lambda: make_request().replace(f"<IBAN>{IBAN}</IBAN>", "<Othr><Id>2-99</Id></Othr>"),
+            "AC01",
+            "account",
+        ),
+        (
+            lambda: make_request().replace(f"<IBAN>{IBAN}</IBAN>", "<Othr><Id>4-1</Id></Othr>"),
+            "AC01",
+            "is not an account at this bank",
+        ),
+        (
+            lambda: make_request("camt.005.001.08"),
+            "NARR",
+            "camt.005.001.08 is not supported. Request one of camt.052.001.08",
+        ),
         (lambda: make_request("camt.053.001.02"), "NARR", "camt.053.001.02 is not supported"),
         (lambda: make_request(first=get_open_day(ZONE)), "DT01", "has not ended yet"),
-        (lambda: make_request("camt.052", get_open_day(ZONE) + timedelta(days=1)), "DT01", "has not started yet"),
-        (lambda: make_request(first=list_closed_days(ZONE)[3], last=list_closed_days(ZONE)[1]), "DT01", "ends before its start date"),
-        (lambda: make_request(first=get_open_day(ZONE) - timedelta(days=DAYS_MAX + 1), last=get_open_day(ZONE)), "DT01", "the limit of 366 days"),
+        (
+            lambda: make_request("camt.052", get_open_day(ZONE) + timedelta(days=1)),
+            "DT01",
+            "has not started yet",
+        ),
+        (
+            lambda: make_request(first=list_closed_days(ZONE)[3], last=list_closed_days(ZONE)[1]),
+            "DT01",
+            "ends before its start date",
+        ),
+        (
+            lambda: make_request(
+                first=get_open_day(ZONE) - timedelta(days=DAYS_MAX + 1), last=get_open_day(ZONE)
+            ),
+            "DT01",
+            "the limit of 366 days",
+        ),
     ],
-)  # fmt: skip
+)
 def test_unreportable_request_is_refused_with_reason(
     filled: PopulatedBooks, asked: Any, code: str, said: str
 ) -> None:

@@ -108,7 +108,14 @@ async def test_interbank_messages_pay_instructed_agent(route_payee):
             for bic in expected
         }
         assert actual == expected
-    assert await route_payee(sample_document().replace(">BANKFRPP<", ">TINYFRPP<").replace(LISTED_IBAN, UNLISTED_IBAN)) == "birch"  # fmt: skip
+    assert (
+        await route_payee(
+            sample_document()
+            .replace(">BANKFRPP<", ">TINYFRPP<")
+            .replace(LISTED_IBAN, UNLISTED_IBAN)
+        )
+        == "birch"
+    )
 
 
 async def test_return_goes_only_to_original_payer_bank(route_payee):

@@ -72,7 +72,12 @@ async def test_lookup_never_guesses_payee(store, vault):
     """An unknown IBAN does not resolve to its bank, and a bank's BIC does not resolve to one of its
     customers.
     """
-    await put(store, vault, build_payee("Acme", ACCOUNT_A, iban=IBAN, bic="DEUTDEFF"), build_payee("Birch", ROOT, bic="BIRCCHZZ"))  # fmt: skip
+    await put(
+        store,
+        vault,
+        build_payee("Acme", ACCOUNT_A, iban=IBAN, bic="DEUTDEFF"),
+        build_payee("Birch", ROOT, bic="BIRCCHZZ"),
+    )
     assert await store(find_account, vault, ALDER, bic="DEUTDEFF") is None
     assert await store(find_account, vault, ALDER, iban=SECOND_IBAN, bic="BIRCCHZZ") is None
     assert await store(find_account, vault, ALDER, bic="BIRCCHZZ", number="1") is None
@@ -109,7 +114,11 @@ async def test_duplicate_is_ignored_and_conflict_needs_replace(store, vault):
     assert await store(find_account, vault, ALDER, iban=IBAN) == ACCOUNT_B
     current, previous = await store(list_entries, vault, ALDER, ended=True)
     assert (current.author, current.added_ms, current.ended_ms) == ("token:bob", NOW_MS + 5, None)
-    assert (previous.author, previous.ended_by, previous.ended_ms) == ("token:ann", "token:bob", NOW_MS + 5)  # fmt: skip
+    assert (previous.author, previous.ended_by, previous.ended_ms) == (
+        "token:ann",
+        "token:bob",
+        NOW_MS + 5,
+    )
 
 
 async def test_shared_name_requires_distinct_ibans(store, vault):
@@ -150,7 +159,12 @@ async def test_removed_payee_keeps_name_for_past_payments(store, vault):
 
 async def test_directory_rows_contain_no_plaintext(store, vault):
     await put(store, vault, build_payee("Acme", ACCOUNT_A, iban=IBAN))
-    rows = await store(lambda connection: [*connection.execute(select(PAYEES)), *connection.execute(select(PAYEE_MARKS))])  # fmt: skip
+    rows = await store(
+        lambda connection: [
+            *connection.execute(select(PAYEES)),
+            *connection.execute(select(PAYEE_MARKS)),
+        ]
+    )
     dump = repr([tuple(row) for row in rows])
     raw = b"".join(cell for row in rows for cell in row if isinstance(cell, bytes))
     assert "Acme" not in dump
@@ -176,7 +190,9 @@ async def test_erased_payee_is_not_found_after_token_renewal(store, vault):
     while (cursor := await store(PAYEE_RECORDS.renew, vault, cursor)) is not None:
         pass
     newest = vault.search_tokens(f"iban:{SECOND_IBAN}", f"payee/{ALDER}/")[0]
-    tokens = await store(lambda connection: connection.execute(select(PAYEE_MARKS.c.token)).scalars().all())  # fmt: skip
+    tokens = await store(
+        lambda connection: connection.execute(select(PAYEE_MARKS.c.token)).scalars().all()
+    )
     assert (len(tokens), newest in tokens) == (3, True)
     assert await store(find_payee_names, vault, ALDER, [ACCOUNT_A, ACCOUNT_B]) == {
         ACCOUNT_B: "Beta"

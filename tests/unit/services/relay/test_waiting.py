@@ -48,6 +48,9 @@ async def test_relay_and_stream_report_same_hold_steps(database: Database) -> No
             accounts = frozenset() if for_bank else frozenset({holder.account})
             viewer = Viewer("listener", participant=bank, accounts=accounts)
             page = await books.ask(streamed, viewer, holder.account, Place(0, 0), 100)
-            streamed_steps = [(line.id.hex(), line.status.name.lower(), line.reason and line.reason.code) for line in page.lines]  # fmt: skip
+            streamed_steps = [
+                (line.id.hex(), line.status.name.lower(), line.reason and line.reason.code)
+                for line in page.lines
+            ]
             assert group_steps(streamed_steps) == expected
             assert for_bank or not any(item.findings for item in (*entries, *page.lines))

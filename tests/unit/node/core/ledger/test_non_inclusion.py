@@ -164,7 +164,13 @@ def test_restarted_validator_resumes_window_at_cursor(lab: ReplicaNetwork) -> No
     lab.advance_time(20_000)
     assert_nodes_agree(lab)
     assert read_windows_mark(lab, 2).hashed == 0
-    assert decode_window_record(lab.get_replica(2).ledger.state.record(window_key(window_start(until_ms, WINDOW_MS))) or b"").count == 15  # fmt: skip
+    assert (
+        decode_window_record(
+            lab.get_replica(2).ledger.state.record(window_key(window_start(until_ms, WINDOW_MS)))
+            or b""
+        ).count
+        == 15
+    )
 
 
 def test_lagging_validator_closes_same_windows(lab: ReplicaNetwork) -> None:
@@ -224,7 +230,10 @@ def test_pending_blocks_close_window_to_same_root(lab: ReplicaNetwork) -> None:
     layers, and each branch has its own.
     """
     until_ms = lab.now_ms + 2_000
-    blocks = [check_bodies(lab, *[lab.pay(valid_until_ms=until_ms) for _ in range(LEAVES_PER_BLOCK)]) for _ in range(3)]  # fmt: skip
+    blocks = [
+        check_bodies(lab, *[lab.pay(valid_until_ms=until_ms) for _ in range(LEAVES_PER_BLOCK)])
+        for _ in range(3)
+    ]
     late_ms = window_start(until_ms, WINDOW_MS) + WINDOW_MS
     times = [*[lab.now_ms] * 3, *[late_ms] * 5]
 

@@ -248,7 +248,15 @@ def test_reused_id_is_rejected_with_receipt(lab: ReplicaNetwork) -> None:
 def test_other_account_can_use_same_id(lab: ReplicaNetwork) -> None:
     first = lab.transfer()
     assert lab.submit_one(0, lab.sign(first, 0)).state == "final"
-    other_transfer = Transfer(**{field: getattr(first, field) for field in first.__struct_fields__ if field not in ("account", "creditor", "witnesses")}, account=lab.root(1), creditor=lab.root(2))  # fmt: skip
+    other_transfer = Transfer(
+        **{
+            field: getattr(first, field)
+            for field in first.__struct_fields__
+            if field not in ("account", "creditor", "witnesses")
+        },
+        account=lab.root(1),
+        creditor=lab.root(2),
+    )
     raw = lab.sign(other_transfer, 1)
     assert lab.submit_one(0, raw).state == "final"
     assert find_reason_code(lab, raw) == "SETTLED"
@@ -258,7 +266,9 @@ def test_duplicate_in_batch_settles_once(lab: ReplicaNetwork) -> None:
     raw = lab.pay()
     forward_to_honest_nodes(lab, raw, raw)
     assert find_reason_code(lab, raw) == "SETTLED"
-    assert [list(box.store.scan(b"q")) for box in lab.nodes.values()] == [[]] * 4, "no row is left over"  # fmt: skip
+    assert [list(box.store.scan(b"q")) for box in lab.nodes.values()] == [[]] * 4, (
+        "no row is left over"
+    )
 
 
 def test_batch_above_peer_limit_is_not_acknowledged(lab: ReplicaNetwork) -> None:
@@ -272,7 +282,9 @@ def test_batch_above_peer_limit_is_not_acknowledged(lab: ReplicaNetwork) -> None
     assert len(acknowledged_batches(lab, 1)) == 1, "at the bound there is room for one"
 
 
-@pytest.mark.parametrize("payload", [b"", b"\x90", b"\xff" * 50, b"\x92\x09\x90", b"\x92\x01\x91\xc4\x01"])  # fmt: skip
+@pytest.mark.parametrize(
+    "payload", [b"", b"\x90", b"\xff" * 50, b"\x92\x09\x90", b"\x92\x01\x91\xc4\x01"]
+)
 def test_malformed_frames_are_blamed_on_sender(lab: ReplicaNetwork, payload: bytes) -> None:
     for channel in (Channel.BODIES, Channel.CONSENSUS, Channel.CATCH_UP):
         lab.deliver_frame(HOSTILE, 1, channel, payload)

@@ -186,7 +186,10 @@ def test_submission_above_pool_limit_is_overloaded() -> None:
     assert node.core.intake.batches.submissions._open[token].answers[1] is not None
     assert network.replies == {}
     answers = node.core.intake.batches.submissions._open[token].answers
-    assert [None if answer is None or answer.reason is None else answer.reason.code for answer in answers] == [None, "OVERLOADED"]  # fmt: skip
+    assert [
+        None if answer is None or answer.reason is None else answer.reason.code
+        for answer in answers
+    ] == [None, "OVERLOADED"]
 
 
 # -- expiry --

@@ -32,9 +32,16 @@ def test_key_replacement_reassigns_pending_payments() -> None:
     unrelated = add_pending(network, network.transfer(2), 2, 2)
     template = network.transfer(BANK)
     rotation = ReplaceKeys(
-        template.chain, template.lane, template.account, template.id, template.valid_until_ms,
-        template.payload_root, template.account, (derive_spend_public_key(NEW),), 1,
-    )  # fmt: skip
+        template.chain,
+        template.lane,
+        template.account,
+        template.id,
+        template.valid_until_ms,
+        template.payload_root,
+        template.account,
+        (derive_spend_public_key(NEW),),
+        1,
+    )
     assert network.submit_one(0, network.sign(rotation, OLD)).state == "final"
     assert (old_key_payment.bank, new_key_payment.bank, unrelated.bank) == (UNKNOWN_BANK, BANK, 2)
     assert network.get_replica(3).pool.oldest_by_bank().keys() == {UNKNOWN_BANK, BANK, 2}
@@ -46,9 +53,17 @@ def test_opening_account_assigns_pending_payment_to_bank() -> None:
     early = add_pending(network, network.transfer(BANK, account=account), NEW, UNKNOWN_BANK)
     template = network.transfer(BANK)
     opening = OpenAccount(
-        template.chain, template.lane, template.account, template.id, template.valid_until_ms,
-        template.payload_root, (derive_spend_public_key(NEW),), 1, 0, bytes(16),
-    )  # fmt: skip
+        template.chain,
+        template.lane,
+        template.account,
+        template.id,
+        template.valid_until_ms,
+        template.payload_root,
+        (derive_spend_public_key(NEW),),
+        1,
+        0,
+        bytes(16),
+    )
     assert network.submit_one(0, network.sign(opening, OLD)).state == "final"
     assert early.bank == BANK
 

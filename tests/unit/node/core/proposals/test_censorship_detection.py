@@ -104,7 +104,11 @@ def test_honest_leader_survives_uneven_load(seed: int) -> None:
             cluster.submit(rng.randrange(4), *flood, wait=Wait.RECEIVED)
         for payer in (1, 2):
             if rng.random() < 0.4:
-                cluster.submit(rng.randrange(4), cluster.pay(payer=payer, creditor=0, amount_minor=1), wait=Wait.RECEIVED)  # fmt: skip
+                cluster.submit(
+                    rng.randrange(4),
+                    cluster.pay(payer=payer, creditor=0, amount_minor=1),
+                    wait=Wait.RECEIVED,
+                )
         cluster.cut = {(rng.randrange(4), rng.randrange(1, 4))} if rng.random() < 0.3 else set()
         cluster.advance_time(rng.randrange(150))
     cluster.cut = set()
@@ -145,7 +149,7 @@ def test_censorship_is_reported_only_beyond_block_limit() -> None:
     assert results == [None] * UNFAIR_BLOCKS_MAX + [0]
 
 
-def test_serving_only_newer_transactions_counts_as_censorship() -> None:  # fmt: skip
+def test_serving_only_newer_transactions_counts_as_censorship() -> None:
     pool, fairness = make_overdue_pool(1)
     for _ in range(5 * UNFAIR_BLOCKS_MAX):
         assert fairness.count_unfair_block({0: pool.arrived}) is None

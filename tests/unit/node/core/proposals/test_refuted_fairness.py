@@ -28,7 +28,10 @@ def test_withholding_from_leader_does_not_force_view_change() -> None:
     cluster.submit(1, cluster.issue(0), cluster.issue(1), cluster.issue(2))
     produce_blocks(cluster, 5)
     late_ms = cluster.now_ms + BUSY.max_validity_ms + BUSY.late_ms - 10
-    raws = [cluster.pay(payer=2, creditor=0, amount_minor=1, valid_until_ms=late_ms) for _ in range(RESEND_COUNT)]  # fmt: skip
+    raws = [
+        cluster.pay(payer=2, creditor=0, amount_minor=1, valid_until_ms=late_ms)
+        for _ in range(RESEND_COUNT)
+    ]
     withheld = cluster.pay(payer=2, creditor=0)
     for follower in (1, 2):
         for start in range(0, len(raws), 64):

@@ -52,8 +52,14 @@ class ProposalHarness:
     def propose(self, data: BlockData) -> None:
         link = compute_link(data.header, data.result)
         message = build_proposal_message(
-            self.cluster.purse.chain, 0, Epoch(0), View(0), Height(data.header.height), link, Link(data.header.parent_link)
-        )  # fmt: skip
+            self.cluster.purse.chain,
+            0,
+            Epoch(0),
+            View(0),
+            Height(data.header.height),
+            link,
+            Link(data.header.parent_link),
+        )
         signature = self.cluster.keys.sign(0, message)
         proposal = Proposal(Epoch(0), View(0), BLOCK_DATA.encode(data), signature)
         self.cluster.deliver_consensus(0, 1, proposal)
@@ -63,7 +69,11 @@ class ProposalHarness:
 
     @property
     def prepared_links(self) -> list[Link]:
-        return [message.link for message in self.cluster.sent_consensus_messages(1) if isinstance(message, Vote) and message.phase == 1]  # fmt: skip
+        return [
+            message.link
+            for message in self.cluster.sent_consensus_messages(1)
+            if isinstance(message, Vote) and message.phase == 1
+        ]
 
     @property
     def disagreements(self) -> list[Disagree]:
@@ -310,7 +320,11 @@ def test_missing_body_is_requested_from_peers_in_turn(
     ]
     assert requests == [], "it is usually on its way already"
     stage.cluster.advance_time(1 + 2 * REQUEST_RETRY_MS)
-    targets = [to for sender, to, frame in stage.cluster.sent if sender == 1 and frame[0] == 2 and frame[1:3] == b"\x92\x03"]  # fmt: skip
+    targets = [
+        to
+        for sender, to, frame in stage.cluster.sent
+        if sender == 1 and frame[0] == 2 and frame[1:3] == b"\x92\x03"
+    ]
     assert len(set(targets)) >= 2
     stage.cluster.deliver_bodies(2, 1, BodiesResponse((raw,)))
     assert len(stage.prepared_links) == 1
@@ -354,7 +368,10 @@ def test_known_header_with_wrong_result_keeps_state_layer(stage: ProposalHarness
     assert validation is not None
     assert validation.verdict.value == "disagree"
     assert link in ledger.layers
-    assert ledger.execute(child.link, stage.cluster.now_ms, NodeId(0), []).header.height == data.header.height + 2  # fmt: skip
+    assert (
+        ledger.execute(child.link, stage.cluster.now_ms, NodeId(0), []).header.height
+        == data.header.height + 2
+    )
 
 
 def test_block_body_ids_match_checked_bodies(stage: ProposalHarness) -> None:

@@ -31,7 +31,11 @@ INTERVAL = 3
 PARAMETERS = replace(STEADY, checkpoint_blocks=INTERVAL, checkpoint_ms=86_400_000)
 
 
-def make_cluster(members: int = 4, parameters: Parameters = PARAMETERS, make_replica: Callable[..., Replica] = make_signing_replica) -> ReplicaNetwork:  # fmt: skip
+def make_cluster(
+    members: int = 4,
+    parameters: Parameters = PARAMETERS,
+    make_replica: Callable[..., Replica] = make_signing_replica,
+) -> ReplicaNetwork:
     return ReplicaNetwork(members, parameters, make_replica, change=with_checkpoint_keys)
 
 
@@ -47,7 +51,11 @@ def build_issuance(cluster: ReplicaNetwork) -> bytes:
 
 
 def sent_shares(cluster: ReplicaNetwork, sender: int) -> list[Share]:
-    return [SHARE.decode(frame[1:]) for origin, _, frame in cluster.sent if origin == sender and frame[0] == Channel.CHECKPOINTS]  # fmt: skip
+    return [
+        SHARE.decode(frame[1:])
+        for origin, _, frame in cluster.sent
+        if origin == sender and frame[0] == Channel.CHECKPOINTS
+    ]
 
 
 def stored_checkpoint(cluster: ReplicaNetwork, node: int, height: int) -> CheckpointDocument | None:
@@ -298,7 +306,9 @@ def test_rebuilt_ledger_does_not_sign_same_height_again() -> None:
     assert stored_share is not None
     cluster.crash(2)
     guard = {key: cluster.get_node(2).store.get(key) for key in (schema.GUARD, schema.ENGINE)}
-    cluster.get_node(2).store = MemoryStore({schema.CHECKPOINT_SHARE: stored_share, **{key: row for key, row in guard.items() if row}})  # fmt: skip
+    cluster.get_node(2).store = MemoryStore(
+        {schema.CHECKPOINT_SHARE: stored_share, **{key: row for key, row in guard.items() if row}}
+    )
     cluster.sent.clear()
     cluster.start(2)
     cluster.run_until_idle()

@@ -25,7 +25,9 @@ from tests.unit.node.core.test_epoch_change import SPARE, EpochNetwork, settle_t
 
 def sign_commit_vote(cluster: ReplicaNetwork, signer: int, height: int, link: Link) -> Vote:
     parent, epoch = Link(bytes(32)), cluster.get_replica(0).ledger.members.epoch
-    message = vote_message(cluster.purse.chain, 0, epoch, View(0), Height(height), Phase.COMMIT, link, parent)  # fmt: skip
+    message = vote_message(
+        cluster.purse.chain, 0, epoch, View(0), Height(height), Phase.COMMIT, link, parent
+    )
     signature = Signer(NodeId(signer), cluster.keys).sign(message)
     return Vote(Phase.COMMIT, epoch, View(0), Height(height), link, parent, signature)
 
@@ -89,7 +91,11 @@ def test_spare_evidence_includes_epoch_change() -> None:
 def build_evidence_record(signer: int, height: int) -> bytes:
     sample = EVIDENCE.decode(_SAMPLE_EVIDENCE)
     statement = sample.first
-    return EVIDENCE.encode(Evidence(1, 7, 0, Epoch(0), NodeId(signer), 2, View(0), Height(height), statement, statement))  # fmt: skip
+    return EVIDENCE.encode(
+        Evidence(
+            1, 7, 0, Epoch(0), NodeId(signer), 2, View(0), Height(height), statement, statement
+        )
+    )
 
 
 def _build_sample_evidence() -> bytes:

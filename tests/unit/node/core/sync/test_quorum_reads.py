@@ -95,7 +95,13 @@ def make_cluster(
 
 
 def current_leader(cluster: ReplicaNetwork) -> int:
-    return max(cluster.get_replica(node).status().view * 10 + cluster.get_replica(node).status().leader for node in range(4)) % 10  # fmt: skip
+    return (
+        max(
+            cluster.get_replica(node).status().view * 10 + cluster.get_replica(node).status().leader
+            for node in range(4)
+        )
+        % 10
+    )
 
 
 def settle_issuance(cluster: ReplicaNetwork, node: int) -> int:

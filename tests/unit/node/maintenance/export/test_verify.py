@@ -162,10 +162,13 @@ def test_missing_day_is_reported(folder: Path, day: date, message: str) -> None:
         (lambda day: shutil.copytree(day, day.with_name(f"day={FOURTH}")), "is the manifest of"),
         (lambda day: (day / "manifest.json").write_text("{"), "manifest.json is malformed"),
         (lambda day: (day.parent / "views.sql").write_text("SELECT 1"), "views.sql was changed"),
-        (lambda day: forge_manifest(day.parent, FIRST, lambda m: m.update(state_root="")), "state_root"),
+        (
+            lambda day: forge_manifest(day.parent, FIRST, lambda m: m.update(state_root="")),
+            "state_root",
+        ),
         (lambda day: forge_manifest(day.parent, FIRST, lambda m: m.update(closing="z")), "closing"),
     ],
-)  # fmt: skip
+)
 def test_damaged_file_is_reported(
     folder: Path, damage: Callable[[Path], object], message: str
 ) -> None:

@@ -110,7 +110,10 @@ def test_corrupt_joined_ledger_is_repaired_from_peers(
 def test_joined_ledger_compares_equal_to_executed(
     lab: ReplicaNetwork, rows: dict[bytes, bytes]
 ) -> None:
-    joined_ledger, executed_ledger = StoredLedger("joined", MemoryStore(rows)), StoredLedger("whole", MemoryStore(read_stored_rows(lab)))  # fmt: skip
+    joined_ledger, executed_ledger = (
+        StoredLedger("joined", MemoryStore(rows)),
+        StoredLedger("whole", MemoryStore(read_stored_rows(lab))),
+    )
     assert compare(joined_ledger, executed_ledger, lab.genesis).kind == "same"
     key = max(select_table(rows, schema.ACCOUNT))
     corrupt_ledger = StoredLedger("joined", MemoryStore({**rows, key: flip_byte(rows[key], 30)}))

@@ -352,7 +352,11 @@ def test_overlapping_archive_files_restore_fully(
         assert prune(first_store, lab.genesis, archive).first == newest + 1
     rebuilt = MemoryStore(read_stored_rows(lab))
     prune(rebuilt, lab.genesis, archive)
-    assert [(file.first, file.last > 2) for file in archive.list_files()] == [(2, False), (1, True), (1, False)]  # fmt: skip
+    assert [(file.first, file.last > 2) for file in archive.list_files()] == [
+        (2, False),
+        (1, True),
+        (1, False),
+    ]
     assert restore_archive(lab, rebuilt, archive).first == 1
     assert rebuilt.snapshot() == read_stored_rows(lab)
 

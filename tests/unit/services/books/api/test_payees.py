@@ -43,10 +43,16 @@ def test_added_payee_is_found_by_name_and_iban(stage, day):
     bob = {"name": "Bob & Söhne", "account": day.bob.account.hex().upper(), "iban": IBAN}
     assert post_payees(stage, clerk_token(stage, day.alice), bob)["added"] == 1
     query = {"texts": ["bob & söhne", "DE89370400440532013000", "DE89370400440532013001", "Eve"]}
-    by_name, by_iban, bad_iban, unknown = call_payees_api(stage, "POST", "/find", stage.bank(day.alice), query).document["found"]  # fmt: skip
+    by_name, by_iban, bad_iban, unknown = call_payees_api(
+        stage, "POST", "/find", stage.bank(day.alice), query
+    ).document["found"]
     assert by_name == by_iban
     (payee,) = by_name["payees"]
-    assert payee["party"] == {"account": day.bob.account.hex(), "participant": day.bob.bank, "bank": "Birch & Sons <Bank>"}  # fmt: skip
+    assert payee["party"] == {
+        "account": day.bob.account.hex(),
+        "participant": day.bob.bank,
+        "bank": "Birch & Sons <Bank>",
+    }
     assert (payee["author"], payee["ended_ms"]) == ("token:tester", None)
     assert (bad_iban["payees"], unknown) == ([], {"payees": [], "fault": ""})
     assert "check digits" in bad_iban["fault"]
@@ -68,7 +74,9 @@ def test_only_owning_bank_can_access_directory(stage, day):
         stage.token("submit", day.alice.bank),
     ):
         assert call_payees_api(stage, "GET", "", token).status == 403
-    app_token = stage.token("submit read:own read:accounts", day.alice.bank, accounts=[day.alice.account.hex()])  # fmt: skip
+    app_token = stage.token(
+        "submit read:own read:accounts", day.alice.bank, accounts=[day.alice.account.hex()]
+    )
     assert call_payees_api(stage, "GET", "", app_token).status == 403, (
         "a customer's app, whatever else its token may"
     )
@@ -97,7 +105,12 @@ def test_invalid_payee_rejects_batch_with_field_errors(stage, day):
         {"name": "Bad", "account": day.bob.account.hex(), "iban": IBAN[:-1] + "1"},
         {"name": "A customer as his bank", "account": day.bob.account.hex(), "bic": "BIRCCHZZ"},
     )
-    assert [(error["place"], error["field"]) for error in response["wrong"]] == [(1, "account"), (2, "account"), (3, "iban"), (4, "bic")]  # fmt: skip
+    assert [(error["place"], error["field"]) for error in response["wrong"]] == [
+        (1, "account"),
+        (2, "account"),
+        (3, "iban"),
+        (4, "bic"),
+    ]
     assert call_payees_api(stage, "GET", "", stage.bank(day.alice)).document["payees"] == []
     root = day.town.get_root_holder(day.bob.bank).account.hex()
     bank = {"name": "Birch", "account": root, "bic": "BIRCCHZZ"}

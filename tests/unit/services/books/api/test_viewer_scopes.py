@@ -16,11 +16,14 @@ APP = AccountId(b"\xab" * 20)
         ({Scope.READ_ALL}, Viewer("t", everything=True)),
         ({Scope.READ_OWN, Scope.SUBMIT}, Viewer("t", participant=2)),
         ({Scope.READ_ACCOUNTS}, Viewer("t", accounts=frozenset({APP}))),
-        ({Scope.READ_ACCOUNTS, Scope.READ_OWN, Scope.READ_ALL}, Viewer("t", accounts=frozenset({APP}))),
+        (
+            {Scope.READ_ACCOUNTS, Scope.READ_OWN, Scope.READ_ALL},
+            Viewer("t", accounts=frozenset({APP})),
+        ),
         ({Scope.SUBMIT, Scope.OPERATE}, Viewer("t")),
         (set(), Viewer("t")),
     ],
-)  # fmt: skip
+)
 def test_narrowest_scope_determines_viewer(scopes: set[Scope], seen: Viewer) -> None:
     principal = Principal("t", frozenset(scopes), ParticipantId(2), frozenset({APP}))
     assert build_viewer(principal) == seen

@@ -41,9 +41,12 @@ def select_one(connection: Connection) -> object:
             "postgresql:///books?host=h1,h2",
             ["postgresql:///books?host=h1", "postgresql:///books?host=h2"],
         ),
-        ("postgresql://u@/books?host=/run/postgresql", ["postgresql://u@/books?host=/run/postgresql"]),
+        (
+            "postgresql://u@/books?host=/run/postgresql",
+            ["postgresql://u@/books?host=/run/postgresql"],
+        ),
     ],
-)  # fmt: skip
+)
 def test_multi_host_url_is_split_per_host(url: str, each: list[str]) -> None:
     assert split_by_host(url) == each
 

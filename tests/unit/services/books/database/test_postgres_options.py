@@ -50,8 +50,14 @@ def test_timeouts_follow_psql_semantics() -> None:
 
 @pytest.mark.parametrize(
     "option",
-    ["channel_binding=require", "gssencmode=require", "require_auth=scram-sha-256", "hostaddr=::1", "connect_timeout=soon"],
-)  # fmt: skip
+    [
+        "channel_binding=require",
+        "gssencmode=require",
+        "require_auth=scram-sha-256",
+        "hostaddr=::1",
+        "connect_timeout=soon",
+    ],
+)
 def test_unsupported_option_is_refused_at_startup(option: str) -> None:
     with pytest.raises(OperationalError, match=option):
         open_database(f"{URL}?{option}")
@@ -104,7 +110,9 @@ def run_pgbouncer(server: Server, settings: str) -> Iterator[int]:
             process.terminate()
 
 
-NEEDS_PGBOUNCER = pytest.mark.skipif(which("pgbouncer") is None, reason="no PgBouncer here: apt-get install pgbouncer")  # fmt: skip
+NEEDS_PGBOUNCER = pytest.mark.skipif(
+    which("pgbouncer") is None, reason="no PgBouncer here: apt-get install pgbouncer"
+)
 IGNORE_STARTUP_PARAMETERS = (
     "ignore_startup_parameters=idle_in_transaction_session_timeout,synchronous_commit\n"
 )

@@ -70,8 +70,20 @@ async def test_payments_view_has_one_readable_row_per_payment(
     )
     bob, alice = (f"{holder.account.hex()}" for holder in (town.bob, town.alice))
     assert payment_rows == [
-        ("2026-01-06T08:00:07.000Z", "Transfer", bob, "Birch & Sons <Bank>", alice, "Alder Bank", "USD", 100_00, 2, "SETTLED", None)
-    ]  # fmt: skip
+        (
+            "2026-01-06T08:00:07.000Z",
+            "Transfer",
+            bob,
+            "Birch & Sons <Bank>",
+            alice,
+            "Alder Bank",
+            "USD",
+            100_00,
+            2,
+            "SETTLED",
+            None,
+        )
+    ]
     reasons_query = "SELECT DISTINCT reason FROM v1_payments WHERE status <> 'SETTLED'"
     codes = {str(code) for (code,) in await database.read(fetch_rows, reasons_query)}
     assert codes == town.places.keys() - {"SETTLED"}

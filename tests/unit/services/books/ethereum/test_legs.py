@@ -95,7 +95,12 @@ async def test_events_sum_to_balances_and_supply(books: Books, monkeypatch: Any)
     for side in ("payer", "payee"):
         for address in {getattr(leg, side) for leg in legs}:
             query = LogQuery(0, height, **{f"{side}s": frozenset({address})})
-            expected = [candidate for candidate in legs if getattr(candidate, side) == address and not (candidate.issued and side == "payer")]  # fmt: skip
+            expected = [
+                candidate
+                for candidate in legs
+                if getattr(candidate, side) == address
+                and not (candidate.issued and side == "payer")
+            ]
             assert await read_ledger(books, EVERYTHING, "transfers", query) == expected
     monkeypatch.setattr(ledger_reads, "LOGS_MAX", 3)
     wide_height = scenario.places["wide"].height
@@ -113,8 +118,15 @@ async def test_customer_sees_only_own_legs_and_neutral_reason(books: Books) -> N
     )
     names = "split", "captured", "open", "held", "declined", "first_side", "unendorsed", "seized"
     assert [await alice.fetch_log_amounts(name) for name in names] == [
-        [90_00, 10_00, 5_00], [95_00], None, None, [], [55_00], None, [100_00],
-    ]  # fmt: skip
+        [90_00, 10_00, 5_00],
+        [95_00],
+        None,
+        None,
+        [],
+        [55_00],
+        None,
+        [100_00],
+    ]
     assert [await shop.fetch_log_amounts(name) for name in names] == [
         [10_00, 5_00],
         [95_00],

@@ -41,7 +41,10 @@ async def test_bank_totals_exceed_int64_without_overflow(database: Database) -> 
     end_ms = ledger.now_ms + 1
     quarters = await books.ask(list_throughput, SUPERVISOR, "JPY", START_MS, end_ms)
     assert sum(quarter.settled_minor for quarter in quarters) == 3 * LARGE_MINOR
-    by_bank = {flow.participant: flow for flow in await books.ask(list_bank_flows, SUPERVISOR, START_MS, end_ms)}  # fmt: skip
+    by_bank = {
+        flow.participant: flow
+        for flow in await books.ask(list_bank_flows, SUPERVISOR, START_MS, end_ms)
+    }
     assert by_bank[ALDER].out_minor == by_bank[BIRCH].in_minor == 2 * LARGE_MINOR
 
 
@@ -50,4 +53,8 @@ async def test_statement_totals_exceed_int64_without_overflow(database: Database
     books = await load_books(database, ledger)
     account = ledger.get_root_holder(ALDER).account
     (totals,) = await books.ask(fetch_statement_totals, SUPERVISOR, account, 1, len(ledger.blocks))
-    assert (totals.in_minor, totals.out_minor, totals.closing_minor) == (2 * LARGE_MINOR, 2 * LARGE_MINOR, 0)  # fmt: skip
+    assert (totals.in_minor, totals.out_minor, totals.closing_minor) == (
+        2 * LARGE_MINOR,
+        2 * LARGE_MINOR,
+        0,
+    )

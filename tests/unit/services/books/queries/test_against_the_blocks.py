@@ -81,7 +81,17 @@ def model_entries() -> tuple[ModelEntry, ...]:
                 key = account, transaction.asset
                 running_balances[key] = running_balances.get(key, 0) + moved_minor
                 position = Place(block.header.height, outcome.index)
-                entry = ModelEntry(position, block.header.time_ms, account, other, transaction.asset, moved_minor, running_balances[key], transaction.amount_minor, outcome)  # fmt: skip
+                entry = ModelEntry(
+                    position,
+                    block.header.time_ms,
+                    account,
+                    other,
+                    transaction.asset,
+                    moved_minor,
+                    running_balances[key],
+                    transaction.amount_minor,
+                    outcome,
+                )
                 result.append(entry)
     return tuple(result)
 
@@ -97,9 +107,31 @@ def accounts_by_activity() -> list[bytes]:
 
 def line_matches_entry(line: Line, entry: ModelEntry) -> bool:
     reason = BY_NUMBER.get(entry.outcome.reason)
-    actual = (line.place, line.time_ms, line.account, line.asset.code, line.moved_minor, line.balance_minor, line.asked_minor, line.id, line.status, line.reason)  # fmt: skip
+    actual = (
+        line.place,
+        line.time_ms,
+        line.account,
+        line.asset.code,
+        line.moved_minor,
+        line.balance_minor,
+        line.asked_minor,
+        line.id,
+        line.status,
+        line.reason,
+    )
     other = None if line.other is None else line.other.account
-    expected = (entry.place, entry.time_ms, entry.account, entry.asset, entry.moved_minor, entry.balance_minor, entry.asked_minor, entry.outcome.id, entry.outcome.status, reason)  # fmt: skip
+    expected = (
+        entry.place,
+        entry.time_ms,
+        entry.account,
+        entry.asset,
+        entry.moved_minor,
+        entry.balance_minor,
+        entry.asked_minor,
+        entry.outcome.id,
+        entry.outcome.status,
+        reason,
+    )
     return actual == expected and other == entry.other
 
 
@@ -269,7 +301,13 @@ def test_consecutive_statements_add_up(
     for previous, last in pairwise(cuts):
         for totals in ask(fetch_statement_totals, SUPERVISOR, account, previous + 1, last):
             code = totals.asset.code
-            period_entries = [entry for entry in model_entries() if entry.account == account and entry.asset == code and previous < entry.place.height <= last]  # fmt: skip
+            period_entries = [
+                entry
+                for entry in model_entries()
+                if entry.account == account
+                and entry.asset == code
+                and previous < entry.place.height <= last
+            ]
             assert totals.opening_minor == closing.get(code, 0)
             assert totals.in_minor == sum(max(0, entry.moved_minor) for entry in period_entries)
             assert totals.out_minor == sum(max(0, -entry.moved_minor) for entry in period_entries)

@@ -56,7 +56,12 @@ def sample_times() -> list[int]:
     it.
     """
     last_ms = town().now_ms
-    return [*range(START_MS + QUARTER_MS, last_ms, (last_ms - START_MS) // 7 // QUARTER_MS * QUARTER_MS), last_ms + QUARTER_MS]  # fmt: skip
+    return [
+        *range(
+            START_MS + QUARTER_MS, last_ms, (last_ms - START_MS) // 7 // QUARTER_MS * QUARTER_MS
+        ),
+        last_ms + QUARTER_MS,
+    ]
 
 
 def test_bank_position_equals_sum_of_accounts(ask: RunQuery) -> None:
@@ -65,7 +70,12 @@ def test_bank_position_equals_sum_of_accounts(ask: RunQuery) -> None:
     ) -> tuple[Counter[tuple[int, str]], Counter[tuple[int, str]]]:
         past = snapshot_as_of(snapshot, time_ms)
         bank_positions = list_bank_positions(past, SUPERVISOR)
-        return sum_by_account(past), +Counter({(position.participant, position.asset.code): position.balance_minor for position in bank_positions})  # fmt: skip
+        return sum_by_account(past), +Counter(
+            {
+                (position.participant, position.asset.code): position.balance_minor
+                for position in bank_positions
+            }
+        )
 
     for time_ms in sample_times():
         expected, actual = ask(query_both_totals, time_ms)
@@ -84,7 +94,12 @@ def test_bank_sees_only_own_position(ask: RunQuery) -> None:
 
 
 def test_circulating_supply_excludes_issuer_balance(ask: RunQuery) -> None:
-    holdings = Counter({(position.participant, position.asset.code): position.balance_minor for position in ask(list_bank_positions, SUPERVISOR)})  # fmt: skip
+    holdings = Counter(
+        {
+            (position.participant, position.asset.code): position.balance_minor
+            for position in ask(list_bank_positions, SUPERVISOR)
+        }
+    )
     for supply in ask(list_asset_supplies, SUPERVISOR, START_MS):
         total = sum(minor for (_, code), minor in holdings.items() if code == supply.asset.code)
         assert supply.issued_minor == supply.fresh_minor == total
@@ -101,7 +116,11 @@ def test_accounts_are_paged_by_descending_balance(ask: RunQuery) -> None:
     )
     amounts = [entry.balances[0].balance_minor for entry in all_accounts]
     assert amounts == sorted(amounts, reverse=True)
-    assert sum(amounts) == sum(entry.balance_minor for entry in ask(list_bank_positions, SUPERVISOR) if entry.asset.code == "USD")  # fmt: skip
+    assert sum(amounts) == sum(
+        entry.balance_minor
+        for entry in ask(list_bank_positions, SUPERVISOR)
+        if entry.asset.code == "USD"
+    )
     after, paged = None, []
     while page := ask(
         list_accounts_with_balances, SUPERVISOR, AccountQuery(asset="USD", after=after, limit=2)

@@ -88,22 +88,35 @@ def test_bank_flows_and_liquidity_match_model(ask: RunQuery, shares: tuple[float
         payer_sums[3] = max(payer_sums[3], payer_sums[0] - payer_sums[1])
     bank_flows = ask(list_bank_flows, SUPERVISOR, begin, end)
     actual = {
-        (flow.asset.code, flow.participant): [flow.out_minor, flow.in_minor, flow.payments, flow.liquidity_max_minor]
+        (flow.asset.code, flow.participant): [
+            flow.out_minor,
+            flow.in_minor,
+            flow.payments,
+            flow.liquidity_max_minor,
+        ]
         for flow in bank_flows
         if flow.out_minor or flow.in_minor
-    }  # fmt: skip
+    }
     assert actual == sums
     assert sum(flow.net_minor for flow in bank_flows) == 0
 
 
 def test_timed_obligations_count_as_met_or_missed(ask: RunQuery) -> None:
-    birch = next(flow for flow in ask(list_bank_flows, SUPERVISOR, quarter_after(0.99), town().now_ms + 1) if (flow.participant, flow.asset.code) == (BIRCH, "USD"))  # fmt: skip
+    birch = next(
+        flow
+        for flow in ask(list_bank_flows, SUPERVISOR, quarter_after(0.99), town().now_ms + 1)
+        if (flow.participant, flow.asset.code) == (BIRCH, "USD")
+    )
     assert (birch.timed, birch.timed_minor, birch.missed) == (1, 7_00, 1)
 
 
 def test_throughput_equals_settled_total(ask: RunQuery) -> None:
     quarters = ask(list_throughput, SUPERVISOR, "EUR", START_MS, town().now_ms + 1)
-    amounts = [transfer.amount_minor for _, transfer, _, _, reason in list_transfers() if not reason and transfer.asset == "EUR"]  # fmt: skip
+    amounts = [
+        transfer.amount_minor
+        for _, transfer, _, _, reason in list_transfers()
+        if not reason and transfer.asset == "EUR"
+    ]
     assert sum(quarter.settled_minor for quarter in quarters) == sum(amounts)
     assert sum(quarter.payments for quarter in quarters) == len(amounts)
     assert [quarter.time_ms for quarter in quarters] == sorted(

@@ -102,7 +102,10 @@ def test_one_change_can_set_limits_tier_asset_and_role(ask: RunQuery) -> None:
     assert asset.asset is not None
     assert (asset.asset.code, asset.after) == ("GBP", 10**9)
     assert role.role == "compliance"
-    assert [holder and holder.participant for holder in (role.holder_before, role.holder)] == [CENTRAL, BIRCH]  # fmt: skip
+    assert [holder and holder.participant for holder in (role.holder_before, role.holder)] == [
+        CENTRAL,
+        BIRCH,
+    ]
     next_page = ask(list_governance_changes, SUPERVISOR, ChangeQuery(before=first_page.next))
     assert len(next_page.lines) == 2
 
@@ -140,7 +143,13 @@ def test_past_day_shows_rules_in_force_then(ask: RunQuery) -> None:
 
 def test_near_limit_account_is_listed_only_on_that_day(ask: RunQuery) -> None:
     alice = CUSTOMERS["alice"].account
-    near = [[asset_usage.party.account for asset_usage in ask(query_at_day_end, day, find_accounts_near_limit, SUPERVISOR)] for day in (0, 2)]  # fmt: skip
+    near = [
+        [
+            asset_usage.party.account
+            for asset_usage in ask(query_at_day_end, day, find_accounts_near_limit, SUPERVISOR)
+        ]
+        for day in (0, 2)
+    ]
     assert near == [[alice], []]
     assert ask(find_accounts_near_limit, SUPERVISOR) == ()
 

@@ -40,14 +40,17 @@ async def test_open_and_decided_holds_are_listed(
     assert [finding.rule for finding in case.payment.findings] == [1, 2, 4]
     decided_page = await books.ask(list_ended_holds, OFFICER, 1, len(scenario.town.blocks))
     assert [
-        (ended_case.ended.status if ended_case.ended else None, [decision.officer.account for decision in ended_case.decisions])
+        (
+            ended_case.ended.status if ended_case.ended else None,
+            [decision.officer.account for decision in ended_case.decisions],
+        )
         for ended_case in decided_page.cases
     ] == [
         (Status.SETTLED, [scenario.officer.account]),
         (Status.REJECTED, [scenario.officer.account]),
         (Status.REJECTED, [scenario.alice.account]),
         (Status.EXPIRED, []),
-    ]  # fmt: skip
+    ]
 
 
 async def test_past_snapshot_shows_holds_open_then(database: Database) -> None:

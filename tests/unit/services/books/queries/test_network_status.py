@@ -25,7 +25,12 @@ async def test_validators_include_newest_signed_block(database: Database) -> Non
     books = await load_books(database, town)
     validators = await books.ask(list_validator_statuses, BANK_VIEWER)
     assert [validator.id for validator in validators] == [0, 1, 2, 3, 5, 7]
-    assert {validator.bank for validator in validators} == {"Central Bank", "Alder Bank", "Birch & Sons <Bank>", "Cedar Bank"}  # fmt: skip
+    assert {validator.bank for validator in validators} == {
+        "Central Bank",
+        "Alder Bank",
+        "Birch & Sons <Bank>",
+        "Cedar Bank",
+    }
     last_header = town.blocks[-1].header
     last_votes = [validator.last_vote for validator in validators]
     assert (
@@ -59,7 +64,9 @@ class FakeNodes:
 
     heights: dict[str, int | None]
     halted: str | None = None
-    numbers: dict[str, int | None] = field(default_factory=lambda: {f"node-{each}": each for each in range(4)})  # fmt: skip
+    numbers: dict[str, int | None] = field(
+        default_factory=lambda: {f"node-{each}": each for each in range(4)}
+    )
 
     async def ask(self) -> list[NodeStatus]:
         return [
@@ -72,7 +79,25 @@ class FakeNodes:
     def _build_answer(self, name: str, height: int) -> StatusAnswer:
         halted = self.halted if name == "node-2" else None
         number, time_ms = self.numbers[name] or 0, 1_000 * height
-        return StatusAnswer("town", "", number, "member", "pbft", 0, 0, 0, height, "", "", time_ms, 0, 0, (), halted, True)  # fmt: skip
+        return StatusAnswer(
+            "town",
+            "",
+            number,
+            "member",
+            "pbft",
+            0,
+            0,
+            0,
+            height,
+            "",
+            "",
+            time_ms,
+            0,
+            0,
+            (),
+            halted,
+            True,
+        )
 
 
 async def test_validator_state_comes_from_its_own_status(database: Database) -> None:

@@ -44,7 +44,9 @@ def town() -> FakeLedger:
 
 
 def test_day_begins_at_midnight_in_given_zone(ask: RunQuery) -> None:
-    assert [block.header.time_ms for block in town().blocks] == [parse_local_ms(moment, ZURICH) for moment in MOMENTS]  # fmt: skip
+    assert [block.header.time_ms for block in town().blocks] == [
+        parse_local_ms(moment, ZURICH) for moment in MOMENTS
+    ]
     heights = {}
     for day in ("2026-03-28", "2026-03-29", "2026-03-30", "2026-03-31", "2026-04-01"):
         period = ask(period_of, day, ZURICH)
@@ -84,7 +86,10 @@ def test_day_without_blocks_has_statement(ask: RunQuery) -> None:
 
 def test_height_at_time_is_last_block_by_then(ask: RunQuery) -> None:
     second_block_ms = parse_local_ms(MOMENTS[1], ZURICH)
-    assert [ask(find_height_at, time_ms) for time_ms in (0, second_block_ms - 1, second_block_ms, second_block_ms + 1, 2**52)] == [0, 1, 2, 2, 5]  # fmt: skip
+    assert [
+        ask(find_height_at, time_ms)
+        for time_ms in (0, second_block_ms - 1, second_block_ms, second_block_ms + 1, 2**52)
+    ] == [0, 1, 2, 2, 5]
 
 
 @pytest.mark.parametrize(

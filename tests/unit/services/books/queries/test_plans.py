@@ -158,7 +158,11 @@ def find_full_scans(
     large_table_pattern = re.compile(
         rf"\b({'|'.join(LARGE_TABLES)})(_{snapshot.tables.generation})?\b"
     )
-    return [f"{plan}\n{statement}" for statement, parameters in statements for plan in explain(connection, statement, parameters, large_table_pattern)]  # fmt: skip
+    return [
+        f"{plan}\n{statement}"
+        for statement, parameters in statements
+        for plan in explain(connection, statement, parameters, large_table_pattern)
+    ]
 
 
 def _find_sqlite_scans(

@@ -63,7 +63,10 @@ def town() -> FakeLedger:
 )
 def test_payment_is_found_by_payer_reference(ask: RunQuery, typed: str, index: int) -> None:
     _, alice, bob = build_scenario()
-    for viewer, holder in ((Viewer("a", participant=ALDER), alice), (Viewer("b", participant=BIRCH), bob)):  # fmt: skip
+    for viewer, holder in (
+        (Viewer("a", participant=ALDER), alice),
+        (Viewer("b", participant=BIRCH), bob),
+    ):
         for page in (
             ask(payments, viewer, PaymentQuery(id=typed)),
             ask(history, viewer, holder.account, PaymentQuery(id=typed)),
@@ -104,10 +107,16 @@ def test_bank_reference_is_visible_only_to_payer_side(filled: PopulatedBooks) ->
         Viewer("a", participant=ALDER),
         Viewer("a", accounts=frozenset({alice.account})),
     ]
-    other_viewers = [Viewer("s", everything=True), Viewer("b", participant=BIRCH), Viewer("b", accounts=frozenset({bob.account}))]  # fmt: skip
+    other_viewers = [
+        Viewer("s", everything=True),
+        Viewer("b", participant=BIRCH),
+        Viewer("b", accounts=frozenset({bob.account})),
+    ]
     for viewer in payer_viewers + other_viewers:
         expected_reference = "Rent for May" if viewer in payer_viewers else None
         assert filled.ask(get_payment, viewer, Place(4, 2)).reference == expected_reference
         lines = filled.ask(payments, viewer, PaymentQuery(id="rent  for MAY")).lines
         assert [line.place for line in lines] == ([Place(4, 2)] if viewer in payer_viewers else [])
-        assert {line.reference for line in filled.ask(list_entries, viewer, PaymentQuery()).lines} == {None, expected_reference}  # fmt: skip
+        assert {
+            line.reference for line in filled.ask(list_entries, viewer, PaymentQuery()).lines
+        } == {None, expected_reference}

@@ -71,7 +71,15 @@ def test_statement_reports_lowest_balance_and_its_place(ask: RunQuery) -> None:
     account = ask(_read_busy_account)
     height = len(town().blocks)
     for totals in ask(fetch_statement_totals, SUPERVISOR, account, height // 2, height):
-        points = ask(fetch_balance_curve, SUPERVISOR, account, totals.asset.code, town().blocks[height // 2 - 1].header.time_ms, town().now_ms + 1, 9)  # fmt: skip
+        points = ask(
+            fetch_balance_curve,
+            SUPERVISOR,
+            account,
+            totals.asset.code,
+            town().blocks[height // 2 - 1].header.time_ms,
+            town().now_ms + 1,
+            9,
+        )
         assert min(point.balance_minor for point in points) == totals.lowest_minor
         assert len(points) <= 11
         has_fallen = totals.lowest_minor < totals.opening_minor

@@ -213,7 +213,9 @@ def test_bank_totals_are_limited_to_supervisor_and_own_bank(ask: RunQuery, kind:
     bank = {"payer's bank": ALDER, "payee's bank": BIRCH, "a stranger's bank": CEDAR}.get(kind)
     listed_banks = {flow.participant for flow in ask(list_bank_flows, viewer, *period)}
     assert listed_banks >= {ALDER, BIRCH} if kind == "supervisor" else listed_banks <= {bank}
-    assert bool(ask(list_throughput, viewer, "USD", *period)) == (kind in {"supervisor", "payer's bank", "payee's bank"})  # fmt: skip
+    assert bool(ask(list_throughput, viewer, "USD", *period)) == (
+        kind in {"supervisor", "payer's bank", "payee's bank"}
+    )
     reasons = {item.reason for item in ask(count_rejections, viewer, *period)}
     assert (RejectReason.ROLLING_TOTAL in reasons) == (kind in {"supervisor", "payer's bank"})
     assert ask(list_open_alerts, viewer) == ()

@@ -27,8 +27,21 @@ ROW = (TimestampCell(NOON_MS), "Müller; Söhne", Amount(-1_250_75, 2), Amount(7
 @pytest.mark.control("PCI 6.2.4", "exported text cannot become a spreadsheet formula")
 @pytest.mark.parametrize(
     "text",
-    ["=1+1", "+41 79", "-5", "@SUM(A1)", "\t=1", "Rent 12;=1+1;", "a, =1+1", "a|@b", 'a;"=1+1"', "a\t-2", "＝1+1", ' "=1'],
-)  # fmt: skip
+    [
+        "=1+1",
+        "+41 79",
+        "-5",
+        "@SUM(A1)",
+        "\t=1",
+        "Rent 12;=1+1;",
+        "a, =1+1",
+        "a|@b",
+        'a;"=1+1"',
+        "a\t-2",
+        "＝1+1",
+        ' "=1',
+    ],
+)
 def test_no_part_of_escaped_text_starts_formula(text: str) -> None:
     for separator in ";,|\t":
         for cell in escape_formulas(text).split(separator):

@@ -11,8 +11,20 @@ from tallystick.services.books.web.amount_input import (
 
 @pytest.mark.parametrize(
     "text",
-    ["1250.75", "1,250.75", "1.250,75", "1 250,75", "1'250.75", "1’250.75", "1\u00a0250,75 €", "EUR 1.250,75", "1250,75 eur", "1250.750", "01250.75"],
-)  # fmt: skip
+    [
+        "1250.75",
+        "1,250.75",
+        "1.250,75",
+        "1 250,75",
+        "1'250.75",
+        "1’250.75",
+        "1\u00a0250,75 €",
+        "EUR 1.250,75",
+        "1250,75 eur",
+        "1250.750",
+        "01250.75",
+    ],
+)
 def test_all_number_formats_give_same_amount(text: str) -> None:
     assert normalize_typed_amount(text, "EUR", 2) == "1250.75"
 

@@ -114,8 +114,12 @@ def test_invalid_filter_is_reported_and_ignored(
 
 @pytest.mark.parametrize(
     ("query", "wanted"),
-    [("", [0, 1, 2, 3, 4, 5, 6, 7]), (f"bank={ALDER}", [0, 1, 2, 3, 5, 7]), (f"bank={BIRCH}", [4, 6])],
-)  # fmt: skip
+    [
+        ("", [0, 1, 2, 3, 4, 5, 6, 7]),
+        (f"bank={ALDER}", [0, 1, 2, 3, 5, 7]),
+        (f"bank={BIRCH}", [4, 6]),
+    ],
+)
 def test_paging_omits_nothing_with_small_limits(
     users: SignedInUsers, monkeypatch: pytest.MonkeyPatch, query: str, wanted: list[int]
 ) -> None:

@@ -49,7 +49,9 @@ def test_accounts_and_rule_changes_download_as_of_day(
     treasurer: PageClient, stage: PagesHarness, day: EverydayScenario
 ) -> None:
     rows = parse_csv_rows(treasurer.download("/accounts/file?format=csv&day=2026-01-05"))
-    alice_balances = {row["asset"]: row["balance"] for row in rows if row["account"] == day.alice.account.hex()}  # fmt: skip
+    alice_balances = {
+        row["asset"]: row["balance"] for row in rows if row["account"] == day.alice.account.hex()
+    }
     assert alice_balances["USD"] == "29984.99"
     assert parse_csv_rows(treasurer.download("/rules/file?format=csv")) == []
     ((header,),) = read_sheets(treasurer.download("/rules/file"))

@@ -77,7 +77,10 @@ def test_limit_history_shows_author_and_previous_value(supervisor: PageClient) -
 
 
 def test_past_day_shows_limits_in_force_at_its_end(supervisor: PageClient) -> None:
-    texts = [supervisor.open(f"/rules?day=2026-01-0{day}").text.partition("Change history")[0] for day in (5, 6, 7)]  # fmt: skip
+    texts = [
+        supervisor.open(f"/rules?day=2026-01-0{day}").text.partition("Change history")[0]
+        for day in (5, 6, 7)
+    ]
     assert ["3,000.00" in text for text in texts] == [False, False, True]
     assert ["4,000.00" in text for text in texts] == [False, True, False]
 

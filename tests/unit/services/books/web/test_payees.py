@@ -57,7 +57,10 @@ def test_clerk_adds_finds_and_removes_payee(clerk, scenario):
 
 def test_invalid_payee_shows_error_and_keeps_input(clerk, scenario):
     page = clerk.send("/payees", **make_bob_form(scenario, iban="DE89 3704 0044 0532 0130 01"))
-    assert (page.status, "Nothing was changed. IBAN: DE89370400440532013001 is not an IBAN" in page.text) == (400, True)  # fmt: skip
+    assert (
+        page.status,
+        "Nothing was changed. IBAN: DE89370400440532013001 is not an IBAN" in page.text,
+    ) == (400, True)
     assert scenario.bob.account.hex() in page.html
     assert (
         "account was not found"
@@ -119,7 +122,12 @@ def test_payee_names_appear_only_for_directory_owner(harness, scenario, clerk):
     )
     for path in ("/payments/file?format=csv", statement_path):
         assert "Söhne" in clerk.download(path).decode("utf-8-sig")
-    for token in (harness.bank(scenario.bob), harness.supervisor, harness.customer(scenario.alice), harness.customer(scenario.bob)):  # fmt: skip
+    for token in (
+        harness.bank(scenario.bob),
+        harness.supervisor,
+        harness.customer(scenario.alice),
+        harness.customer(scenario.bob),
+    ):
         visitor = PageClient(harness).sign_in(token)
         for path in (*paths, "/search?q=bob", "/payments/file?format=csv"):
             assert "Söhne" not in visitor.open(path).text
@@ -129,7 +137,11 @@ def test_api_responses_omit_payee_names(harness, scenario, clerk):
     """Data that has left the books service cannot be erased there."""
     clerk.send("/payees", **make_bob_form(scenario))
     token = harness.bank(scenario.alice)
-    for path in ("/v1/payments", f"/v1/payments/{format_settled_place(scenario)}", f"/v1/accounts/{scenario.alice.account.hex()}/history"):  # fmt: skip
+    for path in (
+        "/v1/payments",
+        f"/v1/payments/{format_settled_place(scenario)}",
+        f"/v1/accounts/{scenario.alice.account.hex()}/history",
+    ):
         reply = harness.get(path, token)
         assert (reply.status, b"hne" in reply.body) == (200, False)
 
@@ -137,7 +149,15 @@ def test_api_responses_omit_payee_names(harness, scenario, clerk):
 def test_payments_are_found_by_payee_name_and_iban(clerk, scenario):
     clerk.send("/payees", **make_bob_form(scenario))
     for text in ("bob <b>%26 söhne</b>", "DE89 3704 0044 0532 0130 00"):
-        assert f"To or from {PAYEE_NAME}" in clerk.open(f"/search?q={text}".replace(" ", "+").replace("ö", "%C3%B6").replace("<", "%3C").replace(">", "%3E")).text  # fmt: skip
+        assert (
+            f"To or from {PAYEE_NAME}"
+            in clerk.open(
+                f"/search?q={text}".replace(" ", "+")
+                .replace("ö", "%C3%B6")
+                .replace("<", "%3C")
+                .replace(">", "%3E")
+            ).text
+        )
 
 
 def test_paying_by_name_shows_account_before_signing(tmp_path, scenario):

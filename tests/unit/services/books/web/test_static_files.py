@@ -17,9 +17,16 @@ PINNED_HASHES = {
 }
 """Hashes of third-party files as published. `docs/guides/web-interface.md` lists their versions."""
 OWN_FILES = {
-    "asked.js", "books.css", "books.js", "cases.css", "controls.css", "mark.svg", "notices.css",
-    "pay.js", "queue.css",
-}  # fmt: skip
+    "asked.js",
+    "books.css",
+    "books.js",
+    "cases.css",
+    "controls.css",
+    "mark.svg",
+    "notices.css",
+    "pay.js",
+    "queue.css",
+}
 
 
 @pytest.mark.control("PCI 6.4.3", "page scripts match the hashes of their published versions")

@@ -117,7 +117,9 @@ async def test_non_iban_accounts_distinguish_namesakes(gateway):
     member = (
         "<ClrSysMmbId><ClrSysId><Cd>USABA</Cd></ClrSysId><MmbId>011000015</MmbId></ClrSysMmbId>"
     )
-    text = SUBJECT_PAYMENT.replace("<DbtrAgt><FinInstnId><BICFI>BANKDEFF</BICFI>", f"<DbtrAgt><FinInstnId>{member}")  # fmt: skip
+    text = SUBJECT_PAYMENT.replace(
+        "<DbtrAgt><FinInstnId><BICFI>BANKDEFF</BICFI>", f"<DbtrAgt><FinInstnId>{member}"
+    )
     for number, uetr in enumerate(make_uetrs(2)):
         account_xml = f"<Othr><Id>471{number}</Id></Othr>"
         await gateway.take(text.replace(UETR, uetr).replace(f"<IBAN>{IBAN}</IBAN>", account_xml))

@@ -26,7 +26,11 @@ def test_example_config_loads(tmp_path):
 
 def test_settings_table_matches_config_fields():
     table = PAGE.partition("## Settings")[2].partition("## Monitoring")[0]
-    listed = {name for row in re.findall(r"^\| (`.*?`) \|", table, re.MULTILINE) for name in re.findall(r"`(\w+)`", row)}  # fmt: skip
+    listed = {
+        name
+        for row in re.findall(r"^\| (`.*?`) \|", table, re.MULTILINE)
+        for name in re.findall(r"`(\w+)`", row)
+    }
     mentioned = set(re.findall(r"`(\w+)`", table))
     config_fields = {field.name for field in fields(IsoConfig)}
     assert listed <= config_fields

@@ -7,7 +7,9 @@ from tallystick.services.iso.payment_processor import _is_instructing_agent
 from tests.unit.network.iso20022.samples import parse_single_message, sample_document
 
 
-@pytest.mark.parametrize(("bic", "ours"), [("BANKDEFF", True), ("BANKDEFFXXX", True), ("BANKFRPP", False)])  # fmt: skip
+@pytest.mark.parametrize(
+    ("bic", "ours"), [("BANKDEFF", True), ("BANKDEFFXXX", True), ("BANKFRPP", False)]
+)
 def test_only_payments_instructed_by_own_bank_are_ours(bic: str, ours: bool) -> None:
     for name in ("pacs.008.001.08", "pacs.009.001.08", "pacs.004.001.09"):
         assert (

@@ -142,14 +142,26 @@ class GatewayHarness:
         add_key_pair(self.folder / "hub-keys.json", created_ms)
         sealing_key, signing_key = GatewayKeys.load(self.folder / "hub-keys.json").newest
         chain = self.town.ledger.chain
-        card = GatewayDescriptor("tallystick/hub-card", 1, chain, self.bank, created_ms, self.url, self.tls, sealing_key, signing_key)  # fmt: skip
+        card = GatewayDescriptor(
+            "tallystick/hub-card",
+            1,
+            chain,
+            self.bank,
+            created_ms,
+            self.url,
+            self.tls,
+            sealing_key,
+            signing_key,
+        )
         self.card = self.sign(structs.replace(card, **changes))
         (self.folder / "hub-card.json").write_bytes(encode_descriptor(self.card))
         return self.card
 
     def sign(self, card: GatewayDescriptor) -> GatewayDescriptor:
         digester = Digester(Domain(self.town.ledger.chain, genesis_hash(self.town.genesis)))
-        signature = derive_spend_key(self.signing_key_number).sign_recoverable(descriptor_digest(digester, card), hasher=None)[:64]  # fmt: skip
+        signature = derive_spend_key(self.signing_key_number).sign_recoverable(
+            descriptor_digest(digester, card), hasher=None
+        )[:64]
         return structs.replace(card, signatures=(signature,))
 
     async def index_and_deliver(self) -> int:
