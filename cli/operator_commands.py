@@ -23,7 +23,7 @@ from tallystick.cli.ledger.commands import ledger_app
 from tallystick.cli.liquidity.commands import liquidity_app
 from tallystick.cli.node.commands import node_app, observer_app
 from tallystick.cli.node.diagnostics import list_evidence, why_stalled
-from tallystick.cli.node.encryption import rekey, seal
+from tallystick.cli.node.encryption import encrypt, rekey
 from tallystick.cli.onboarding.commands import add_peer, invite, prepare
 from tallystick.cli.personal_data.commands import people_app
 from tallystick.cli.relay.commands import relay_app
@@ -56,6 +56,7 @@ __all__ = [
     "cases_app",
     "doctor",
     "edge_app",
+    "encrypt",
     "fraud_app",
     "install_hub",
     "ledger_app",
@@ -72,7 +73,6 @@ __all__ = [
     "report_account",
     "rules_app",
     "run_iso",
-    "seal",
     "send_messages",
     "show_checkpoint",
     "trust_card",

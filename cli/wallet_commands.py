@@ -30,6 +30,7 @@ from tallystick.cli.change import commands as governance
 from tallystick.cli.checkpoint import commands as checkpoints
 from tallystick.cli.controls import commands as controls
 from tallystick.cli.deal import commands as deals
+from tallystick.cli.earlier_names import CommandWithEarlierFlags
 from tallystick.cli.evidence import commands as evidence
 from tallystick.cli.hits import commands as hits
 from tallystick.cli.instructions import commands as instructions
@@ -57,7 +58,8 @@ def register_commands(app: typer.Typer) -> None:
     app.add_typer(membership.app, name="members")
     app.add_typer(evidence.app, name="evidence")
     app.add_typer(checkpoints.app, name="checkpoint")
-    app.add_typer(holds.app, name="waiting")
+    app.add_typer(holds.app, name="holds")
+    app.add_typer(holds.app, name="waiting", hidden=True)
     app.add_typer(controls.app, name="controls")
     app.add_typer(hits.app, name="hits")
     app.add_typer(iso.app, name="iso")
@@ -65,7 +67,7 @@ def register_commands(app: typer.Typer) -> None:
     app.add_typer(deals.app, name="deal")
     app.add_typer(queues.app, name="queue")
     app.add_typer(calendars.app, name="calendar")
-    app.command("pay")(pay.pay)
+    app.command("pay", cls=CommandWithEarlierFlags)(pay.pay)
     app.command("split")(instructions.split)
     app.command("authorize")(instructions.authorize)
     app.command("capture")(instructions.capture)
@@ -75,7 +77,7 @@ def register_commands(app: typer.Typer) -> None:
     app.command("request")(payment_requests.request)
     app.command("request-status")(request_status.request_status)
     app.command("request-cancel")(request_status.request_cancel)
-    app.command("refund")(payment_requests.refund)
+    app.command("refund", cls=CommandWithEarlierFlags)(payment_requests.refund)
     app.command("change")(governance.change)
     app.command("issue")(accounts.issue)
     app.command("status")(status.status)

@@ -48,7 +48,9 @@ def open_node_store(config: NodeConfig) -> NodeStore:
     keys = open_keys(config.storage.sources, config.source.parent)
     ignore_rekey_signal()
     return open_store(
-        _prepare_data_folder(config.data), keys, f"`tallystick node seal --config {config.source}`"
+        _prepare_data_folder(config.data),
+        keys,
+        f"`tallystick node encrypt --config {config.source}`",
     )
 
 

@@ -15,7 +15,7 @@ __version__ = "0.3.0"
 if TYPE_CHECKING:
     from tallystick import errors
     from tallystick.network.proofs.json_format import absence_to_bytes, receipt_to_bytes
-    from tallystick.network.proofs.non_inclusion import Absence, verify_absence
+    from tallystick.network.proofs.non_inclusion import Absence, NonInclusionProof, verify_absence
     from tallystick.network.proofs.receipts import Receipt
     from tallystick.network.proofs.verification_result import Verdict
     from tallystick.network.wire.genesis import Genesis
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
         Rejected,
         Settled,
     )
-    from tallystick.wallet.core.payee_credential import Badge
+    from tallystick.wallet.core.payee_credential import Badge, PayeeCredential
     from tallystick.wallet.core.payment_queue import Calendar, PaymentQueue, QueuedPayment
     from tallystick.wallet.core.payment_request import PaymentRequest, RequestVerdict
     from tallystick.wallet.errors import (
@@ -66,7 +66,7 @@ if TYPE_CHECKING:
     )
 
 _HOMES = {
-    "tallystick.network.proofs.non_inclusion": ("Absence", "verify_absence"),
+    "tallystick.network.proofs.non_inclusion": ("Absence", "NonInclusionProof", "verify_absence"),
     "tallystick.network.proofs.json_format": ("absence_to_bytes", "receipt_to_bytes"),
     "tallystick.network.proofs.receipts": ("Receipt",),
     "tallystick.network.proofs.verification_result": ("Verdict",),
@@ -82,7 +82,7 @@ _HOMES = {
     "tallystick.wallet.core.payment_queue": ("Calendar", "PaymentQueue", "QueuedPayment"),
     "tallystick.wallet.core.deal": ("Deal",),
     "tallystick.wallet.core.deal_status": ("DealState", "DealStatus", "PendingDeal"),
-    "tallystick.wallet.core.payee_credential": ("Badge",),
+    "tallystick.wallet.core.payee_credential": ("Badge", "PayeeCredential"),
     "tallystick.wallet.core.payment_request": ("PaymentRequest", "RequestVerdict"),
     "tallystick.wallet.core.outcomes": (
         "Accepted",
@@ -144,11 +144,13 @@ __all__ = [
     "Interim",
     "LocalSigner",
     "NetworkFile",
+    "NonInclusionProof",
     "NotAccepted",
     "NotTaken",
     "OpeningHours",
     "Outcome",
     "OutcomeUnknown",
+    "PayeeCredential",
     "PaymentQueue",
     "PaymentRequest",
     "Pending",

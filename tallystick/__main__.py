@@ -21,6 +21,7 @@ import typer
 
 from tallystick import __version__
 from tallystick.cli.checkpoint import commands as checkpoints
+from tallystick.cli.earlier_names import CommandWithEarlierFlags
 from tallystick.cli.evidence import commands as evidence
 from tallystick.cli.iso import commands as iso
 from tallystick.cli.level import commands as protocol_upgrade
@@ -83,7 +84,9 @@ def _register_node_commands() -> None:
         return
     operator_cli.network_app.add_typer(protocol_upgrade.app, name="level")
     operator_cli.network_app.add_typer(operator_cli.edge_app, name="edge")
-    operator_cli.network_app.command("alarms")(operator_cli.write_alarms)
+    operator_cli.network_app.command("alarms", cls=CommandWithEarlierFlags)(
+        operator_cli.write_alarms
+    )
     app.add_typer(operator_cli.audit_app, name="audit")
     app.add_typer(operator_cli.books_app, name="books")
     app.add_typer(operator_cli.cases_app, name="cases")
@@ -94,7 +97,8 @@ def _register_node_commands() -> None:
     app.add_typer(operator_cli.node_app, name="node")
     app.add_typer(operator_cli.observer_app, name="observer")
     operator_cli.people_app.command("certify")(erasure_certificates.certify)
-    app.add_typer(operator_cli.people_app, name="people")
+    app.add_typer(operator_cli.people_app, name="personal-data")
+    app.add_typer(operator_cli.people_app, name="people", hidden=True)
     app.add_typer(operator_cli.relay_app, name="relay")
     app.add_typer(operator_cli.rules_app, name="rules")
     app.add_typer(operator_cli.web3_app, name="web3")
@@ -102,7 +106,8 @@ def _register_node_commands() -> None:
     app.command("why-stalled")(operator_cli.why_stalled)
     evidence.app.command("list")(operator_cli.list_evidence)
     iso.app.command("run")(operator_cli.run_iso)
-    iso.app.command("card")(operator_cli.make_card)
+    iso.app.command("descriptor")(operator_cli.make_card)
+    iso.app.command("card", hidden=True)(operator_cli.make_card)
     iso.app.command("trust")(operator_cli.trust_card)
     iso.app.command("know", hidden=True)(operator_cli.trust_card)
     iso.app.command("prove")(operator_cli.prove_message)

@@ -80,7 +80,7 @@ def parse_payment_reference(
     id_: PaymentId | str | None,
     digest: bytes | None,
 ) -> tuple[AccountId, PaymentId, bytes | None]:
-    """Extract the account, id and digest from the arguments of `Wallet.resolve`."""
+    """Extract the account, id and digest from the arguments of `Wallet.fetch_outcome`."""
     reference = account.reference if isinstance(account, WalletError) else account
     if isinstance(reference, Reference):
         return reference.account, reference.id, digest or reference.digest or None

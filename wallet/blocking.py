@@ -22,7 +22,7 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approvals import Signer
 from tallystick.wallet.core.instruction_builder import Split
 from tallystick.wallet.core.outcomes import FinalOutcome
-from tallystick.wallet.core.payee_credential import Badge
+from tallystick.wallet.core.payee_credential import PayeeCredential
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import Closed, WalletError
@@ -107,6 +107,7 @@ class BlockingWallet:
         token: str | AppToken | None = None,
         *,
         certificate: tuple[Path, Path] | None = None,
+        timeouts: Timeouts | None = None,
         patience: Timeouts = PATIENCE,
     ) -> Self:
         """Create a wallet and check that a node responds and belongs to the expected network.
@@ -118,7 +119,7 @@ class BlockingWallet:
                 (the bank's own main account) of the bank that owns the signer's key.
             token: A bearer token, or an `AppToken` that fetches and renews tokens.
             certificate: The paths of a TLS client certificate and its private key.
-            patience: The `Timeouts` for requests and retries.
+            timeouts: How long to wait for nodes and to retry. Defaults to `Timeouts()`.
 
         Returns:
             The connected wallet. Use it in a `with` block, or call `close`.
@@ -129,7 +130,9 @@ class BlockingWallet:
             WrongNetwork: The nodes belong to a network with a different genesis document.
             Unreachable: No node responded.
         """
-        wallet = Wallet(network, signer, account, token, certificate=certificate, patience=patience)
+        wallet = Wallet(
+            network, signer, account, token, certificate=certificate, timeouts=timeouts or patience
+        )
         blocking = cls(wallet)
         try:
             blocking._run(wallet.reader.greet())
@@ -151,27 +154,27 @@ class BlockingWallet:
     replace_keys = _wrap_async_method(Wallet.replace_keys)
     sign = _wrap_sync_method(Wallet.sign)
     send = _wrap_async_method(Wallet.send)
-    resolve = _wrap_async_method(Wallet.resolve)
+    fetch_outcome = _wrap_async_method(Wallet.fetch_outcome)
 
     # Queries
     balance = _wrap_async_method(Wallet.balance)
-    record = _wrap_async_method(Wallet.record)
+    state_record = _wrap_async_method(Wallet.state_record)
     history = _wrap_async_method(Wallet.history)
     statement = _wrap_async_method(Wallet.statement)
     save_statement = _wrap_async_method(Wallet.save_statement)
     proven_statement = _wrap_async_method(Wallet.proven_statement)
-    keep_proofs = _wrap_async_method(Wallet.keep_proofs)
+    enable_statement_proofs = _wrap_async_method(Wallet.enable_statement_proofs)
     status = _wrap_async_method(Wallet.status)
 
     # Payment requests
-    expect = _wrap_sync_method(Wallet.expect)
+    register_request = _wrap_sync_method(Wallet.register_request)
     read_request = _wrap_sync_method(Wallet.read_request)
     verify_request = _wrap_async_method(Wallet.verify_request)
     pay_request = _wrap_async_method(Wallet.pay_request)
     refund = _wrap_async_method(Wallet.refund)
     request_status = _wrap_async_method(Wallet.request_status)
     cancel_request = _wrap_async_method(Wallet.cancel_request)
-    sign_badge = _wrap_sync_method(Wallet.sign_badge)
+    sign_payee_credential = _wrap_sync_method(Wallet.sign_payee_credential)
 
     # Splits, authorizations and deals
     pay_split = _wrap_async_method(Wallet.pay_split)
@@ -199,11 +202,11 @@ class BlockingWallet:
 
     # Held payments
     wait_for_outcome = _wrap_async_method(Wallet.wait_for_outcome)
-    waiting = _wrap_async_method(Wallet.waiting)
+    held_payments = _wrap_async_method(Wallet.held_payments)
     release = _wrap_async_method(Wallet.release)
     deny = _wrap_async_method(Wallet.deny)
     cancel = _wrap_async_method(Wallet.cancel)
-    appoint = _wrap_async_method(Wallet.appoint)
+    set_reviewers = _wrap_async_method(Wallet.set_reviewers)
     attest = _wrap_async_method(Wallet.attest)
     limits = _wrap_async_method(Wallet.limits)
 
@@ -227,16 +230,25 @@ class BlockingWallet:
 
     # Governance
     plan_change = _wrap_async_method(Wallet.plan_change)
-    change = _wrap_async_method(Wallet.change)
+    apply_change = _wrap_async_method(Wallet.apply_change)
     level = _wrap_async_method(Wallet.level)
     list_outdated_clients = _wrap_async_method(Wallet.list_outdated_clients)
-    ready = _wrap_async_method(Wallet.ready)
+    collect_readiness = _wrap_async_method(Wallet.collect_readiness)
     raise_level = _wrap_async_method(Wallet.raise_level)
 
     # Earlier names, kept for compatibility
+    appoint = _wrap_async_method(Wallet.appoint)
+    change = apply_change
     confirm_request = verify_request
     end_of = wait_for_outcome
+    expect = register_request
+    keep_proofs = enable_statement_proofs
     let_go = release
+    ready = collect_readiness
+    record = state_record
+    resolve = fetch_outcome
+    sign_badge = sign_payee_credential
+    waiting = held_payments
 
     @_copy_docstring(Wallet.submit_many)
     def submit_many(
@@ -328,7 +340,7 @@ class BlockingWallet:
         *,
         until: Until = None,
         several: bool = False,
-        badge: Badge | str | None = None,
+        badge: PayeeCredential | str | None = None,
         capture: Literal["automatic", "manual"] = "automatic",
         capture_within: timedelta = AUTHORIZATION_LIFETIME,
         split: Split | None = None,

@@ -72,6 +72,21 @@ from tallystick.wallet.verification.response_checks import Checker
 
 T = TypeVar("T")
 
+_OVERRIDABLE_EARLIER_NAMES = (
+    "change",
+    "expect",
+    "first_outcome",
+    "keep_proofs",
+    "outcome_beside",
+    "ready",
+    "record",
+    "resolve",
+    "send_unless_paid",
+    "sign_badge",
+    "waiting",
+)
+"""Names under which the SDK used to call its own methods, so a subclass may override them."""
+
 
 class Wallet(
     PaymentRequestsMixin, DealsMixin, QueuesMixin, ControlsMixin, HoldsMixin, ReservedFundsMixin
@@ -91,6 +106,7 @@ class Wallet(
         token: str | AppToken | None = None,
         *,
         certificate: tuple[Path, Path] | None = None,
+        timeouts: Timeouts | None = None,
         patience: Timeouts = PATIENCE,
         now_ms: Callable[[], int] = unix_ms,
     ) -> None:
@@ -103,7 +119,7 @@ class Wallet(
                 (the bank's own main account) of the bank that owns the signer's key.
             token: A bearer token, or an `AppToken` that fetches and renews tokens.
             certificate: The paths of a TLS client certificate and its private key.
-            patience: The `Timeouts` for requests and retries.
+            timeouts: How long to wait for nodes and to retry. Defaults to `Timeouts()`.
             now_ms: The clock, in milliseconds since the Unix epoch.
 
         Raises:
@@ -123,7 +139,7 @@ class Wallet(
         self.endpoints = Endpoints(
             self.network.balancers or self.network.endpoints,
             Credentials(validate_token(token), chain, key),
-            patience,
+            timeouts or patience,
             watched=self.network.observers,
             behind=self.network.endpoints if self.network.balancers else (),
         )
@@ -137,6 +153,14 @@ class Wallet(
         self._idempotency_check = IdempotencyCheck(self.reader, self.checker, self.used_ids)
         self._merger = SubmissionMerger(self.endpoints, self.checker)
 
+    def __init_subclass__(cls, **kwargs: object) -> None:
+        """Make an override of a method's earlier name also override its current name."""
+        super().__init_subclass__(**kwargs)
+        for earlier_name in _OVERRIDABLE_EARLIER_NAMES:
+            current_name = getattr(Wallet, earlier_name).__name__
+            if earlier_name in vars(cls) and current_name not in vars(cls):
+                setattr(cls, current_name, vars(cls)[earlier_name])
+
     @classmethod
     def connect(
         cls,
@@ -146,6 +170,7 @@ class Wallet(
         token: str | AppToken | None = None,
         *,
         certificate: tuple[Path, Path] | None = None,
+        timeouts: Timeouts | None = None,
         patience: Timeouts = PATIENCE,
     ) -> "Connecting[Self]":
         """Create a wallet and check that a node responds and belongs to the expected network.
@@ -157,7 +182,7 @@ class Wallet(
                 (the bank's own main account) of the bank that owns the signer's key.
             token: A bearer token, or an `AppToken` that fetches and renews tokens.
             certificate: The paths of a TLS client certificate and its private key.
-            patience: The `Timeouts` for requests and retries.
+            timeouts: How long to wait for nodes and to retry. Defaults to `Timeouts()`.
 
         Returns:
             An object that yields the wallet when it is awaited or used with `async with`.
@@ -169,7 +194,14 @@ class Wallet(
             Unreachable: No node responded.
         """
         return Connecting(
-            lambda: cls(network, signer, account, token, certificate=certificate, patience=patience)
+            lambda: cls(
+                network,
+                signer,
+                account,
+                token,
+                certificate=certificate,
+                timeouts=timeouts or patience,
+            )
         )
 
     async def pay(
@@ -185,8 +217,9 @@ class Wallet(
         wait: Wait = "final",
         timeout_s: float | None = None,
         keep: Callable[[Signed], None] | None = None,
-        may_wait: bool = False,
+        allow_hold: bool = False,
         review_until: datetime | timedelta | None = None,
+        may_wait: bool = False,
     ) -> Outcome:
         """Send a payment and wait for its verified outcome.
 
@@ -219,20 +252,21 @@ class Wallet(
                 been included in a block. The default validity is 600 seconds, or the network's
                 maximum validity if that is lower.
             settle_by_ms: The latest settlement time in milliseconds since the Unix epoch, or 0 for
-                none. Ignored with `may_wait` or `review_until`.
+                none. Ignored with `allow_hold` or `review_until`.
             payload_root: A 32-byte hash that links the transaction to off-ledger data, such as an
                 ISO 20022 message.
             wait: The state to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
             keep: A callback that receives the signed transaction before it is sent. Store the
-                transaction: if the payment gets lost, `resolve` needs it to prove that the payment
+                transaction: if the payment gets lost, `fetch_outcome` needs it to prove that the
+                    payment
                 was never ordered.
-            may_wait: If True, a payment that an AML rule would reject can be held for manual review
-                by the payer's bank instead, with its funds reserved. The hold expires after
-                `valid_for_s` seconds. With `may_wait`, `valid_for_s` defaults to the network's
+            allow_hold: If True, a payment that an AML rule would reject can be held for manual
+                review by the payer's bank instead, with its funds reserved. The hold expires after
+                `valid_for_s` seconds. With `allow_hold`, `valid_for_s` defaults to the network's
                 maximum validity (normally one day). Requires protocol level 3.
-            review_until: Like `may_wait`, but the hold can last until this time or for this long,
+            review_until: Like `allow_hold`, but the hold can last until this time or for this long,
                 up to 30 days. Use it if a review may have to wait over a weekend. Requires protocol
                 level 5.
 
@@ -246,7 +280,7 @@ class Wallet(
                 long ago that the ledger itself would no longer reject the reuse. Nothing was sent.
             Archived: `id` was used before, but its receipt is unavailable. Do not pay again.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
@@ -264,7 +298,7 @@ class Wallet(
                 wait=wait,
                 keep=keep,
             )
-        if may_wait:
+        if allow_hold or may_wait:
             payment_args = creditor, amount, asset, id, valid_for_s, payload_root
             return await self._pay_with_review(
                 *payment_args, wait=wait, timeout_s=timeout_s, keep=keep
@@ -323,7 +357,7 @@ class Wallet(
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
@@ -372,7 +406,7 @@ class Wallet(
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
@@ -425,7 +459,7 @@ class Wallet(
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
@@ -498,7 +532,7 @@ class Wallet(
         )
         return await bulk.run()
 
-    async def resolve(
+    async def fetch_outcome(
         self,
         account: AccountId | str | Reference | WalletError,
         id: PaymentId | str | None = None,  # noqa: A002
@@ -549,7 +583,7 @@ class Wallet(
                 and outcome.state == "final"
                 and isinstance(reference, Reference)
             ):
-                outcome = await self.outcome_beside(reference)
+                outcome = await self.fetch_duplicate_outcome(reference)
             return before(outcome)
         with convert_refusals():
             decoded = decode(transaction.raw) if isinstance(transaction, Signed) else transaction
@@ -565,7 +599,9 @@ class Wallet(
         poller = OutcomePoller(
             self.endpoints, self.checker, self.reader, decoded, reference, timeout_s
         )
-        return before(await self.first_outcome(decoded, await poller.run()))
+        return before(await self.find_original_outcome(decoded, await poller.run()))
+
+    resolve = fetch_outcome
 
     async def close(self) -> None:
         """Close all connections. Later calls raise `Closed`."""

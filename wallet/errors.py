@@ -256,14 +256,14 @@ class OutcomeUnknown(WalletError):
     """The transaction may have been submitted, but its final outcome is not known yet. Never pay
     again with a different id.
 
-    Pass this error or its `reference` to `Wallet.resolve` until the transaction is settled,
+    Pass this error or its `reference` to `Wallet.fetch_outcome` until the transaction is settled,
     rejected or expired.
     """
 
     code = "OUTCOME_UNKNOWN"
     hint = (
         "Do not pay again with a new id. Check the outcome with `tallystick receipt show "
-        "ACCOUNT ID`, or with `wallet.resolve(error)` in a program."
+        "ACCOUNT ID`, or with `wallet.fetch_outcome(error)` in a program."
     )
 
     reference: Reference
@@ -300,7 +300,7 @@ HINTS = {
     RejectReason.ID_TAKEN: "`tallystick receipt show ACCOUNT ID` shows the payment that used this id. A different "
     "payment needs a new id.",
     RejectReason.DECLINED: "The id is used up. A payment that needs manual review can be sent "
-    "again with --may-wait and a new id. If it is still declined, contact your bank.",
+    "again with --allow-hold and a new id. If it is still declined, contact your bank.",
     RejectReason.LIMIT_EXCEEDED: "`tallystick account limits` shows what can still be sent. The "
     "id is used up, so send a smaller or later payment with a new id.",
     RejectReason.ENDORSEMENT_MISSING: "Write the transaction with --approvals FILE. The limit "

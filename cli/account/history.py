@@ -248,9 +248,9 @@ async def _save_proven_statement(wallet: "Wallet", period: str, out: Path) -> in
         content = statement_to_bytes(await wallet.proven_statement(period))
     except NotFound:
         try:
-            await wallet.keep_proofs(period=period)
+            await wallet.enable_statement_proofs(period=period)
         except NotAccepted as error:
-            await wallet.keep_proofs()
+            await wallet.enable_statement_proofs()
             hint = (
                 "The books service will now store proofs twice a day. Try again after the "
                 "period has ended."
@@ -279,7 +279,9 @@ async def _wait_for_proven_statement(wallet: "Wallet", period: str) -> "ProvenSt
         try:
             return await wallet.proven_statement(period)
         except NotFound:
-            await wallet.keep_proofs(period=period)  # raises if the proofs cannot be generated
+            await wallet.enable_statement_proofs(
+                period=period
+            )  # raises if the proofs cannot be generated
 
 
 def _print_history(entries: "Sequence[Entry]") -> None:

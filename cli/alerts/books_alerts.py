@@ -46,7 +46,7 @@ BOOKS_ALARMS: Final = (
         "tallystick_books_waiting_lapsing > 0",
         0,
         "Held payments will expire before the next working day",
-        "{{ $value }} payments are awaiting manual review. `tallystick waiting list` shows a "
+        "{{ $value }} payments are awaiting manual review. `tallystick holds list` shows a "
         "bank's held payments and their deadlines.",
     ),
     AlertRule(

@@ -48,10 +48,12 @@ def write_alarms(
         list[str] | None,
         typer.Option(help="HOST:PORT of a web3 server to monitor. Can be repeated."),
     ] = None,
-    hub: Annotated[
+    gateway: Annotated[
         list[str] | None,
         typer.Option(
-            help="HOST:PORT of an ISO 20022 gateway to monitor (`listen` in iso.toml). Can be repeated."
+            "--gateway",
+            "--hub",
+            help="HOST:PORT of an ISO 20022 gateway to monitor (`listen` in iso.toml). Can be repeated.",
         ),
     ] = None,
     webhook: Annotated[
@@ -77,7 +79,7 @@ def write_alarms(
         relays=tuple(relay or ()),
         frauds=tuple(fraud or ()),
         web3_servers=tuple(web3 or ()),
-        hubs=tuple(hub or ()),
+        hubs=tuple(gateway or ()),
         only=tuple(only or ()),
         manual=manual,
     )

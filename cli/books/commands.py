@@ -20,7 +20,7 @@ from tallystick.node.storage.folder_contents import is_folder_unused
 
 _ERASURE_LOGS_LOST = (
     "Warning: the erasure logs were lost. Repeat each erasure made after the key backup"
-    " with `tallystick people repair --certificate FILE`, and place later legal holds again."
+    " with `tallystick personal-data repair --certificate FILE`, and place later legal holds again."
 )
 _SCREENING_RESTORED = (
     "Warning: no payment is attested as clear until you import every sanctions list again. First"

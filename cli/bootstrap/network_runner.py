@@ -177,7 +177,7 @@ class NetworkRunner:
                 following = (await governor.level()).level + 1
                 if following > level:
                     return None
-                return await governor.raise_level(await governor.ready(following))
+                return await governor.raise_level(await governor.collect_readiness(following))
 
         while (outcome := self._wait(raised())) is not None:
             self._known(self._expect(outcome))

@@ -85,7 +85,7 @@ def change(
         await _check_signer(wallet, planned)
         if not yes:
             confirm_signing()
-        return await wallet.change(planned, timeout_s=sender.timeout_s)
+        return await wallet.apply_change(planned, timeout_s=sender.timeout_s)
 
     sender.send(apply_change)
 

@@ -259,7 +259,7 @@ async def _fetch_policy_rules(wallet: "Wallet", owner: str, prefix: str) -> list
 
     rows: list[dict[str, Any]] = []
     for asset in sorted(wallet.terms.exponents):
-        value = (await wallet.record(f"{prefix}/{asset}")).value
+        value = (await wallet.state_record(f"{prefix}/{asset}")).value
         policy = NO_POLICY if value is None else POLICY_RECORD.decode(value)
         rows += (
             {
@@ -310,6 +310,6 @@ async def build_gap_closing_file(wallet: "Wallet") -> str:
     from tallystick.network.proofs.governance_records import decode_limits
     from tallystick.wallet.core.avoidable_rules import build_replacement_file, find_avoidable_rules
 
-    record = await wallet.record("rules")
+    record = await wallet.state_record("rules")
     avoidable = find_avoidable_rules(decode_limits(record.value), record.block.header.height)
     return build_replacement_file(avoidable) if avoidable else ""

@@ -12,7 +12,9 @@ from tallystick.cli.operator_support.output import print_result
 
 DEFAULT_DATA_DIR = Path("/var/lib/tallystick")
 """The data directory that is checked when no configuration is given."""
-EXIT_CODES = {Verdict.OK: 0, Verdict.MEND: 1, Verdict.LOOK: 3}
+EXIT_CODES = {Verdict.OK: 0, Verdict.ERROR: 1, Verdict.WARNING: 3}
+EARLIER_SEVERITY_NAMES = {Verdict.OK: "ok", Verdict.ERROR: "mend", Verdict.WARNING: "look"}
+"""The values of `verdict`, which the JSON output keeps alongside `severity`."""
 
 
 def doctor(
@@ -44,8 +46,8 @@ def doctor(
 ) -> None:
     """Check whether this machine is ready to run a node, and suggest a fix for each problem.
 
-    Changes nothing. Exit codes: 0 if all checks passed, 3 if there are warnings (marked `look`), 1
-    if there are problems to fix (marked `mend`).
+    Changes nothing. Exit codes: 0 if all checks passed, 3 if there are warnings, 1 if there are
+    errors.
     """
     findings = list(_collect_findings(config, as_json))
     if network is not None:
@@ -62,11 +64,13 @@ def doctor(
         typer.echo("Pass --as or --token-file to also check your root account's seed.", err=True)
     worst = max(finding.verdict for finding in findings)
     document = {
-        "verdict": worst.name.lower(),
+        "severity": worst.name.lower(),
+        "verdict": EARLIER_SEVERITY_NAMES[worst],
         "findings": [
             {
                 "about": finding.about,
-                "verdict": finding.verdict.name.lower(),
+                "severity": finding.verdict.name.lower(),
+                "verdict": EARLIER_SEVERITY_NAMES[finding.verdict],
                 "says": finding.says,
                 "do": finding.do,
             }
@@ -98,4 +102,4 @@ def _collect_findings(config: Path | None, as_json: bool) -> Iterator[Finding]:
 
 def _format_finding(finding: Finding) -> str:
     advice = f"  →  {finding.do}" if finding.do else ""
-    return f"{finding.verdict.name.lower():<5} {finding.about}: {finding.says}{advice}"
+    return f"{finding.verdict.name.lower():<7} {finding.about}: {finding.says}{advice}"

@@ -8,9 +8,9 @@ class Verdict(IntEnum):
     """The severity of a finding, in increasing order."""
 
     OK = 0
-    LOOK = 1
+    WARNING = 1
     """A warning: the operator should review it, or the check could not be run."""
-    MEND = 2
+    ERROR = 2
     """An error that prevents the node from running, or risks losing funds or data."""
 
 
@@ -32,14 +32,14 @@ def ok_finding(subject: str, message: str) -> Finding:
 
 def warning_finding(subject: str, message: str, remedy: str = "") -> Finding:
     """Return a warning for the operator to review."""
-    return Finding(subject, Verdict.LOOK, message, remedy)
+    return Finding(subject, Verdict.WARNING, message, remedy)
 
 
 def error_finding(subject: str, message: str, remedy: str = "") -> Finding:
     """Return an error that the operator must fix."""
-    return Finding(subject, Verdict.MEND, message, remedy)
+    return Finding(subject, Verdict.ERROR, message, remedy)
 
 
 def unchecked_finding(subject: str, reason: str, remedy: str = "") -> Finding:
     """Return a warning for a check that could not be run, which must not count as a pass."""
-    return Finding(subject, Verdict.LOOK, f"could not be checked: {reason}", remedy)
+    return Finding(subject, Verdict.WARNING, f"could not be checked: {reason}", remedy)

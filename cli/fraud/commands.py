@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
+from tallystick.cli.earlier_names import CommandWithEarlierFlags
 from tallystick.cli.fraud import history_options as files
 from tallystick.cli.operator_support.output import fail, format_error, print_result, print_text
 from tallystick.common.install_hint import pip_install_command
@@ -127,7 +128,7 @@ def run(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     raise typer.Exit(code)
 
 
-@fraud_app.command("train")
+@fraud_app.command("train", cls=CommandWithEarlierFlags)
 def train(
     name: As,
     keystore: Keystore,
@@ -136,9 +137,14 @@ def train(
     ledger: Ledger = False,
     days: Days = 30,
     people: People = 600,
-    towns: Annotated[int, typer.Option(min=1, max=100, help="Number of synthetic towns.")] = 3,
+    populations: Annotated[
+        int,
+        typer.Option(
+            "--populations", "--towns", min=1, max=100, help="Number of synthetic populations."
+        ),
+    ] = 3,
     seed: Annotated[
-        int, typer.Option(min=0, max=900_000, help="Random seed for the synthetic towns.")
+        int, typer.Option(min=0, max=900_000, help="Random seed for the synthetic populations.")
     ] = 0,
     as_json: Json = False,
     features: Features = None,
@@ -175,7 +181,7 @@ def train(
         # Training is slow, so check first that its result can be signed and recorded.
         check_signer(settings.keys, name, signer)
         read_approval_state(settings.models, settings.keys, settings.trusted_until)
-        size = DatasetSize(days, people, towns)
+        size = DatasetSize(days, people, populations)
         # An earlier release had only version 1, and its commands must give the same scores.
         version = features or (2 if history or settings.thresholds or settings.customers else 1)
         real_examples = _load_real_examples(settings, ledger, history, options, before)
@@ -235,7 +241,7 @@ def evaluate(
     config: Config = DEFAULT_CONFIG,
     days: Days = 30,
     people: People = 600,
-    seed: Annotated[int, typer.Option(min=1, help="Random seed for the evaluation towns.")] = 1,
+    seed: Annotated[int, typer.Option(min=1, help="Random seed for the evaluation data.")] = 1,
     as_json: Json = False,
     history: files.History = None,
     columns: files.Columns = None,

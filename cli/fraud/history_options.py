@@ -83,7 +83,7 @@ Before = Annotated[
 NoSynthetic = Annotated[
     bool,
     typer.Option(
-        "--no-synthetic", help="Train without the synthetic towns.", rich_help_panel=_PANEL
+        "--no-synthetic", help="Train without the synthetic populations.", rich_help_panel=_PANEL
     ),
 ]
 Since = Annotated[

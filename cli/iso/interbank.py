@@ -1,5 +1,5 @@
-"""The `tallystick iso card`, `trust` and `prove` commands, which exchange gateway descriptors and
-prove which message a payment was for.
+"""The `tallystick iso descriptor`, `trust` and `prove` commands, which exchange gateway descriptors
+and prove which message a payment was for.
 """
 
 from collections.abc import Awaitable, Callable
@@ -64,7 +64,7 @@ def make_card(
     if missing_signatures:
         lines = [
             f"{file} needs {missing_signatures} more signatures from the bank's root account.",
-            f"Ask another key holder to run: tallystick iso card --add-to {file}",
+            f"Ask another key holder to run: tallystick iso descriptor --add-to {file}",
         ]
     print_result(
         as_json,

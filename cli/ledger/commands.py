@@ -12,6 +12,7 @@ from typing import Annotated
 
 import typer
 
+from tallystick.cli.earlier_names import CommandWithEarlierFlags
 from tallystick.cli.operator_support.output import fail, format_error
 
 ledger_app = typer.Typer(
@@ -60,7 +61,7 @@ def verify(
     verify_ledger(target, config, genesis, depth, key or (), as_json)
 
 
-@ledger_app.command("repair")
+@ledger_app.command("repair", cls=CommandWithEarlierFlags)
 def repair(
     config: Config,
     rebuild: Annotated[
@@ -77,6 +78,7 @@ def repair(
     give_up_held: Annotated[
         bool,
         typer.Option(
+            "--discard-pending",
             "--give-up-held",
             help="Continue even if pending payments that this node stored for other nodes are lost.",
         ),
@@ -167,14 +169,14 @@ def restore(
     restore_ledger(source, config, depth, key or (), as_json)
 
 
-@ledger_app.command("prune")
+@ledger_app.command("prune", cls=CommandWithEarlierFlags)
 def prune(
     config: Config,
     archive: Annotated[
         Path, typer.Option("--archive", help="The archive directory. Created if it does not exist.")
     ],
     back: Annotated[
-        bool, typer.Option("--put-back", help="Restore blocks from the archive.")
+        bool, typer.Option("--restore", "--put-back", help="Restore blocks from the archive.")
     ] = False,
     key: KeyOption = None,
     as_json: Json = False,

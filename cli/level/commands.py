@@ -117,7 +117,7 @@ def ready(
     """
 
     async def fetch_readiness(wallet: "Wallet") -> "Readiness":
-        return await wallet.ready(level, _read_readiness_files(given))
+        return await wallet.collect_readiness(level, _read_readiness_files(given))
 
     with report_errors(json):
         if out is not None:
@@ -233,7 +233,7 @@ async def _send_upgrade(
     """Collect readiness signatures for `level`, send the upgrade and return its outcome."""
     from tallystick.wallet.core.outcomes import is_final
 
-    readiness = await wallet.ready(level, answers)
+    readiness = await wallet.collect_readiness(level, answers)
     if not readiness.enough:
         raise _not_ready_error(readiness, _get_validator_names(wallet))
     pending_file = PendingUpgradeFile(level, wallet.digester)

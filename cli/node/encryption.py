@@ -1,5 +1,5 @@
-"""The `tallystick node seal` and `tallystick node rekey` commands, which encrypt a data directory
-and rotate its keys.
+"""The `tallystick node encrypt` and `tallystick node rekey` commands, which encrypt a data
+directory and rotate its keys.
 """
 
 import os
@@ -48,7 +48,8 @@ def rekey(config: Config, wait: Wait = False, as_json: Json = False) -> None:
         keys = open_keys(settings.storage.sources, settings.source.parent)
         if not keys or not has_keyring(settings.data):
             fail(
-                as_json, f"the data in {settings.data} is not encrypted; see `tallystick node seal`"
+                as_json,
+                f"the data in {settings.data} is not encrypted; see `tallystick node encrypt`",
             )
         try:
             _rekey_stopped_node(settings, wait, as_json)
@@ -117,8 +118,9 @@ def _rekey_running_node(folder: Path, pid: int, key_id: str, wait: bool, as_json
         time.sleep(_POLL_SECONDS)
 
 
-@node_app.command("seal")
-def seal(config: Config, as_json: Json = False) -> None:
+@node_app.command("encrypt")
+@node_app.command("seal", hidden=True)
+def encrypt(config: Config, as_json: Json = False) -> None:
     """Encrypt a stopped node's plaintext data with the storage key set in node.toml.
 
     The plaintext files are deleted but not securely wiped, so assume that the disk still contains

@@ -105,7 +105,7 @@ def read_erased_key_ids(certificates: Sequence[Path]) -> list["PersonId"]:
             raise OperationalError(
                 f"erasure certificate {path} was written by an earlier release and does not "
                 "say which encryption keys were destroyed; repeat that erasure with "
-                "`tallystick people erase`"
+                "`tallystick personal-data erase`"
             )
         ids += [PersonId(bytes.fromhex(key_id)) for key_id in certificate.key_ids]
     return ids

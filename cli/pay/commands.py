@@ -66,9 +66,10 @@ def pay(
             "needs it if the payment is lost."
         ),
     ] = None,
-    may_wait: Annotated[
+    allow_hold: Annotated[
         bool,
         typer.Option(
+            "--allow-hold",
             "--may-wait",
             help="If an AML rule objects, hold the payment for manual review by the payer's bank, "
             "with its funds reserved.",
@@ -123,7 +124,7 @@ def pay(
                 "--keep and --wait do not apply to --file, which has its own journal; remove them"
             )
         _pay_file(
-            who, replace(job, valid_for_s=valid_for, timeout_s=timeout, may_wait=may_wait), json
+            who, replace(job, valid_for_s=valid_for, timeout_s=timeout, allow_hold=allow_hold), json
         )
         return
     if _is_request(creditor, asset):
@@ -133,7 +134,7 @@ def pay(
                 "--approvals"
             )
         _pay_request(
-            who, creditor, amount, id_, timeout, json, not yes, may_wait, review_period, again
+            who, creditor, amount, id_, timeout, json, not yes, allow_hold, review_period, again
         )
         return
     if not (creditor and amount and asset):
@@ -156,7 +157,7 @@ def pay(
             wait=wait,
             timeout_s=sender.timeout_s,
             keep=None if journal is None else lambda signed: journal.note([signed]),
-            may_wait=may_wait,
+            allow_hold=allow_hold,
             review_until=review_period,
         )
         reference = outcome.reference
@@ -181,7 +182,7 @@ def _pay_request(
     timeout: float | None,
     json: bool,
     should_confirm: bool,
-    may_wait: bool,
+    allow_hold: bool,
     review_period: timedelta | None,
     again: bool,
 ) -> None:
@@ -223,7 +224,7 @@ def _pay_request(
                 amount or None,
                 id=payment_id or None,
                 timeout_s=timeout_s,
-                may_wait=may_wait,
+                allow_hold=allow_hold,
                 review_until=review_period,
                 again=again,
             )

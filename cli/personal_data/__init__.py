@@ -1,1 +1,1 @@
-"""The `tallystick people` commands, which show, export and erase a data subject's personal data."""
+"""The `tallystick personal-data` commands, which show, export and erase a person's records."""

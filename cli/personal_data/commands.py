@@ -1,5 +1,5 @@
-"""The `tallystick people` commands, with which a data protection officer handles data subject
-requests.
+"""The `tallystick personal-data` commands, with which a data protection officer handles data
+subject requests.
 """
 
 import json
@@ -145,7 +145,7 @@ def erase(
     database and all its backups.
 
     Retention obligations are checked first. The command writes a signed erasure certificate;
-    `tallystick people certify` records its hash on the ledger.
+    `tallystick personal-data certify` records its hash on the ledger.
     """
     if bool(hold) + free_hold + (certificate is not None) != 1:
         raise typer.BadParameter(
@@ -326,10 +326,10 @@ def _print_erasure_result(
         as_json,
         document,
         f"erased: {sum(deleted_records.values()):,} records, {keys} {'key' if keys == 1 else 'keys'}",
-        f"the certificate is {file}; put its hash on the ledger: tallystick people certify {file}",
+        f"the certificate is {file}; put its hash on the ledger: tallystick personal-data certify {file}",
         *(
             "some records have this name but no account, and may belong to this person: "
-            f"tallystick people show {shlex.quote(name)}"
+            f"tallystick personal-data show {shlex.quote(name)}"
             for name in namesakes
         ),
         "not covered by this erasure:",

@@ -1,5 +1,5 @@
-"""The `tallystick people certify` command. A bank uses it to record on the ledger the hash of an
-erasure certificate, a document which states that a customer's personal data was erased.
+"""The `tallystick personal-data certify` command. A bank uses it to record on the ledger the hash
+of an erasure certificate, a document which states that a customer's personal data was erased.
 """
 
 from hashlib import sha256
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 @expand_option_groups
 def certify(
     certificate: Annotated[
-        Path, typer.Argument(help="Erasure certificate written by `people erase`.")
+        Path, typer.Argument(help="Erasure certificate written by `personal-data erase`.")
     ],
     *,
     who: Payer,

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from tallystick.cli.earlier_names import CommandWithEarlierFlags
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import TIMEOUT_S, Amount, Holder, Json, Payer, Timeout
 from tallystick.cli.wallet_support.outcome_output import show_outcome
@@ -45,7 +46,7 @@ OtherPayer = Annotated[
 ]
 
 
-@app.command()
+@app.command(cls=CommandWithEarlierFlags)
 @expand_option_groups
 def pay(
     creditor: Annotated[str, typer.Argument(help="Payee's account (40 hex digits).")],
@@ -64,8 +65,8 @@ def pay(
     for_customer: Annotated[
         bool, typer.Option("--for-customer", help="Apply the customer cut-off.")
     ] = False,
-    may_wait: Annotated[
-        bool, typer.Option("--may-wait", help="Allow a hold for manual review.")
+    allow_hold: Annotated[
+        bool, typer.Option("--allow-hold", "--may-wait", help="Allow a hold for manual review.")
     ] = False,
     wait: Annotated[
         bool, typer.Option("--wait", help="If it is queued, wait up to --timeout for it to end.")
@@ -93,7 +94,7 @@ def pay(
             earliest=times[0],
             latest=times[1],
             for_customer=for_customer,
-            may_wait=may_wait,
+            allow_hold=allow_hold,
             id=sender.id,
             timeout_s=sender.timeout_s,
         )
@@ -162,7 +163,7 @@ def wait_(
     """Wait until a queued payment ends. Exits with 3 if it is still queued after --timeout."""
 
     async def wait_for_payment(wallet: "Wallet") -> "tuple[Outcome, Terms]":
-        current = await wallet.resolve(_build_reference(wallet, payment, payer))
+        current = await wallet.fetch_outcome(_build_reference(wallet, payment, payer))
         return await _wait_or_resolve(wallet, current.reference, timeout), wallet.terms
 
     with report_errors(json):
@@ -213,9 +214,10 @@ def priority_(
     )
 
 
-@app.command()
+@app.command("move-to-front")
+@app.command("front", hidden=True)
 @expand_option_groups
-def front(payment: PaymentArgument, payer: OtherPayer = "", *, sender: Sending) -> None:
+def move_to_front(payment: PaymentArgument, payer: OtherPayer = "", *, sender: Sending) -> None:
     """Move a queued payment ahead of the others of its priority."""
     sender.send(
         lambda wallet: wallet.move_to_front(
@@ -224,9 +226,10 @@ def front(payment: PaymentArgument, payer: OtherPayer = "", *, sender: Sending) 
     )
 
 
-@app.command()
+@app.command("move-to-end")
+@app.command("end", hidden=True)
 @expand_option_groups
-def end(payment: PaymentArgument, payer: OtherPayer = "", *, sender: Sending) -> None:
+def move_to_end(payment: PaymentArgument, payer: OtherPayer = "", *, sender: Sending) -> None:
     """Move a queued payment behind the others of its priority."""
     sender.send(
         lambda wallet: wallet.move_to_end(
@@ -247,7 +250,7 @@ async def _wait_or_resolve(
     try:
         return await wallet.wait_for_outcome(payment, timeout_s=timeout_s)
     except OutcomeUnknown:
-        return await wallet.resolve(payment)
+        return await wallet.fetch_outcome(payment)
 
 
 def _parse_time_option(text: str, option: str, default_time: time) -> datetime | timedelta | None:

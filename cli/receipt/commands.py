@@ -71,7 +71,7 @@ def show(
     digest_bytes = _parse_digest(digest) if digest else None
 
     async def fetch_outcome(wallet: "Wallet") -> "tuple[Outcome, Terms]":
-        return await wallet.resolve(account, id_, digest_bytes), wallet.terms
+        return await wallet.fetch_outcome(account, id_, digest_bytes), wallet.terms
 
     with report_errors(json):
         if out is not None:
@@ -132,7 +132,7 @@ def absent(
     async def prove_absence(wallet: "Wallet") -> "tuple[Outcome, Terms]":
         signed = find_transaction_in_file(transaction, account, id_, digest_bytes, wallet.digester)
         timeout_s = TIMEOUT_S if timeout is None else timeout
-        return await wallet.resolve(
+        return await wallet.fetch_outcome(
             account, id_, transaction=signed, timeout_s=timeout_s
         ), wallet.terms
 

@@ -87,7 +87,7 @@ def show(
     """Fetch and verify a state record, or a proof that it does not exist."""
 
     async def fetch_record(wallet: "Wallet") -> "tuple[ProvenRecord, Genesis]":
-        return await wallet.record(record), wallet.network.genesis
+        return await wallet.state_record(record), wallet.network.genesis
 
     with report_errors(json):
         if out is not None:

@@ -28,7 +28,7 @@ from tallystick.wallet.errors import BadFile, NotSent
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core.outcomes import Outcome
-    from tallystick.wallet.core.payee_credential import Badge
+    from tallystick.wallet.core.payee_credential import PayeeCredential
     from tallystick.wallet.core.payment_request import PaymentRequest
 
 ANY_AMOUNT = "any"
@@ -166,21 +166,26 @@ def refund(
     part: Annotated[
         str,
         typer.Option(
+            "--idempotency-key",
             "--name",
-            help="Your name for this partial refund. The same name is never refunded twice.",
+            help="Your key for this partial refund. The same key is never refunded twice.",
         ),
     ] = "",
     paid: Annotated[
         str | None,
         typer.Option(
             "--request",
-            help="Payment request that was paid, as text or a file. Required with --name.",
+            help="Payment request that was paid, as text or a file. Required with --idempotency-key.",
         ),
     ] = None,
     *,
-    may_wait: Annotated[
+    allow_hold: Annotated[
         bool,
-        typer.Option("--may-wait", help="If a rule objects, hold the refund for manual review."),
+        typer.Option(
+            "--allow-hold",
+            "--may-wait",
+            help="If a rule objects, hold the refund for manual review.",
+        ),
     ] = False,
     leg: Annotated[
         int | None,
@@ -197,7 +202,7 @@ def refund(
 
     \b
       tallystick refund 48210-17 --as bank-b
-      tallystick refund 48210-17 5.00 --name line-1 --request order-1001.txt --as bank-b
+      tallystick refund 48210-17 5.00 --idempotency-key line-1 --request order.txt --as bank-b
     """
     if who.approvals:
         raise typer.BadParameter(
@@ -209,10 +214,10 @@ def refund(
         return await wallet.refund(
             place,
             amount or None,
-            name=part,
+            idempotency_key=part,
             request=text,
             timeout_s=timeout,
-            may_wait=may_wait,
+            allow_hold=allow_hold,
             leg=leg,
         )
 
@@ -249,9 +254,11 @@ def badge(
     Verify the account holder's name before you sign, because payers rely on that name.
     """
 
-    async def sign_credential(wallet: "Wallet") -> "Badge":
+    async def sign_credential(wallet: "Wallet") -> "PayeeCredential":
         existing = None if add_to is None else read_text_or_file(add_to)
-        return wallet.sign_badge(which, shown, until=timedelta(days=days), add_to=existing)
+        return wallet.sign_payee_credential(
+            which, shown, until=timedelta(days=days), add_to=existing
+        )
 
     with report_errors(json):
         if out is not None:

@@ -1,1 +1,1 @@
-"""The `tallystick waiting` commands."""
+"""The `tallystick holds` commands."""

@@ -1,4 +1,4 @@
-"""The `tallystick waiting` commands for reviewing held payments, and `tallystick account limits`.
+"""The `tallystick holds` commands for reviewing held payments, and `tallystick account limits`.
 
 The ledger enforces who may review a payment. The wallet's hold API verifies each held payment.
 """
@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from tallystick.cli.earlier_names import CommandWithEarlierFlags
 from tallystick.cli.wallet_support.control_output import (
     describe_control_findings,
     format_control_finding,
@@ -52,12 +53,12 @@ decision, so every node has it by then.
 
 OUTCOME_UNKNOWN_MESSAGE: Final = (
     "The decision was recorded, but the payment's outcome is not known yet. Run `tallystick "
-    "waiting list` to see whether it is still held."
+    "holds list` to see whether it is still held."
 )
 
 RULE_COLUMNS: Final = ("asset", "rule", "limit", "used", "left", "action", "counted since")
 
-Digest = Annotated[str, typer.Argument(help="Digest of the payment, as shown by `waiting list`.")]
+Digest = Annotated[str, typer.Argument(help="Digest of the payment, as shown by `holds list`.")]
 
 
 @app.command("list")
@@ -69,7 +70,7 @@ def list_(*, holder: Holder, json: Json = False) -> None:
     """
 
     async def call(wallet: "Wallet") -> "tuple[list[WaitingPayment], Terms]":
-        return await wallet.waiting(), wallet.terms
+        return await wallet.held_payments(), wallet.terms
 
     with report_errors(json):
         held_payments, terms = holder.run(call, key=not holder.account)
@@ -135,16 +136,18 @@ def cancel(payment: Digest, *, sender: Sending) -> None:
     sender.send(call)
 
 
-@app.command()
+@app.command("set-reviewers", cls=CommandWithEarlierFlags)
+@app.command("appoint", hidden=True, cls=CommandWithEarlierFlags)
 @expand_option_groups
-def appoint(
-    decider: Annotated[
+def set_reviewers(
+    reviewer: Annotated[
         list[str] | None,
         typer.Argument(help="Reviewer accounts at this bank (40 hex digits each)."),
     ] = None,
-    two_above: Annotated[
+    dual_approval_above: Annotated[
         list[str] | None,
         typer.Option(
+            "--dual-approval-above",
             "--two-above",
             metavar="ASSET=AMOUNT",
             help="Require two reviewers to release payments above this amount. Repeat for each "
@@ -159,11 +162,11 @@ def appoint(
     The bank's root account can always review.
     """
     with report_errors(sender.json):
-        amounts = _parse_asset_amounts(two_above or [])
+        amounts = _parse_asset_amounts(dual_approval_above or [])
 
     async def call(wallet: "Wallet") -> "Outcome":
-        return await wallet.appoint(
-            decider or [], amounts, id=sender.id, timeout_s=sender.timeout_s
+        return await wallet.set_reviewers(
+            reviewer or [], amounts, id=sender.id, timeout_s=sender.timeout_s
         )
 
     sender.send(call)
@@ -235,7 +238,7 @@ async def _describe_release(wallet: "Wallet", payment: "Reference") -> str:
         outcome = await wallet.wait_for_outcome(payment, timeout_s=OUTCOME_TIMEOUT_S)
     except OutcomeUnknown:
         with suppress(WalletError):
-            if isinstance(await wallet.resolve(payment), Interim):
+            if isinstance(await wallet.fetch_outcome(payment), Interim):
                 return "The payment is still held: a second reviewer must also release it."
         return OUTCOME_UNKNOWN_MESSAGE
     except WalletError:
@@ -249,13 +252,13 @@ def _parse_asset_amounts(args: list[str]) -> Mapping[str, str]:
     pairs = [text.partition("=") for text in args]
     for asset, separator, amount in pairs:
         if not (asset and separator and amount):
-            detail = "--two-above must be ASSET=AMOUNT, such as USD=10000.00"
+            detail = "--dual-approval-above must be ASSET=AMOUNT, such as USD=10000.00"
             raise NotSent(RejectReason.BAD_FIELD, detail)
     amounts = {asset.strip().upper(): amount.strip() for asset, _, amount in pairs}
     if len(amounts) < len(pairs):
         raise NotSent(
             RejectReason.BAD_FIELD,
-            "--two-above (the dual approval threshold) was given twice for the same asset",
+            "--dual-approval-above was given twice for the same asset",
         )
     return amounts
 

@@ -27,7 +27,7 @@ SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
         "deal",
     ),
     "Treasury": ("queue", "calendar", "liquidity"),
-    "Compliance": ("waiting", "controls", "rules", "fraud", "hits", "cases", "people"),
+    "Compliance": ("holds", "controls", "rules", "fraud", "hits", "cases", "personal-data"),
     "Governance": ("change", "issue", "redeem", "members"),
     "Node operators": ("network", "node", "observer", "status", "why-stalled", "doctor", "ledger"),
     "Services and integrations": ("books", "iso", "relay", "web3"),

@@ -14,7 +14,7 @@ from tallystick.cli.wallet_support.output import escape_controls, show_json
 from tallystick.network.proofs.payment_details import ACTION_RESULTS
 
 if TYPE_CHECKING:
-    from tallystick.network.proofs.non_inclusion import Absence
+    from tallystick.network.proofs.non_inclusion import NonInclusionProof
     from tallystick.network.proofs.receipts import Receipt
     from tallystick.network.proofs.verification_result import Check, Verdict
     from tallystick.wallet.core.tx_builder import Terms
@@ -37,7 +37,7 @@ def show_checks(checks: "Iterable[Check]") -> None:
 
 
 def show_verification_result(
-    verdict: "Verdict", proof: "Receipt | Absence", terms: "Terms", json: bool
+    verdict: "Verdict", proof: "Receipt | NonInclusionProof", terms: "Terms", json: bool
 ) -> None:
     """Print the verification result for a receipt or non-inclusion proof and, if it is valid, the
     payment's details.

@@ -18,7 +18,7 @@ import msgspec
 from msgspec import Struct, inspect
 
 from tallystick.network.proofs.aml_findings import DECISIONS, RULE_MAX, Finding2, Unit
-from tallystick.network.proofs.non_inclusion import ABSENCE, Absence
+from tallystick.network.proofs.non_inclusion import ABSENCE, NonInclusionProof
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import (
     BLOCK_PROOF,
@@ -153,7 +153,7 @@ def receipt_from_bytes(data: bytes) -> Receipt:
     return receipt
 
 
-def absence_to_bytes(absence: Absence) -> bytes:
+def absence_to_bytes(absence: NonInclusionProof) -> bytes:
     """Serialize a non-inclusion proof as a canonical JSON file.
 
     Args:
@@ -170,7 +170,7 @@ def absence_to_bytes(absence: Absence) -> bytes:
     return msgspec.json.format(compact, indent=2) + b"\n"
 
 
-def absence_from_bytes(data: bytes) -> Absence:
+def absence_from_bytes(data: bytes) -> NonInclusionProof:
     """Parse a non-inclusion proof file. This does not verify it; use `verify_absence` for that.
 
     Args:
@@ -196,7 +196,7 @@ def is_absence(data: bytes) -> bool:
     return re.match(rb'\s*{\s*"format"\s*:\s*"tallystick/absence"', data) is not None
 
 
-def absence_to_document(absence: Absence) -> Document:
+def absence_to_document(absence: NonInclusionProof) -> Document:
     """Convert a non-inclusion proof to a JSON object. Raises `Refused` for unrepresentable
     values.
     """
@@ -205,10 +205,10 @@ def absence_to_document(absence: Absence) -> Document:
     return {"format": ABSENCE_FORMAT} | document
 
 
-def absence_from_document(document: object) -> Absence:
+def absence_from_document(document: object) -> NonInclusionProof:
     """Parse a non-inclusion proof from a JSON object, which must be complete and canonical."""
     fields = _extract_proof_fields(document, ABSENCE_FORMAT)
-    absence = ABSENCE.decode(_document_to_msgpack(Absence, fields))
+    absence = ABSENCE.decode(_document_to_msgpack(NonInclusionProof, fields))
     _require_canonical(absence_to_document(absence), document)
     return absence
 

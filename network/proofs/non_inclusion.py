@@ -89,7 +89,7 @@ class AbsenceProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
     __repr__ = format_repr
 
 
-class Absence(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class NonInclusionProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """A non-inclusion proof: evidence that a transaction is in no block and can no longer be in
     one.
 
@@ -110,11 +110,14 @@ class Absence(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
     def __repr__(self) -> str:
         """Return a short summary. Use `absence_to_bytes` for the full proof."""
-        return f"Absence(digest={self.digest.hex()}, height={self.proof.block.header.height})"
+        return f"NonInclusionProof(digest={self.digest.hex()}, height={self.proof.block.header.height})"
+
+
+Absence = NonInclusionProof
 
 
 ABSENCE_PROOF = Codec(AbsenceProof, bytes_max=bounds.RECEIPT_BYTES_MAX)
-ABSENCE = Codec(Absence, bytes_max=bounds.RECEIPT_BYTES_MAX)
+ABSENCE = Codec(NonInclusionProof, bytes_max=bounds.RECEIPT_BYTES_MAX)
 
 
 def lowest_authorized_entry(account: bytes, id_: bytes, digest: bytes) -> bytes:
@@ -127,7 +130,7 @@ def lowest_authorized_entry(account: bytes, id_: bytes, digest: bytes) -> bytes:
     return account + id_ + digest + AUTHORISED
 
 
-def verify_absence(absence: Absence, genesis: Genesis) -> Verdict:
+def verify_absence(absence: NonInclusionProof, genesis: Genesis) -> Verdict:
     """Verify a non-inclusion proof offline, trusting only the genesis document.
 
     Args:
@@ -143,7 +146,7 @@ def verify_absence(absence: Absence, genesis: Genesis) -> Verdict:
     return check_absence(Verifier(genesis), absence)
 
 
-def check_absence(verifier: Verifier, absence: Absence) -> Verdict:
+def check_absence(verifier: Verifier, absence: NonInclusionProof) -> Verdict:
     """Verify a non-inclusion proof with an existing `Verifier`, which may have the block cached.
 
     Otherwise the same as `verify_absence`.
@@ -161,7 +164,7 @@ def check_absence(verifier: Verifier, absence: Absence) -> Verdict:
     return Verdict(True, verdict.exit_code, checks, assurance, height, time_ms)
 
 
-def _check_non_inclusion(verifier: Verifier, absence: Absence) -> tuple[Check, ...]:
+def _check_non_inclusion(verifier: Verifier, absence: NonInclusionProof) -> tuple[Check, ...]:
     try:
         transaction = decode_proof_transaction(absence.transaction)
     except Refused as refusal:
@@ -181,7 +184,9 @@ def _check_non_inclusion(verifier: Verifier, absence: Absence) -> tuple[Check, .
     )
 
 
-def _check_transaction(verifier: Verifier, absence: Absence, transaction: Transaction) -> str:
+def _check_transaction(
+    verifier: Verifier, absence: NonInclusionProof, transaction: Transaction
+) -> str:
     require_proof(
         absence.version == _VERSION,
         f"non-inclusion proof version {absence.version} is not supported",
@@ -197,7 +202,7 @@ def _check_transaction(verifier: Verifier, absence: Absence, transaction: Transa
     return "the transaction's bytes are canonical and for this network"
 
 
-def _check_digest(verifier: Verifier, absence: Absence, transaction: Transaction) -> str:
+def _check_digest(verifier: Verifier, absence: NonInclusionProof, transaction: Transaction) -> str:
     digest = verifier.digest(transaction)
     require_proof(digest == absence.digest, "the proof's digest does not match its transaction")
     until_ms = transaction.valid_until_ms

@@ -165,7 +165,7 @@ class ComplianceDemo:
         self.console.print_command("tallystick fraud run")
         self.network.start(FRAUD)
         self.run("change", "policy.toml", "--yes", *BANK, last=5)
-        cli.ask("waiting", "appoint", cli.accounts["ben"], *BANK)
+        cli.ask("holds", "set-reviewers", cli.accounts["ben"], *BANK)
         cli.ask("controls", "stop-debits", cli.accounts["blocked"], *BANK)
         self.network.wait_ready(FRAUD, SECONDS_MAX)
         self.network.wait_until_scored()

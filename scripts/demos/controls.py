@@ -97,8 +97,8 @@ class ControlsDemo(CustomerDemo):
             "The bank denies a held payment. Alice sends it again as a plain transfer.",
         )
         pay_args = "pay", self.root_account("bank-b"), "950.00", "USD"
-        held = self.run_and_print(*pay_args, "--may-wait", *self.signing_options("checking"))
-        denied = self.run_and_print("waiting", "deny", held["digest"], *BANK)["outcome"]
+        held = self.run_and_print(*pay_args, "--allow-hold", *self.signing_options("checking"))
+        denied = self.run_and_print("holds", "deny", held["digest"], *BANK)["outcome"]
         self.facts["resent after a denial"] = retry_outcome = self.pay("950.00", "savings")
         stopped = (held["outcome"], denied, retry_outcome) == ("interim", "settled", "DECLINED")
         return self.stage.check(stopped, "the payment cannot be sent another way")

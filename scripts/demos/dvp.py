@@ -84,7 +84,7 @@ class DvpDemo:
         )
         issuer = self.wallets[CENTRAL_BANK]
         outcomes = [
-            await issuer.change(NEW_ASSET, timeout_s=TIMEOUT_S),
+            await issuer.apply_change(NEW_ASSET, timeout_s=TIMEOUT_S),
             await issuer.issue(self.wallets[SELLER].account, "1500", BOND, timeout_s=TIMEOUT_S),
             await issuer.issue(self.wallets[BUYER].account, "1000000", "USD", timeout_s=TIMEOUT_S),
         ]

@@ -54,7 +54,7 @@ RULE = f"""\
 [[limit]]
 asset = "{ASSET}"
 tier = {PERSON_TIER}
-people_decide = "50,000.00"
+review_limit = "50,000.00"
 fraud_score = "75 %"
 high_score = "wait"
 no_score = "pass"
@@ -231,7 +231,7 @@ class FraudDemo:
             self.stage.print_line(f"• {reason}")
         self.facts["reasons on the page"] = len(shown_reasons)
         code, _ = self.terminal.run(
-            "waiting", "deny", outcome.digest.hex(), "--as", payer.bank, last=1
+            "holds", "deny", outcome.digest.hex(), "--as", payer.bank, last=1
         )
         return self.stage.check(
             bool(shown_reasons) and code == 0,

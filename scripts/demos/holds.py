@@ -30,7 +30,7 @@ asset = "USD"
 tier = 1
 one_payment = "1,000.00"
 in_24_hours = "5,000.00"
-people_decide = "50,000.00"
+review_limit = "50,000.00"
 """
 
 LABELS = {"let go": "released", "refused": "denied", "lapsed": "not reviewed"}
@@ -96,7 +96,12 @@ class HeldPaymentsDemo(CustomerDemo):
             self.open_account(name)
         self.run_and_print("issue", self.accounts["alice"], "100000.00", "USD", *GOVERNOR)
         appointment = self.run_and_print(
-            "waiting", "appoint", self.accounts["desk"], "--two-above", "USD=5000.00", *BANK
+            "holds",
+            "set-reviewers",
+            self.accounts["desk"],
+            "--dual-approval-above",
+            "USD=5000.00",
+            *BANK,
         )
         return self.stage.check(
             appointment["outcome"] == "settled", "payments above 5,000.00 USD require dual approval"
@@ -105,7 +110,7 @@ class HeldPaymentsDemo(CustomerDemo):
     def wait(self) -> bool:
         self.stage.begin_chapter(
             "Send three payments above Alice's limit",
-            "Without --may-wait, such a payment is rejected. With it, the funds are reserved "
+            "Without --allow-hold, such a payment is rejected. With it, the funds are reserved "
             "and the payment is held for review.",
         )
         shop = self.root_account("bank-b")
@@ -122,7 +127,7 @@ class HeldPaymentsDemo(CustomerDemo):
                 shop,
                 amount,
                 "USD",
-                "--may-wait",
+                "--allow-hold",
                 *extra_args,
                 *self.signing_options("alice"),
             )
@@ -138,16 +143,16 @@ class HeldPaymentsDemo(CustomerDemo):
             "Review the held payments",
             "Reviewers see why each payment is held, when it expires, and Alice's usual activity.",
         )
-        self.terminal.run("waiting", "list", *BANK)
+        self.terminal.run("holds", "list", *BANK)
         release_digest, deny_digest = (
             self.waiting[name]["digest"] for name in ("let go", "refused")
         )
         first_code, _ = self.terminal.run(
-            "waiting", "release", release_digest, *self.signing_options("desk"), last=1
+            "holds", "release", release_digest, *self.signing_options("desk"), last=1
         )
         interim_outcome = self.state("let go")
-        second_code, _ = self.terminal.run("waiting", "release", release_digest, *BANK, last=1)
-        deny_code, _ = self.terminal.run("waiting", "deny", deny_digest, *BANK)
+        second_code, _ = self.terminal.run("holds", "release", release_digest, *BANK, last=1)
+        deny_code, _ = self.terminal.run("holds", "deny", deny_digest, *BANK)
         self.facts |= {name: self.state(name) for name in ("let go", "refused")}
         passed = self.stage.check(
             first_code == 0 and interim_outcome == "interim", "one approval was not enough"

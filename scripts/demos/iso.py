@@ -277,7 +277,14 @@ class IsoDemo:
         )
         customer_args = (customer.iban, "--config", "books.toml")
         early_code = self.run_and_print(
-            services, 1, "people", "erase", *customer_args, "--certificate", "early.json", "--yes"
+            services,
+            1,
+            "personal-data",
+            "erase",
+            *customer_args,
+            "--certificate",
+            "early.json",
+            "--yes",
         )
         passed = self.stage.check(
             early_code != 0, "erasure is refused until the retention period has ended"
@@ -290,17 +297,27 @@ class IsoDemo:
         shutil.copytree(services.folder, backup, ignore=shutil.ignore_patterns("people-keys*"))
         self.facts["records erased"] = sum(
             map(
-                len, services.run_json_command("people", "show", *customer_args)["records"].values()
+                len,
+                services.run_json_command("personal-data", "show", *customer_args)[
+                    "records"
+                ].values(),
             )
         )
         erase_code = self.run_and_print(
-            services, 1, "people", "erase", *customer_args, "--certificate", "erased.json", "--yes"
+            services,
+            1,
+            "personal-data",
+            "erase",
+            *customer_args,
+            "--certificate",
+            "erased.json",
+            "--yes",
         )
         passed &= self.stage.check(
             erase_code == 0 and self.facts["records erased"] > 0,
             "the customer's key was destroyed, and a signed certificate records the erasure",
         )
-        search_code = self.run_and_print(services, 1, "people", "show", *customer_args)
+        search_code = self.run_and_print(services, 1, "personal-data", "show", *customer_args)
         passed &= self.stage.check(search_code != 0, "a search for the IBAN finds no customer")
         leaking_paths = [
             path.relative_to(self.network.folder)

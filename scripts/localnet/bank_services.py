@@ -156,7 +156,7 @@ def create_bank_services(network: LocalNetwork, bics: Iterable[str]) -> list[Ban
 
 async def exchange_descriptors(services: Sequence[BankServices]) -> None:
     """Create each gateway's descriptor and make the other gateways trust it, as
-    `tallystick iso card` and `iso trust` do.
+    `tallystick iso descriptor` and `iso trust` do.
     """
     settings = {
         bank_services.bank: load_config(bank_services.folder / "iso.toml")

@@ -28,7 +28,8 @@ _TYPES: Final = {"str": "text", "int": "integer", "float": "number"}
 
 INTRODUCTION: Final = """\
 This page lists every command and option of `tallystick`. Add `--help` to any command to see the
-same information in a terminal. `tallystick --version` prints the installed release."""
+same information in a terminal. `tallystick --version` prints the installed release. The
+[glossary](../../GLOSSARY.md#earlier-names) lists earlier names of commands and options."""
 
 EXIT_CODES: Final = """\
 ## Exit codes
@@ -56,11 +57,9 @@ With `--json`, standard output contains exactly one JSON document. An error has 
 def generate() -> str:
     register_commands(program.app)
     program._register_node_commands()
-    commands = dict(_walk_commands("tallystick", typer.main.get_command(program.app)))
-    visible_commands = {path: command for path, command in commands.items() if not command.hidden}
+    visible_commands = dict(_walk_commands("tallystick", typer.main.get_command(program.app)))
     blocks = [INTRODUCTION, "## Commands", _render_index("tallystick", visible_commands)]
     blocks += ["## Environment variables", *_render_environment(visible_commands), EXIT_CODES]
-    blocks += ["## Earlier command names", *_render_aliases(commands, visible_commands)]
     for path, command in visible_commands.items():
         blocks += [f"{'##' if path.count(' ') == 1 else '###'} `{path}`"]
         blocks += _render_command(path, command, visible_commands)
@@ -69,6 +68,8 @@ def generate() -> str:
 
 def _walk_commands(path: str, group: Command) -> Iterator[tuple[str, Command]]:
     for name, command in sorted(getattr(group, "commands", {}).items()):
+        if command.hidden:
+            continue
         yield f"{path} {name}", command
         yield from _walk_commands(f"{path} {name}", command)
 
@@ -106,28 +107,9 @@ def _render_environment(visible_commands: dict[str, Command]) -> list[str]:
     ]
 
 
-def _render_aliases(
-    commands: dict[str, Command], visible_commands: dict[str, Command]
-) -> list[str]:
-    """List each hidden command with the visible command that runs the same function."""
-    path_by_callback = {
-        inspect.unwrap(visible_command.callback): path
-        for path, visible_command in visible_commands.items()
-        if visible_command.callback
-    }
-    rows = [
-        (f"`{path}`", render_link(f"`{path_by_callback[function]}`", path_by_callback[function]))
-        for path, command in commands.items()
-        if command.hidden and (function := inspect.unwrap(command.callback)) in path_by_callback
-    ]
-    return [
-        "These names keep working, but `--help` does not list them.",
-        render_table(("Earlier name", "Current name"), rows),
-    ]
-
-
 def _render_command(path: str, command: Command, visible_commands: dict[str, Command]) -> list[str]:
-    parameters = [parameter for parameter in command.params if not parameter.hidden]
+    documented = getattr(command, "documented_params", command.params)
+    parameters = [parameter for parameter in documented if not parameter.hidden]
     arguments = [parameter for parameter in parameters if parameter.param_type_name == "argument"]
     options = [parameter for parameter in parameters if parameter.param_type_name == "option"]
     subcommands = _render_index(path, visible_commands)

@@ -10,7 +10,6 @@ from reference.docstrings import first_sentence, to_inline_markdown, to_markdown
 from reference.formatting import (
     WIDTH,
     escape,
-    join_code_spans,
     render_code_block,
     render_link,
     render_page,
@@ -56,7 +55,8 @@ Every other module is internal and may change in any release. This includes the 
 `tallystick.wallet`, `tallystick.node` and `tallystick.services`. Names that start with an
 underscore are also internal.
 
-Some names have an earlier spelling, which keeps working without a warning."""
+Some names have an [earlier spelling](../../GLOSSARY.md#earlier-names), which keeps working without
+a warning."""
 
 
 Exports = dict[Definition, str]
@@ -103,7 +103,9 @@ def generate() -> str:
 
 
 def find_exports(module: str) -> dict[str, Definition]:
-    """Return a module's public names: its `__all__`, or else its classes and functions."""
+    """Return a module's public names: its `__all__`, or else its classes and functions. Earlier
+    names are left out.
+    """
     definitions = source.load_definitions(module)
     match definitions.get("__all__"):
         case Definition(node=ast.Assign(value=all_value)):
@@ -118,7 +120,11 @@ def find_exports(module: str) -> dict[str, Definition]:
     resolved = {
         name: source.resolve_name(module, name) for name in names if not name.startswith("_")
     }
-    return {name: definition for name, definition in resolved.items() if definition}
+    return {
+        name: definition
+        for name, definition in resolved.items()
+        if definition and not (name != definition.name and definition.name in resolved)
+    }
 
 
 def _build_index_row(name: str, definition: Definition) -> tuple[str, str]:
@@ -144,11 +150,8 @@ def _list_public_members(class_def: Definition, exports: Exports) -> dict[str, D
         for name, member in members.items()
         if not name.startswith("_")
         and name in DOCUMENTED_MEMBERS.get(class_def.name, members)
-        and (
-            name in DOCUMENTED_ATTRIBUTES.get(class_def.name, members)
-            or _is_method(member)
-            or _find_alias_target(member, members)
-        )
+        and (name in DOCUMENTED_ATTRIBUTES.get(class_def.name, members) or _is_method(member))
+        and not _is_earlier_name(member, members)
     }
 
 
@@ -238,17 +241,12 @@ def _render_class(class_def: Definition, node: ast.ClassDef, exports: Exports) -
         members = {
             name: member for name, member in members.items() if isinstance(member.node, Function)
         }
-    aliases = {
-        name: target
-        for name, member in members.items()
-        if (target := _find_alias_target(member, members))
-    }
     wrappers = {
         name: target
         for name, member in members.items()
         if (target := _find_wrapped_heading(member))
     }
-    own_members = [member for name, member in members.items() if name not in aliases | wrappers]
+    own_members = [member for name, member in members.items() if name not in wrappers]
     attributes = [_build_attribute_row(member) for member in own_members if not _is_method(member)]
     yield render_table(("Attribute", "Type or value", "Description"), attributes)
     if wrappers:
@@ -272,26 +270,25 @@ def _render_class(class_def: Definition, node: ast.ClassDef, exports: Exports) -
     if constructor and constructor.docstring and class_def in exports:
         methods.insert(0, constructor)
     for method in methods:
-        yield from _render_method(
-            class_def, method, [name for name in aliases if aliases[name] == method.name]
-        )
+        yield from _render_method(class_def, method)
 
 
-def _render_method(class_def: Definition, method: Definition, aliases: list[str]) -> Iterator[str]:
+def _render_method(class_def: Definition, method: Definition) -> Iterator[str]:
     assert isinstance(method.node, Function)
     yield f"#### `{class_def.name}.{method.name}`"
     yield render_code_block(_format_signature(method, method.node), "python")
     yield to_markdown(method.docstring)
-    if aliases:
-        yield f"Also available as {join_code_spans(aliases)}."
 
 
-def _find_alias_target(member: Definition, members: dict[str, Definition]) -> str | None:
-    """Return `new` for a method that is defined as `old = new`."""
+def _is_earlier_name(member: Definition, members: dict[str, Definition]) -> bool:
+    """Return whether a member is defined as `old = new`, or is documented as an earlier name."""
     match member.node:
-        case ast.Assign(value=ast.Name(name)) if name in members:
-            return name
-    return None
+        case ast.Assign(value=ast.Name(name)):
+            return name in members
+        case ast.Assign(value=ast.Call(args=[ast.Attribute(ast.Name("Wallet"), name)])):
+            wallet_members = source.list_members(find_exports("tallystick")["Wallet"])
+            return _is_earlier_name(wallet_members[name], wallet_members)
+    return member.docstring.startswith("Earlier name of")
 
 
 def _find_wrapped_heading(member: Definition) -> str | None:
@@ -304,7 +301,7 @@ def _find_wrapped_heading(member: Definition) -> str | None:
             )
         ):
             members = source.list_members(find_exports("tallystick")["Wallet"])
-            target = members[_find_alias_target(members[name], members) or name]
+            target = members[name]
             return f"Wallet.{target.name}" if _is_method(target) else "Wallet"
     return None
 
@@ -320,7 +317,9 @@ def _build_attribute_row(member: Definition) -> tuple[str, str, str]:
 
 
 def _format_signature(definition: Definition, node: Function) -> str:
-    """Format a function's signature without `self` or `cls`."""
+    """Format a function's signature without `self`, `cls` and the earlier names of keyword
+    arguments, which the docstring's `Args` section omits.
+    """
     args = node.args
     positional = [*args.posonlyargs, *args.args]
     defaults = [None] * (len(positional) - len(args.defaults)) + args.defaults
@@ -336,6 +335,7 @@ def _format_signature(definition: Definition, node: Function) -> str:
     parts += [
         _format_parameter(definition, argument, default)
         for argument, default in zip(args.kwonlyargs, args.kw_defaults, strict=True)
+        if "Args:" not in definition.docstring or f" {argument.arg}: " in definition.docstring
     ]
     if args.kwarg:
         parts.append("**" + _format_parameter(definition, args.kwarg, None))

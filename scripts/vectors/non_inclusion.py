@@ -1,4 +1,4 @@
-"""Test vectors for non-inclusion proofs (`Absence`): between two entries, at the edges of a window,
+"""Test vectors for non-inclusion proofs: between two entries, at the edges of a window,
 in an empty window, and invalid ones.
 
 The expiry window is the one that contains the example transfer's deadline. Its entries are
@@ -29,9 +29,9 @@ from tallystick.network.proofs.json_format import absence_to_bytes
 from tallystick.network.proofs.merkle import Log, Tree, leaf_hash
 from tallystick.network.proofs.non_inclusion import (
     ABSENCE,
-    Absence,
     AbsenceProof,
     Neighbour,
+    NonInclusionProof,
     check_absence,
     lowest_authorized_entry,
 )
@@ -93,7 +93,7 @@ class ClosedWindowState:
             return None
         return Neighbour(index, self.entries[index], self.tree.path(index))
 
-    def prove_absence(self, transaction: Transaction) -> Absence:
+    def prove_absence(self, transaction: Transaction) -> NonInclusionProof:
         """Return the non-inclusion proof that a node would produce for `transaction`."""
         digest = self.network.digester.digest(transaction)
         search_key = lowest_authorized_entry(transaction.account, transaction.id, digest)
@@ -104,7 +104,7 @@ class ClosedWindowState:
         proof = AbsenceProof(
             self.mark, mark_proof, self.window, window_proof, before, after, self.block
         )
-        return Absence(1, encode(replace(transaction, witnesses=())), digest, proof)
+        return NonInclusionProof(1, encode(replace(transaction, witnesses=())), digest, proof)
 
 
 def make_block_proof(network: ExampleNetwork, state_root: bytes, time_ms: int) -> BlockProof:
@@ -152,7 +152,7 @@ def make_closed_window_state(
     return ClosedWindowState(network, entries, start_ms, start_ms + window_ms, filler_count)
 
 
-def build_valid_absences(network: ExampleNetwork) -> dict[str, Absence]:
+def build_valid_absences(network: ExampleNetwork) -> dict[str, NonInclusionProof]:
     """Return one valid non-inclusion proof for each position that the missing entry can have in its
     window.
     """
@@ -170,7 +170,7 @@ def build_valid_absences(network: ExampleNetwork) -> dict[str, Absence]:
     }
 
 
-def build_invalid_absences(network: ExampleNetwork) -> dict[str, tuple[str, Absence]]:
+def build_invalid_absences(network: ExampleNetwork) -> dict[str, tuple[str, NonInclusionProof]]:
     """Return invalid non-inclusion proofs, each with the verification step that must fail."""
     transfer, entries = lost_transfer(network), sorted(example_entries(network))
     state, valid = make_closed_window_state(network, entries), build_valid_absences(network)
@@ -187,7 +187,7 @@ def build_invalid_absences(network: ExampleNetwork) -> dict[str, tuple[str, Abse
     later_ms = state.start_ms + network.genesis.parameters.window_ms
     later_transfer = replace(transfer, valid_until_ms=later_ms)
 
-    def with_proof_changes(absence: Absence, **changes: Any) -> Absence:
+    def with_proof_changes(absence: NonInclusionProof, **changes: Any) -> NonInclusionProof:
         return replace(absence, proof=replace(absence.proof, **changes))
 
     return {

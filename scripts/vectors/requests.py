@@ -8,7 +8,7 @@ from msgspec.structs import asdict, replace
 
 from tallystick.network.proofs.payment_refs import encode_refund_reference
 from tallystick.network.wire.ids import AccountId
-from tallystick.wallet.core.payee_credential import Badge, badge_digest
+from tallystick.wallet.core.payee_credential import PayeeCredential, badge_digest
 from tallystick.wallet.core.payment_request import PaymentRequest, PaymentRequest2, Share
 from tallystick.wallet.core.refund_ids import refund_id, refund_label
 from vectors.examples import CREATED_MS, ExampleNetwork, sign_digest
@@ -21,7 +21,9 @@ def build_request_vectors(network: ExampleNetwork) -> dict[str, Any]:
     """Return the vectors for a request for 12.50 USD from "Corner Shop", a customer of bank A."""
     created_s = CREATED_MS // 1_000
     account = network.account(2, 1)
-    unsigned_badge = Badge(account, 2, "Corner Shop", created_s + 31_536_000, (bytes(64),))
+    unsigned_badge = PayeeCredential(
+        account, 2, "Corner Shop", created_s + 31_536_000, (bytes(64),)
+    )
     digest = badge_digest(
         network.digester, account, unsigned_badge.bank, unsigned_badge.name, unsigned_badge.until_s
     )

@@ -98,7 +98,7 @@ class NetworkRules:
             return self._calendars[asset][1]
         calendar, read_ms = None, self._wallet.now_ms()
         try:
-            value = (await self._wallet.record(f"calendar/{asset}")).value
+            value = (await self._wallet.state_record(f"calendar/{asset}")).value
             calendar = NO_CALENDAR if value is None else CALENDAR_RECORD.decode(value)
         except WalletError as error:
             if not _is_out_of_scope(error):
@@ -126,7 +126,9 @@ class NetworkRules:
         if wallet.account == wallet.terms.root_account(ParticipantId(self._bank)):
             return True
         try:
-            value = (await wallet.record(f"bank-role/{self._bank}/{SETTLEMENT_ACCOUNT}")).value
+            value = (
+                await wallet.state_record(f"bank-role/{self._bank}/{SETTLEMENT_ACCOUNT}")
+            ).value
         except Denied as error:
             if not _is_out_of_scope(error):
                 raise

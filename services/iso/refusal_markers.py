@@ -136,7 +136,7 @@ class RefusalRecorder:
             with suppress(WalletError):  # the lookup below reports whether it is still pending
                 held: Outcome | None = earlier.interim
                 if held is None:
-                    held = await wallet.resolve(wallet.account, PaymentId(id_))
+                    held = await wallet.fetch_outcome(wallet.account, PaymentId(id_))
                 if isinstance(held, Interim):
                     await wallet.cancel(held, timeout_s=RECORD_TIMEOUT_S)
             earlier = (await self._duplicate_check.find_earlier_transactions([id_])).get(

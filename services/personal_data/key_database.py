@@ -242,7 +242,7 @@ class PostgresKeyDatabase:
         """Start the connection thread. `label` names the database in error messages."""
         self._label = label
         self.where = url.partition("?")[0].rpartition("@")[2]
-        server_settings = {"application_name": "tallystick people"}
+        server_settings = {"application_name": "tallystick personal-data"}
         self._engine = create_postgres_engine(
             url, "read-write", server_settings, CONNECTIONS, BUSY_TIMEOUT_S
         )

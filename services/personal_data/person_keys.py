@@ -54,7 +54,7 @@ STORES: Final = Table(
     Column("replaces_another", Boolean, nullable=False),
 )
 """The stores that use these keys; more than one only after a store was lost. `secret` is kept only
-until the store has durably saved it. `replaces_another` is cleared by `people repair`."""
+until the store has durably saved it. `replaces_another` is cleared by `personal-data repair`."""
 PEOPLE: Final = Table(
     "people",
     KEYS,

@@ -1,8 +1,8 @@
 """The interface through which each kind of personal record is listed, erased and re-indexed.
 
-Each kind of record in the store defines one `RecordKind` next to its table, and `tallystick people`
-combines them. Kinds whose rows contain no account are found through `tables.link_records` and
-`tables.find_linked_records`.
+Each kind of record in the store defines one `RecordKind` next to its table, and `tallystick
+personal-data` combines them. Kinds whose rows contain no account are found through
+`tables.link_records` and `tables.find_linked_records`.
 """
 
 from collections.abc import Callable, Iterable, Mapping

@@ -99,11 +99,11 @@ def run_join_steps() -> None:
             subprocess.run(["sh", "-ec", text], cwd=WORK_DIR, check=True, stdout=subprocess.DEVNULL)
             network.running[name].process.send_signal(1)
         output_lines = run_step("new bank: start", WORK_DIR, expected_code=1).splitlines()
-        assert sum(line.startswith("ok    peer bank-") for line in output_lines) == len(
+        assert sum(line.startswith("ok      peer bank-") for line in output_lines) == len(
             OTHER_BANKS
         ), output_lines
-        problems = [line for line in output_lines if line.startswith("mend")]
-        assert all(line.startswith("mend  clock: ") for line in problems), (
+        problems = [line for line in output_lines if line.startswith("error")]
+        assert all(line.startswith("error   clock: ") for line in problems), (
             problems
         )  # there is no time server here
         run_step("governor", WORK_DIR)

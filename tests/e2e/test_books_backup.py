@@ -31,12 +31,14 @@ def test_erasure_survives_restore_of_earlier_backup(tmp_path, monkeypatch):
             run_cli(
                 f"tallystick payees add Erika {account} --iban {IBAN} --replace --as bank-a --network ."
             )
-        split = json.loads(run_cli(f"tallystick people separate {wrong_account} {CONFIG} --json"))
+        split = json.loads(
+            run_cli(f"tallystick personal-data separate {wrong_account} {CONFIG} --json")
+        )
         assert split["separated"] == [f"account:{wrong_account}"]
 
         folder = json.loads(run_cli(f"{backup} --json"))["backup"]
         restore = restore.replace("backups/books-TIME-ID", folder) + " --yes"
-        run_cli(f"tallystick people erase {IBAN} {CONFIG} --certificate erased.json --yes")
+        run_cli(f"tallystick personal-data erase {IBAN} {CONFIG} --certificate erased.json --yes")
         assert "is in use" in run_cli(restore, 1)
 
     assert json.loads(run_cli(f"{restore} --json"))["records_erased"] == 2
@@ -49,6 +51,6 @@ def test_erasure_survives_restore_of_earlier_backup(tmp_path, monkeypatch):
     for path in Path("books").glob("*.sqlite*"):
         path.unlink()
     assert "erasure logs were lost" in run_cli(restore)
-    run_cli(f"tallystick people show {IBAN} {CONFIG}")
+    run_cli(f"tallystick personal-data show {IBAN} {CONFIG}")
     run_cli(f"{repair} --certificate erased.json")
-    run_cli(f"tallystick people show {IBAN} {CONFIG}", 1)
+    run_cli(f"tallystick personal-data show {IBAN} {CONFIG}", 1)

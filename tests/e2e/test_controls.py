@@ -95,7 +95,7 @@ def test_aml_controls_guide_matches_command_output(net: RunningNetwork) -> None:
             assert not missing, f"{command}: {output}"
             if "$AS_CHECKING" in command or "$AS_SAVINGS" in command:
                 assert not re.search("Bank rule|Restriction|confidential", output), output
-            if command.startswith("waiting list"):
+            if command.startswith("holds list"):
                 names["DIGEST"] = re.findall(r"digest:? ([0-9a-f]{64})", output)[0]
     with net.blocking_wallet("bank-a") as bank:
         assert str(bank.balance(names["BLOCKED"]).amounts["USD"]) == "5500.00"

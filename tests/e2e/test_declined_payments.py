@@ -166,7 +166,7 @@ def test_declined_refund_is_retried_and_paid_once(net: RunningNetwork) -> None:
             declined = shop.refund(paid, may_wait=may_wait)
             assert rejection_reason(declined) is RejectReason.DECLINED
             assert "Repeat the refund" in declined.advice
-        assert "--may-wait" not in shop.pay(payer.account, "1.00", "USD", may_wait=True).advice
+        assert "--allow-hold" not in shop.pay(payer.account, "1.00", "USD", may_wait=True).advice
         assert bank.lift(payer.account)
         refunded = shop.refund(paid)
         assert isinstance(refunded, Settled)

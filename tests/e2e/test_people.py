@@ -131,9 +131,9 @@ def test_open_case_blocks_erasure_and_is_not_exported(
     assert "unknown log" in run_cli(f"tallystick cases verify-log nobody --config {config}", 1)
 
     person_args = f"{account.hex()} --config {config}"
-    run_cli(f"tallystick people export {person_args} --output mule.json")
+    run_cli(f"tallystick personal-data export {person_args} --output mule.json")
     assert not re.search("case|compliance|Pass-through", Path("mule.json").read_text())
     assert "is open" in run_cli(
-        f"tallystick people erase {person_args} --certificate mule --yes", 1
+        f"tallystick personal-data erase {person_args} --certificate mule --yes", 1
     )
     assert "export" in run_cli(f"tallystick cases access-log operator --config {config} --limit 1")

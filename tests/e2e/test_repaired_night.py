@@ -140,9 +140,7 @@ async def test_repair_recovers_all_blocks_of_pruned_node(
     assert await pay_until_pruned(workload, pruning_network, name) > first_height
     await asyncio.to_thread(pruning_network.signal, name, signal.SIGTERM)
     archive = str(pruning_network.node_folder(name) / "archive")
-    restored = run_ledger_command(
-        pruning_network, name, "prune", "--archive", archive, "--put-back"
-    )
+    restored = run_ledger_command(pruning_network, name, "prune", "--archive", archive, "--restore")
     assert (restored["first"], restored["lacking"]) == (1, [])
     assert run_ledger_command(pruning_network, name, "verify", "--level", "execute")["sound"]
     await asyncio.to_thread(pruning_network.start, name)
@@ -166,7 +164,7 @@ async def test_rejoined_node_continues_its_archive(pruning_network: LocalNetwork
     await asyncio.to_thread(pruning_network.signal, OBSERVER, signal.SIGTERM)
     archive = str(pruning_network.node_folder(OBSERVER) / "archive")
     restored = run_ledger_command(
-        pruning_network, OBSERVER, "prune", "--archive", archive, "--put-back"
+        pruning_network, OBSERVER, "prune", "--archive", archive, "--restore"
     )
     assert (restored["first"], restored["lacking"]) == (1, [])
     assert run_ledger_command(pruning_network, OBSERVER, "verify", "--level", "execute")["sound"]

@@ -31,7 +31,7 @@ def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
                 shop,
                 amount,
                 "USD",
-                "--may-wait",
+                "--allow-hold",
                 *customers["alice"],
                 "--json",
                 code=3,

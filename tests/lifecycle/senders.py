@@ -146,7 +146,7 @@ class CliSender(Sender):
             case "redemption":
                 return ["redeem", *leg[1:], *id_args]
         validity = ["--valid-for", order.valid_for_s] if order.valid_for_s else []
-        return ["pay", *leg, *id_args, *["--may-wait"] * order.may_wait, *validity]
+        return ["pay", *leg, *id_args, *["--allow-hold"] * order.may_wait, *validity]
 
     def cancel(self, payment: Payment) -> None:
         if payment.history.order.kind == "queue":

@@ -91,7 +91,7 @@ def start_fraud_service() -> None:
         text += f'{name} = "{signer.key.hex()}"\n'
     config.write_text(text)
     args = ("--config", config, "--password-file", "password", "--json")
-    small_dataset = ("--days", 10, "--people", 150, "--towns", 1)
+    small_dataset = ("--days", 10, "--people", 150, "--populations", 1)
     output = run_command(
         "tallystick", "fraud", "train", *small_dataset, "--as", "anna", "-k", "anna.json", *args
     )

@@ -101,7 +101,7 @@ def fraud(installation: Installation, _: RunningNetwork) -> None:
     (installation.folder / "password").write_text("secret")
     (installation.folder / "fraud.toml").write_text(f'[people]\nanna = "{signer.key.hex()}"\n')
     author = ("--as", "anna", "-k", "key.json", "--password-file", "password")
-    small_dataset_args = ("--days", 10, "--people", 100, "--towns", 2)
+    small_dataset_args = ("--days", 10, "--people", 100, "--populations", 2)
     assert "trained by anna" in installation.run("fraud", "train", *author, *small_dataset_args)
     installation.import_all("services.fraud")
 

@@ -43,7 +43,7 @@ class CalendarsMixin(InstructionsMixin):
             Unreachable: No node responded.
         """
         await self._require_asset("A calendar", asset)
-        return decode_calendar(await self.record(f"calendar/{asset}"), asset)
+        return decode_calendar(await self.state_record(f"calendar/{asset}"), asset)
 
     async def plan_calendar(
         self,

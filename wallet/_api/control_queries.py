@@ -64,7 +64,7 @@ class ControlQueriesMixin(GovernanceMixin):
             change: The unsigned transaction, for example from an approval file.
 
         Returns:
-            The same transaction with its description. Pass it to `change` to approve it.
+            The same transaction with its description. Pass it to `apply_change` to approve it.
 
         Raises:
             Denied: The token is invalid or may not read the current values.

@@ -80,7 +80,7 @@ class ControlsMixin(ControlQueriesMixin):
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         await self._ensure_asset_known(asset)
         with convert_refusals():
@@ -130,7 +130,7 @@ class ControlsMixin(ControlQueriesMixin):
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         with convert_refusals():
             draft = control_builder.build_restrict(
@@ -171,7 +171,7 @@ class ControlsMixin(ControlQueriesMixin):
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         with convert_refusals():
             draft = control_builder.build_link_customer(
@@ -209,7 +209,7 @@ class ControlsMixin(ControlQueriesMixin):
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         with convert_refusals():
             holder_id = self.account if holder is None else parse_account_id(holder)
@@ -286,7 +286,7 @@ class ControlsMixin(ControlQueriesMixin):
         Raises:
             NotSent: The endorsement is missing. Nothing was sent, and the id is still unused.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         await self.check_endorsement(planned)
         return await self._sign_and_send(planned, True, "final", timeout_s)
@@ -313,7 +313,7 @@ class ControlsMixin(ControlQueriesMixin):
         Raises:
             NotSent: The wallet's account is the transaction's sender, or the digest is malformed.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The endorsement may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The endorsement may still settle. Pass the error to `fetch_outcome`.
         """
         what = what.transaction if isinstance(what, PlannedChange) else what
         if not isinstance(what, bytes | str):
@@ -357,7 +357,7 @@ class ControlsMixin(ControlQueriesMixin):
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         if role not in control_builder.BANK_ROLES:
             role_names = ", ".join(control_builder.BANK_ROLES)

@@ -114,7 +114,7 @@ class GovernanceMixin(SubmissionMixin):
                 maximum validity if that is lower.
 
         Returns:
-            The unsigned transaction and its description. Pass it to `change`.
+            The unsigned transaction and its description. Pass it to `apply_change`.
 
         Raises:
             NotSent: The change is invalid on this network; the message gives the line and the
@@ -151,7 +151,7 @@ class GovernanceMixin(SubmissionMixin):
         description = describe_change(transaction, self.terms, NameFormatter(genesis), state)
         return PlannedChange(transaction, tuple(description))
 
-    async def change(
+    async def apply_change(
         self,
         what: ChangeSource | PlannedChange,
         *,
@@ -186,7 +186,7 @@ class GovernanceMixin(SubmissionMixin):
             NotSent: An argument is invalid, or the limit author has not endorsed the change (see
                 `endorse`). Nothing was sent.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
@@ -196,12 +196,14 @@ class GovernanceMixin(SubmissionMixin):
         await self.check_endorsement(planned.transaction)
         return await self._sign_and_send(planned.transaction, id is not None, wait, timeout_s)
 
+    change = apply_change
+
     async def check_endorsement(self, transaction: Transaction) -> None:
         """Check that a change, seizure or extension has the endorsement that the ledger requires.
 
-        A rejection with ENDORSEMENT_MISSING would use up the transaction's id, so `change` and
-        `seize` call this first. If the token may not read the endorser's transactions, the check
-        is left to the ledger.
+        A rejection with ENDORSEMENT_MISSING would use up the transaction's id, so `apply_change`
+        and `seize` call this first. If the token may not read the endorser's transactions, the
+        check is left to the ledger.
 
         Args:
             transaction: The transaction. See `needs_cosigner` for a seizure or extension.
@@ -275,7 +277,7 @@ class GovernanceMixin(SubmissionMixin):
         The wallet must use the governor's root account.
 
         Args:
-            ready: The validators' readiness signatures, as returned by `ready`.
+            ready: The validators' readiness signatures, as returned by `collect_readiness`.
             id: The idempotency key, as in `pay`. Random by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
                 been included in a block. The default validity is 600 seconds, or the network's
@@ -293,7 +295,7 @@ class GovernanceMixin(SubmissionMixin):
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
@@ -346,7 +348,7 @@ class GovernanceMixin(SubmissionMixin):
 
         The level is inferred from the format of the `members` record, which every release serves.
         """
-        members_record = (await self.record("members")).value or b""
+        members_record = (await self.state_record("members")).value or b""
         if members_record[1:2] == b"\x01":
             raise NotSent(RejectReason.NOT_AT_THIS_LEVEL)
 
@@ -470,7 +472,7 @@ class GovernanceMixin(SubmissionMixin):
     async def _fetch_governance_state(
         self, accounts: set[AccountId], key_prefix: str = "role", role_names: Sequence[str] = ROLES
     ) -> GovernanceState:
-        rules = await self.record("rules")
+        rules = await self.state_record("rules")
         roles: dict[str, RoleRecord] = {}
         for name in role_names:
             role = await self._fetch_record_value(f"{key_prefix}/{name}", ROLE)
@@ -480,7 +482,7 @@ class GovernanceMixin(SubmissionMixin):
         tiers: dict[bytes, TierRecord] = {}
         for account in accounts:
             try:
-                account_proof = await self.record(f"account/{account.hex()}")
+                account_proof = await self.state_record(f"account/{account.hex()}")
                 tier = await self._fetch_record_value(f"tier/{account.hex()}", TIER)
             except Denied:
                 # The account belongs to another bank. The ledger checks whether it exists.
@@ -496,7 +498,7 @@ class GovernanceMixin(SubmissionMixin):
 
     async def _fetch_record_value(self, name: str, codec: Codec[T]) -> T | None:
         """Return the decoded value of a proven state record, or None if it does not exist."""
-        record = await self.record(name)
+        record = await self.state_record(name)
         return None if record.value is None else codec.decode(record.value)
 
 

@@ -1,6 +1,6 @@
 """`Wallet` methods for held payments and their manual review.
 
-    outcome = await wallet.pay(creditor, "80000.00", "USD", may_wait=True)
+    outcome = await wallet.pay(creditor, "80000.00", "USD", allow_hold=True)
     if isinstance(outcome, Interim):                      # held for manual review
         outcome = await wallet.wait_for_outcome(outcome)  # Settled, Rejected or Expired
 
@@ -46,7 +46,7 @@ from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import Archived, NotFound, NotSent, OutcomeUnknown, WalletError
 from tallystick.wallet.history.held_payments import (
     CaseAnswer,
-    Usual,
+    PayerBaseline,
     WaitingPayment,
     to_payer_activity,
 )
@@ -150,7 +150,7 @@ class HoldsMixin(InstructionsMixin):
             return False
         return bool(reference.digest) and latest.reference.digest != reference.digest
 
-    async def waiting(self) -> list[WaitingPayment]:
+    async def held_payments(self) -> list[WaitingPayment]:
         """List the bank's payments that are held for manual review. If the access token is
         restricted to certain accounts, list only the payments of those accounts.
 
@@ -175,6 +175,8 @@ class HoldsMixin(InstructionsMixin):
                 None, await asyncio.gather(*map(self._verify_held_payment, batch))
             )
         return held_payments
+
+    waiting = held_payments
 
     async def _verify_held_payment(self, case: CaseAnswer) -> WaitingPayment | None:
         """Verify one held payment from the books service's list against a node's receipt, and
@@ -211,7 +213,7 @@ class HoldsMixin(InstructionsMixin):
             let_go_by=tuple(bytes.fromhex(decision.officer.account) for decision in case.decisions),
             usual=None
             if usual is None
-            else Usual(
+            else PayerBaseline(
                 usual.payments,
                 usual.days,
                 Decimal(self.terms.text(int(usual.largest_minor), asset)),
@@ -231,8 +233,9 @@ class HoldsMixin(InstructionsMixin):
         """Release a held payment of the wallet's bank. The wallet's account must be a reviewer.
 
         Args:
-            payment: The held payment. Pass an entry from the list that `waiting()` returns, or the
-                payment's `Interim` outcome, `Reference` or digest (32 bytes or 64 hex digits).
+            payment: The held payment. Pass an entry from the list that `held_payments()` returns,
+                or the payment's `Interim` outcome, `Reference` or digest (32 bytes or 64 hex
+                digits).
             id: The idempotency key, as in `pay`. Random by default.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
@@ -247,10 +250,10 @@ class HoldsMixin(InstructionsMixin):
 
         Raises:
             NotSent: An argument is invalid, or the payment is not a held payment: it is not in a
-                block yet, or it was sent without `may_wait`.
+                block yet, or it was sent without `allow_hold`.
             NotFound: The payment is unknown.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
@@ -268,8 +271,9 @@ class HoldsMixin(InstructionsMixin):
         One reviewer is always sufficient to deny a payment.
 
         Args:
-            payment: The held payment. Pass an entry from the list that `waiting()` returns, or the
-                payment's `Interim` outcome, `Reference` or digest (32 bytes or 64 hex digits).
+            payment: The held payment. Pass an entry from the list that `held_payments()` returns,
+                or the payment's `Interim` outcome, `Reference` or digest (32 bytes or 64 hex
+                digits).
             id: The idempotency key, as in `pay`. Random by default.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
@@ -279,10 +283,10 @@ class HoldsMixin(InstructionsMixin):
 
         Raises:
             NotSent: An argument is invalid, or the payment is not a held payment: it is not in a
-                block yet, or it was sent without `may_wait`.
+                block yet, or it was sent without `allow_hold`.
             NotFound: The payment is unknown.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
@@ -299,8 +303,9 @@ class HoldsMixin(InstructionsMixin):
         reserved funds return to the account.
 
         Args:
-            payment: The held payment. Pass an entry from the list that `waiting()` returns, or the
-                payment's `Interim` outcome, `Reference` or digest (32 bytes or 64 hex digits).
+            payment: The held payment. Pass an entry from the list that `held_payments()` returns,
+                or the payment's `Interim` outcome, `Reference` or digest (32 bytes or 64 hex
+                digits).
             id: The idempotency key, as in `pay`. Random by default.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
@@ -312,19 +317,19 @@ class HoldsMixin(InstructionsMixin):
 
         Raises:
             NotSent: An argument is invalid, or the payment is not a held payment: it is not in a
-                block yet, or it was sent without `may_wait`.
+                block yet, or it was sent without `allow_hold`.
             NotFound: The payment is unknown.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         return await self._submit_ruling(payment, Ruling.CANCEL, id, timeout_s)
 
-    async def appoint(
+    async def set_reviewers(
         self,
-        deciders: Sequence[AccountId | str],
-        two_above: Mapping[str, Decimal | str] | None = None,
+        reviewers: Sequence[AccountId | str],
+        dual_approval_above: Mapping[str, Decimal | str] | None = None,
         *,
         id: PaymentId | str | None = None,  # noqa: A002
         valid_for_s: int | None = None,
@@ -334,10 +339,10 @@ class HoldsMixin(InstructionsMixin):
         account.
 
         Args:
-            deciders: The accounts that may review, in addition to the root account. They replace
+            reviewers: The accounts that may review, in addition to the root account. They replace
                 the current reviewers.
-            two_above: Per asset code, the amount above which a release requires dual approval. If
-                you omit `two_above`, one reviewer can release any payment. If you pass `two_above`,
+            dual_approval_above: Per asset code, the amount above which a release requires two
+                reviewers. If you omit it, one reviewer can release any payment. If you pass it,
                 payments in an asset that it does not list always require two reviewers.
             id: The idempotency key, as in `pay`. Random by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
@@ -352,27 +357,41 @@ class HoldsMixin(InstructionsMixin):
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         self._check_open()
         bank = (await self.balance()).participant
         current = await self._fetch_record_value(f"appointed/{bank}", APPOINTMENT)
-        for asset in two_above or {}:
+        for asset in dual_approval_above or {}:
             await self._ensure_asset_known(asset)
         with convert_refusals():
             draft = waiting.build_appoint(
                 self.terms,
                 account=self.account,
-                deciders=[parse_account_id(decider) for decider in deciders],
-                two_above=two_above or {},
+                deciders=[parse_account_id(reviewer) for reviewer in reviewers],
+                two_above=dual_approval_above or {},
                 present=current,
                 id=parse_or_generate_id(id),
                 now_ms=self._reference_time_ms(),
                 valid_for_ms=seconds_to_ms(valid_for_s),
             )
         return await self._sign_and_send(draft, id is not None, "final", timeout_s)
+
+    async def appoint(
+        self,
+        deciders: Sequence[AccountId | str],
+        two_above: Mapping[str, Decimal | str] | None = None,
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002
+        valid_for_s: int | None = None,
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Earlier name of `set_reviewers`, with its earlier parameter names."""
+        return await self.set_reviewers(
+            deciders, two_above, id=id, valid_for_s=valid_for_s, timeout_s=timeout_s
+        )
 
     async def attest(
         self,
@@ -413,7 +432,7 @@ class HoldsMixin(InstructionsMixin):
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
@@ -451,8 +470,8 @@ class HoldsMixin(InstructionsMixin):
         """
         self._check_open()
         account_id = self.account if account is None else parse_account_id(account)
-        record = await self.record(f"account/{account_id.hex()}")
-        rules = await self.record("rules")
+        record = await self.state_record(f"account/{account_id.hex()}")
+        rules = await self.state_record("rules")
         await self.learn_assets()
         usage = await read_usage(self.reader, self.terms, account_id)
         return compute_limits(account_id, record, rules, self.terms, usage)
@@ -529,7 +548,7 @@ class HoldsMixin(InstructionsMixin):
         keep: Callable[[Signed], None] | None,
     ) -> Outcome:
         """Send a payment that an AML rule may hold for manual review instead of rejecting it. This
-        implements `Wallet.pay(may_wait=True)`.
+        implements `Wallet.pay(allow_hold=True)`.
         """
         with convert_refusals():
             draft = waiting.build_payment(
@@ -566,6 +585,6 @@ def parse_digest(payment: TxDigest | bytes | str) -> TxDigest:
         raise Refused(
             RejectReason.BAD_FIELD,
             "identify a held payment by its digest (64 hex digits), as shown by `tallystick "
-            "waiting list`",
+            "holds list`",
         )
     return TxDigest(payment)

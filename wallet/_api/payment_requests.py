@@ -28,7 +28,7 @@ from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.instruction_builder import Split, split_to_shares
 from tallystick.wallet.core.payee_credential import (
     TIME_S_MAX,
-    Badge,
+    PayeeCredential,
     RootKeys,
     badge_digest,
     check_badge_signatures,
@@ -82,7 +82,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         *,
         until: Until = None,
         several: bool = False,
-        badge: Badge | str | None = None,
+        badge: PayeeCredential | str | None = None,
         capture: Literal["automatic", "manual"] = "automatic",
         capture_within: timedelta = AUTHORIZATION_LIFETIME,
         split: Split | None = None,
@@ -106,8 +106,8 @@ class PaymentRequestsMixin(AuthorizationsMixin):
                 from now, or to the expiry of the payee credential (`badge`) if that is earlier.
             several: Whether the request may be paid more than once, like a donation.
             badge: The payee credential: your bank's signed statement that you own this account (see
-                `sign_badge`). A bank that requests payment to its own root account can omit
-                `badge`, provided that the account requires only one signature.
+                `sign_payee_credential`). A bank that requests payment to its own root account can
+                omit `badge`, provided that the account requires only one signature.
             capture: With "manual", paying the request only reserves the amount. You then call
                 `capture` or `void`. Paying it requires protocol level 5.
             capture_within: With manual capture, how long the funds stay reserved. The default is 7
@@ -132,7 +132,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
             self.terms.known_asset(asset)
             until_s = _expiry_to_epoch_s(until, REQUEST_LIFETIME, now_ms)
             payee_badge = (
-                Badge.read(badge)
+                PayeeCredential.read(badge)
                 if isinstance(badge, str)
                 else badge or self._sign_own_badge(until_s)
             )
@@ -166,7 +166,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
                 request = self._upgrade_request(
                     request, _capture_window_s(capture, capture_within), split
                 )
-            return self.expect(request)
+            return self.register_request(request)
 
     def _upgrade_request(
         self, base_request: PaymentRequest, capture_s: int, split: Split | None
@@ -196,7 +196,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         signature = sign_and_verify(self.signer, digest, cast("Transaction", request))
         return structs.replace(request, signature=signature)
 
-    def expect(self, request: PaymentRequest | str) -> PaymentRequest:
+    def register_request(self, request: PaymentRequest | str) -> PaymentRequest:
         """Tell the wallet about a payment request that you created earlier, for example before a
         restart, so that it can match incoming payments to the request.
 
@@ -215,6 +215,8 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         payment_request = PaymentRequest.read(request) if isinstance(request, str) else request
         self.books.orders.add(payment_request)
         return payment_request
+
+    expect = register_request
 
     def read_request(self, request: PaymentRequest | str) -> PaymentRequest:
         """Parse a payment request and verify it offline, against the bank's keys in the genesis
@@ -302,9 +304,10 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         *,
         id: PaymentId | str | None = None,  # noqa: A002
         timeout_s: float | None = None,
-        may_wait: bool = False,
+        allow_hold: bool = False,
         review_until: datetime | timedelta | None = None,
         again: bool = False,
+        may_wait: bool = False,
     ) -> "Outcome":
         """Verify a payment request and pay it. The request is paid at most once, even if the call
         is repeated later or from another process.
@@ -321,7 +324,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
                 a new payment unless the call repeats the `id` of an earlier call.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
-            may_wait: Allow a hold for manual review, as in `pay`. A hold for manual review never
+            allow_hold: Allow a hold for manual review, as in `pay`. A hold for manual review never
                 lasts beyond the payment request's expiry.
             review_until: Allow a hold for manual review until this time, as in `pay`.
             again: Pay even though an earlier payment was voided or cancelled. Pass it only when the
@@ -335,16 +338,17 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         Raises:
             NotSent: The request is invalid or has expired, or an argument is invalid. Nothing was
                 sent.
-            Held: An earlier attempt is held for manual review, and `may_wait` is False.
+            Held: An earlier attempt is held for manual review, and `allow_hold` is False.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         from tallystick.wallet.payment_requests.request_payer import pay_request
 
         payment_request = PaymentRequest.read(request) if isinstance(request, str) else request
-        may_wait = may_wait or review_until is not None or payment_request.capture == "manual"
+        is_manual = payment_request.capture == "manual"
+        allow_hold = allow_hold or may_wait or review_until is not None or is_manual
         try:
             return await pay_request(
                 cast("PayingWallet", self),
@@ -352,12 +356,12 @@ class PaymentRequestsMixin(AuthorizationsMixin):
                 amount,
                 id,
                 timeout_s,
-                may_wait,
+                allow_hold,
                 review_until,
                 again,
             )
         except OutcomeUnknown as error:
-            if not may_wait:
+            if not allow_hold:
                 raise
             if isinstance(error, Held) and error.outcome.is_authorized:
                 return error.outcome
@@ -368,11 +372,13 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         payment: "Entry | Settled | str",
         amount: str | Decimal | None = None,
         *,
-        name: str = "",
+        idempotency_key: str = "",
         request: PaymentRequest | str | None = None,
         timeout_s: float | None = None,
-        may_wait: bool = False,
+        allow_hold: bool = False,
         leg: int | None = None,
+        may_wait: bool = False,
+        name: str = "",
     ) -> "Outcome":
         """Refund a received payment in full or in part.
 
@@ -390,20 +396,19 @@ class PaymentRequestsMixin(AuthorizationsMixin):
             amount: The amount to refund. Defaults to the amount that has not been refunded yet. If
                 the payment is already fully refunded, the call returns the last refund with
                 `settled_before` set.
-            name: Your idempotency key for this refund, such as "line-1". A payment gets at most one
-                refund for each value of `name`, including the default empty string. A hash of
-                `name` is stored on the ledger. Keep sensitive data out of `name`: unless the
-                original payment paid a payment request, validators could guess `name` from its
-                hash.
+            idempotency_key: Your key for this refund, such as "line-1". A payment gets at most one
+                refund for each key, including the default empty string. A hash of the key is stored
+                on the ledger. Keep sensitive data out of the key: unless the original payment paid
+                a payment request, validators could guess the key from its hash.
             request: The payment request that the original payment paid, if any. If there was a
-                request and you pass `name`, you must also pass `request`, because a secret in the
-                request keeps validators from guessing `name`. You can omit `request` if you have
-                registered the payment request with `Wallet.expect`, or if you refund a leg of a
-                split or deal.
+                request and you pass `idempotency_key`, you must also pass `request`, because a
+                secret in the request keeps validators from guessing the key. You can omit `request`
+                if you have registered it with `register_request`, or if you refund a leg of a split
+                or deal.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
-            may_wait: If True, a refund that an AML rule would reject can be held for manual review
-                instead. A held refund counts against the refundable amount.
+            allow_hold: If True, a refund that an AML rule would reject can be held for manual
+                review instead. A held refund counts against the refundable amount.
             leg: The leg to return, as an index into the payment's `legs`. It is required only if
                 this account received several legs and `payment` is their shared position.
 
@@ -412,28 +417,28 @@ class PaymentRequestsMixin(AuthorizationsMixin):
 
         Raises:
             RefundTooLarge: The amount exceeds the refundable amount.
-            NotSent: An argument is invalid, or `name` was already used for a different amount
+            NotSent: An argument is invalid, or the key was already used for a different amount
                 (ID_TAKEN).
             NotFound: The account's history has no entry at the ledger position that `payment`
                 gives.
             Untrusted: The books service reported a payment that no receipt proves.
-            Held: The same refund is already held for manual review, and `may_wait` is False.
+            Held: The same refund is already held for manual review, and `allow_hold` is False.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         from tallystick.wallet.payment_requests.refunds import refund
 
-        payment_request = self.expect(request) if request is not None else None
+        payment_request = self.register_request(request) if request is not None else None
         return await refund(
             cast("PayingWallet", self),
             payment,
             amount,
-            name,
+            idempotency_key or name,
             payment_request,
             timeout_s,
-            may_wait,
+            allow_hold or may_wait,
             leg,
         )
 
@@ -471,7 +476,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         wallet, receipts = cast("PayingWallet", self), receipts or payment_request.form > 1
         if payment_request.capture != "manual":
             return await fetch_request_status(
-                wallet, self.expect(payment_request), receipts, timeout_s
+                wallet, self.register_request(payment_request), receipts, timeout_s
             )
         # Authorizations come first, so that one which is captured meanwhile shows as a payment.
         pending = await self._fetch_pending_instructions(payment_request.commitment)
@@ -479,7 +484,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
             tuple(self._build_authorizations(pending, payment_request)), pending.time_ms
         )
         return await fetch_request_status(
-            wallet, self.expect(payment_request), receipts, timeout_s, authorized
+            wallet, self.register_request(payment_request), receipts, timeout_s, authorized
         )
 
     async def cancel_request(
@@ -542,15 +547,15 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         if capture == "manual" or split is not None:
             await self._require_instructions("Manual capture" if split is None else "A split")
 
-    def sign_badge(
+    def sign_payee_credential(
         self,
         account: AccountId | str,
         name: str,
         *,
         until: Until = None,
-        add_to: Badge | str | None = None,
-    ) -> Badge:
-        """Sign a payee credential (`Badge`): the bank's statement that an account belongs to a
+        add_to: PayeeCredential | str | None = None,
+    ) -> PayeeCredential:
+        """Sign a payee credential: the bank's statement that an account belongs to a
         named customer.
 
         Verify the customer's name before you sign, because payers rely on it to know whom they are
@@ -573,7 +578,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
             BadFile: The wallet cannot sign for a bank. The wallet must use a bank's root account,
                 or a key that the genesis document lists for a bank.
         """
-        existing_badge = Badge.read(add_to) if isinstance(add_to, str) else add_to
+        existing_badge = PayeeCredential.read(add_to) if isinstance(add_to, str) else add_to
         with convert_refusals():
             check_name(name)
             refuse_card_numbers([name], "a name")
@@ -587,7 +592,9 @@ class PaymentRequestsMixin(AuthorizationsMixin):
                 badge if existing_badge is None else merge_badge_signatures(existing_badge, badge)
             )
 
-    def _sign_own_badge(self, until_s: int) -> Badge:
+    sign_badge = sign_payee_credential
+
+    def _sign_own_badge(self, until_s: int) -> PayeeCredential:
         """Sign a payee credential that names the bank itself as the owner of its root account, so
         that the bank can request payments.
         """
@@ -601,7 +608,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
             )
         return self._build_signed_badge(self.account, bank.name, until_s)
 
-    def _build_signed_badge(self, account: AccountId, name: str, until_s: int) -> Badge:
+    def _build_signed_badge(self, account: AccountId, name: str, until_s: int) -> PayeeCredential:
         bank = self._find_signing_bank()
         if bank is None or self.signer is None:
             raise BadFile(
@@ -610,7 +617,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
                 hint="If the bank has replaced its keys, also specify its root account (--account).",
             )
         digest = badge_digest(self.digester, account, bank.id, name, until_s)
-        unsigned_badge = Badge(account, bank.id, name, until_s, (bytes(64),))
+        unsigned_badge = PayeeCredential(account, bank.id, name, until_s, (bytes(64),))
         # Pass the badge, so that a signer with a display can show what it signs.
         signature = sign_and_verify(self.signer, digest, cast("Transaction", unsigned_badge))
         return structs.replace(unsigned_badge, signatures=(signature,))

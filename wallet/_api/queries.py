@@ -107,7 +107,7 @@ class QueriesMixin:
         balance = await self.reader.balance(account_id, confirmed, self.terms)
         return await add_reserved_funds(self.reader, self.terms, balance)
 
-    async def record(self, name: str) -> ProvenRecord:
+    async def state_record(self, name: str) -> ProvenRecord:
         """Return one record of the certified state, with its verified proof.
 
         Args:
@@ -127,6 +127,8 @@ class QueriesMixin:
         with convert_refusals():
             parse_record_name(name)
         return await self.reader.record(name)
+
+    record = state_record
 
     async def history(
         self,
@@ -268,7 +270,8 @@ class QueriesMixin:
             requested period.
 
         Raises:
-            NotFound: The books service has no account proofs for the period. See `keep_proofs`.
+            NotFound: The books service has no account proofs for the period. See
+                `enable_statement_proofs`.
             Untrusted: The statement failed verification or does not cover the period.
             BadFile: `network.json` lists no books service.
             Denied: The token is invalid or may not read this account.
@@ -278,7 +281,7 @@ class QueriesMixin:
         account_id = self.account if account is None else parse_account_id(account)
         return await self.books.proven(account_id, {"period": period})
 
-    async def keep_proofs(
+    async def enable_statement_proofs(
         self, account: AccountId | str | None = None, period: str | None = None
     ) -> None:
         """Ask the books service to save a proof of the account's state twice a day from now on.
@@ -298,6 +301,8 @@ class QueriesMixin:
         self._check_open()
         account_id = self.account if account is None else parse_account_id(account)
         await self.books.keep_proofs(account_id, period)
+
+    keep_proofs = enable_statement_proofs
 
     def incoming(
         self,
@@ -449,7 +454,7 @@ class QueriesMixin:
         self._check_open()
         return await read_outdated_clients(self.endpoints, self.network, level)
 
-    async def ready(self, level: int, given: Sequence[ReadyAnswer] = ()) -> Readiness:
+    async def collect_readiness(self, level: int, given: Sequence[ReadyAnswer] = ()) -> Readiness:
         """Collect a signed statement from each validator that its software supports a protocol
         level. A protocol upgrade requires these signed statements of readiness.
 
@@ -481,6 +486,8 @@ class QueriesMixin:
             self.now_ms(),
             failure_reasons,
         )
+
+    ready = collect_readiness
 
     async def _fetch_current_members(self) -> MemberSet:
         """Return the certified validator set of the current epoch."""

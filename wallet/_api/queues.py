@@ -54,12 +54,13 @@ class QueuesMixin(CalendarsMixin):
         earliest: datetime | timedelta | None = None,
         latest: datetime | timedelta | None = None,
         for_customer: bool = False,
-        may_wait: bool = False,
+        allow_hold: bool = False,
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         payload_root: bytes = ZERO,
         wait: Wait = "ordered",
         timeout_s: float | None = None,
         keep: Callable[[Signed], None] | None = None,
+        may_wait: bool = False,
     ) -> Outcome:
         """Pay immediately if possible, or else place the payment in the bank's queue. Requires
         protocol level 6.
@@ -77,7 +78,7 @@ class QueuesMixin(CalendarsMixin):
             latest: The payment expires if it is still queued at this time, or this duration from
                 now. The default is 24 hours after it becomes due, and the maximum is 30 days.
             for_customer: Whether the bank pays for a customer, so the customer cut-off applies.
-            may_wait: Whether a funded payment can be held for manual review until `latest`.
+            allow_hold: Whether a funded payment can be held for manual review until `latest`.
             id: The idempotency key, as in `pay`. A repeated call returns the first payment's latest
                 outcome, and does not change its priority or times. Random by default.
             payload_root: A commitment to off-ledger details, as in `pay`.
@@ -119,7 +120,7 @@ class QueuesMixin(CalendarsMixin):
             settle_by_ms=max(latest_ms, now_ms + 1),
             options=InstructionOption.MAY_QUEUE
             | InstructionOption.FOR_CUSTOMER * bool(for_customer)
-            | InstructionOption.MAY_HOLD * bool(may_wait),
+            | InstructionOption.MAY_HOLD * bool(allow_hold or may_wait),
             priority=parse_priority(priority),
             earliest_ms=earliest_ms,
             payload_root=payload_root,
@@ -148,7 +149,9 @@ class QueuesMixin(CalendarsMixin):
         """
         await self._require_asset("A queue", asset)
         bank = (await self.balance()).participant if bank is None else bank
-        return decode_queue(await self.record(f"queue/{bank}/{asset}"), bank, asset, self.terms)
+        return decode_queue(
+            await self.state_record(f"queue/{bank}/{asset}"), bank, asset, self.terms
+        )
 
     async def cancel_queued(
         self,

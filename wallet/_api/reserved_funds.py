@@ -80,7 +80,7 @@ class ReservedFundsMixin(InstructionsMixin):
         has available. The funds return at the end of the block. Requires protocol level 7.
 
         Args:
-            payment: An entry of `reserved_payments`, or a pending outcome from `resolve`.
+            payment: An entry of `reserved_payments`, or a pending outcome from `fetch_outcome`.
             id: The idempotency key, as in `pay`. Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
@@ -91,7 +91,7 @@ class ReservedFundsMixin(InstructionsMixin):
         Raises:
             NotSent: The payment is not pending, or the protocol level is too low.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         await self._require_instructions("recalling a payment", RECALL_LEVEL)
         draft = instruction_builder.build_resolve(

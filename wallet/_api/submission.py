@@ -91,7 +91,7 @@ class SubmissionMixin(QueriesMixin):
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
@@ -152,7 +152,7 @@ class SubmissionMixin(QueriesMixin):
             return await self._submit_with_retries(signed, wait, timeout_s)
         return await self._submit_idempotently(transaction, signed, wait, timeout_s)
 
-    async def send_unless_paid(
+    async def send_idempotent(
         self, signed: Signed, timeout_s: float | None = None, *, wait: Wait = "final"
     ) -> Outcome:
         """Submit a transaction that is already signed. If the same payment was made earlier under
@@ -175,7 +175,7 @@ class SubmissionMixin(QueriesMixin):
             Archived: The id was used by an earlier transaction, but that transaction's receipt is
                 unavailable. Do not pay again.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
@@ -189,7 +189,9 @@ class SubmissionMixin(QueriesMixin):
         if timeout_s is not None:
             timeout_s = max(0.0, timeout_s - (time.monotonic() - started_s))
         outcome = await self.send(signed, wait=wait, timeout_s=timeout_s)
-        return await self.first_outcome(transaction, outcome)
+        return await self.find_original_outcome(transaction, outcome)
+
+    send_unless_paid = send_idempotent
 
     async def send_once(
         self, transaction: Transaction, timeout_s: float | None = None, wait: Wait = "final"
@@ -214,7 +216,7 @@ class SubmissionMixin(QueriesMixin):
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused the transaction before ordering it.
-            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
@@ -239,7 +241,7 @@ class SubmissionMixin(QueriesMixin):
             # "expired" would make the caller pay again.
             original_outcome = await self._idempotency_check.outcome(transaction)
             return outcome if original_outcome is None else original_outcome
-        return await self.first_outcome(transaction, outcome)
+        return await self.find_original_outcome(transaction, outcome)
 
     def _sign_and_notify(
         self, transaction: Transaction, on_signed: Callable[[Signed], None] | None
@@ -298,11 +300,11 @@ class SubmissionMixin(QueriesMixin):
                 return outcome
         raise error
 
-    async def outcome_beside(self, reference: Reference) -> Outcome:
+    async def fetch_duplicate_outcome(self, reference: Reference) -> Outcome:
         """Look up the outcome of a transaction that was rejected because another transaction had
         already used its id (the idempotency key).
 
-        Applications rarely need this method, because `resolve` calls it automatically.
+        Applications rarely need this method, because `fetch_outcome` calls it automatically.
 
         Args:
             reference: The rejected transaction's identifiers. The reference must include `body_id`,
@@ -325,9 +327,11 @@ class SubmissionMixin(QueriesMixin):
         raw_transaction = require_present(
             rejected.receipt, "a proven outcome has no receipt"
         ).transaction
-        return await self.first_outcome(decode(raw_transaction), rejected)
+        return await self.find_original_outcome(decode(raw_transaction), rejected)
 
-    async def first_outcome(self, transaction: Transaction, outcome: T) -> T | FinalOutcome:
+    outcome_beside = fetch_duplicate_outcome
+
+    async def find_original_outcome(self, transaction: Transaction, outcome: T) -> T | FinalOutcome:
         """Return the original payment's outcome if a transaction was rejected only because it
         repeated that payment under the same id (reason ID_TAKEN).
 
@@ -351,3 +355,5 @@ class SubmissionMixin(QueriesMixin):
             await self._idempotency_check.resolve_id_taken(transaction) if is_id_taken else None
         )
         return outcome if original_outcome is None else original_outcome
+
+    first_outcome = find_original_outcome

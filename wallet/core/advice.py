@@ -86,7 +86,7 @@ _DECLINED_FINAL: Final = "The id is used up. Contact your bank before you send t
 """For a payment that allowed manual review, or cannot allow it."""
 _REFUND_ADVICE: Final[Mapping[RejectReason, str]] = {
     RejectReason.DECLINED: "Nothing was refunded. Repeat the refund to make a new attempt, with "
-    "`may_wait` or --may-wait to allow manual review. If it is still declined, contact your bank.",
+    "`allow_hold` or --allow-hold to allow manual review. If it is still declined, contact your bank.",
     RejectReason.LIMIT_EXCEEDED: "Nothing was refunded. `tallystick account limits` shows what can "
     "still be sent. Repeat the refund later, or refund a part.",
     RejectReason.CANCELLED: "Nothing was refunded. To refund after all, pass a new name.",

@@ -1,7 +1,8 @@
 """Finds the older AML rules that a plain transfer avoids, and writes the change file that replaces
 them with limit rows.
 
-Rule R28 scores only payments that are sent with `may_wait`. Rules R01 and R04 reach every payment.
+Rule R28 scores only payments that are sent with `allow_hold`. Rules R01 and R04 reach every
+payment.
 """
 
 from collections.abc import Sequence
@@ -29,7 +30,7 @@ def find_avoidable_rules(limits: Sequence[Limit], height: int) -> list[Limit]:
 def build_replacement_file(rules: Sequence[Limit]) -> str:
     """Return a change file that lists `rules` and applies their settings to every payment."""
     lines = [
-        "# A payment that is sent without --may-wait still avoids these fraud score rules (R28).",
+        "# A payment that is sent without --allow-hold still avoids these fraud score rules (R28).",
         "# To apply them to every payment, save this text and run `tallystick change FILE`.",
         "# A payment that needs review and cannot wait is then rejected with DECLINED.",
     ]

@@ -290,7 +290,7 @@ def _build_review_range_note(
                 f" Payments up to {max_amount} can be held for review; a larger payment is not held "
                 "because of its score."
             )
-    return " No payment is held because of its score until people_decide is set."
+    return " No payment is held because of its score until review_limit is set."
 
 
 def _describe_start(limit: NewLimit, state: GovernanceState | None) -> str:

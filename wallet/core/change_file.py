@@ -18,11 +18,13 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from difflib import get_close_matches
 from types import MappingProxyType
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, TypeVar
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.tabular.text_encoding import to_utf8
+
+T = TypeVar("T")
 
 FILE_BYTES_MAX: Final = 256 * 1024
 """Maximum size of a change file. A change has at most about a hundred entries."""
@@ -46,7 +48,7 @@ FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
         "asset",
         "tier",
         "one_payment",
-        "people_decide",
+        "review_limit",
         "in_24_hours",
         "fraud_score",
         "high_score",
@@ -62,6 +64,9 @@ FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
     "bank_role": ("role", "holder"),
 }
 """The allowed fields of each table in a change file."""
+
+EARLIER_FIELD_NAMES: Final = {"people_decide": "review_limit"}
+"""The current name of each field that change files may still give under an earlier name."""
 
 REQUIRED_FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
     "limit": ("asset", "tier"),
@@ -172,8 +177,7 @@ def parse_entries(
         raise_line_error(
             0, f"nothing to change: the file has none of {_format_list('[[{}]]', FIELDS)}"
         )
-    order = {id(field_lines): index for index, (_, field_lines) in enumerate(lines)}
-    return tuple(sorted(entries, key=lambda entry: order.get(id(entry.lines), 0)))
+    return tuple(sorted(entries, key=lambda entry: entry.lines.get("", 0)))
 
 
 def _parse_entry(table: str, row: object, lines: Mapping[str, int]) -> Entry:
@@ -182,6 +186,11 @@ def _parse_entry(table: str, row: object, lines: Mapping[str, int]) -> Entry:
             lines.get("", 0),
             f"{table} must be a table: write [[{table}]] on its own line, with its fields below",
         )
+    for earlier_name, name in EARLIER_FIELD_NAMES.items():
+        if earlier_name in row and name in row:
+            message = f"{earlier_name} is an earlier name of {name}: remove one of them"
+            raise_line_error(lines.get(earlier_name, 0), message)
+    row, lines = _rename_earlier_fields(row), _rename_earlier_fields(lines)
     entry = Entry(table, {name: _to_text(value) for name, value in row.items()}, lines)
     for name, value in row.items():
         if name not in FIELDS[table]:
@@ -196,6 +205,10 @@ def _parse_entry(table: str, row: object, lines: Mapping[str, int]) -> Entry:
         if name not in row:
             entry.fault("", f"[[{table}]] needs {name}")
     return entry
+
+
+def _rename_earlier_fields(fields: Mapping[str, T]) -> Mapping[str, T]:
+    return {EARLIER_FIELD_NAMES.get(name, name): value for name, value in fields.items()}
 
 
 def _to_text(value: object) -> str:

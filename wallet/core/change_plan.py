@@ -122,12 +122,12 @@ def _parse_score_timeout_ms(entry: Entry) -> int:
 
 RULE_BY_FIELD: Final = {
     "one_payment": 1,
-    "people_decide": 2,
+    "review_limit": 2,
     "in_24_hours": 4,
     "fraud_score": FRAUD_SCORE,
 }
 """AML rule number for each limit field of a change file."""
-AMOUNT_FIELDS: Final = ("one_payment", "people_decide", "in_24_hours", "supply_cap", "threshold")
+AMOUNT_FIELDS: Final = ("one_payment", "review_limit", "in_24_hours", "supply_cap", "threshold")
 
 LEVEL_4_ROLES: Final = (FREEZE_AUTHORITY, LIMIT_AUTHOR)
 VACANT: Final = "none"

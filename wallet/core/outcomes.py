@@ -14,7 +14,7 @@ from typing import Final, Literal, TypeAlias, TypeGuard, TypeVar
 
 from tallystick.network.proofs import aml_findings as findings
 from tallystick.network.proofs.hex_repr import format_repr
-from tallystick.network.proofs.non_inclusion import Absence
+from tallystick.network.proofs.non_inclusion import NonInclusionProof
 from tallystick.network.proofs.outcome_checks import moved_amount
 from tallystick.network.proofs.payment_details import (
     ACTION_RESULTS,
@@ -354,7 +354,7 @@ class Expired(Proven, _NotSettled, _NotInterim):
     receipt: Receipt | None
     evidence: DeadlineEvidence | None
     findings: tuple[RuleFinding, ...] = ()
-    absence: Absence | None = None
+    absence: NonInclusionProof | None = None
     """The verified non-inclusion proof, which shows any third party that the transaction was never
     ordered and never can be.
     """
@@ -420,7 +420,7 @@ class Accepted(_NotSettled, _NotInterim):
 @dataclass(frozen=True, slots=True)
 class Pending(_NotSettled, _NotInterim):
     """Non-final outcome: one node reports that the transaction is in progress. Query again with
-    `resolve`.
+    `fetch_outcome`.
 
     Attributes:
         reference: The transaction's identifiers.
@@ -436,7 +436,7 @@ class Pending(_NotSettled, _NotInterim):
 @dataclass(frozen=True, slots=True, eq=False)
 class Interim(Proven, _NotSettled):
     """Non-final outcome: the payment was ordered, and is waiting for funds, for manual review, for
-    its capture or for the other side of a deal. Query again with `resolve`.
+    its capture or for the other side of a deal. Query again with `fetch_outcome`.
 
     Attributes:
         reference: The transaction's identifiers.

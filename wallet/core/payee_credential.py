@@ -1,4 +1,4 @@
-"""Payee credentials (`Badge`), in which a bank certifies who owns an account so that payers can see
+"""Payee credentials, in which a bank certifies who owns an account so that payers can see
 whom they pay.
 
 The bank signs an EIP-712 digest in the network's domain with a threshold of its root account's
@@ -31,10 +31,10 @@ TimeS = Annotated[int, Meta(ge=0, le=TIME_S_MAX)]
 """Unix time in seconds, which encodes in five bytes instead of nine for milliseconds."""
 
 
-class Badge(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class PayeeCredential(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """A payee credential: a bank's signed statement of who owns an account.
 
-    `str(badge)` returns its text form, which `Badge.read` parses.
+    `str(badge)` returns its text form, which `PayeeCredential.read` parses.
 
     Attributes:
         account: The 20-byte account id.
@@ -57,7 +57,7 @@ class Badge(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
     @staticmethod
     @own_errors
-    def read(text: str) -> "Badge":
+    def read(text: str) -> "PayeeCredential":
         """Parse a payee credential. The signatures are not verified.
 
         Args:
@@ -72,7 +72,10 @@ class Badge(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
         return _TEXT.read(text)
 
 
-_TEXT: Final = ShortText(Codec(Badge, bytes_max=1_024), "TALLYSTICK-BADGE", "a badge")
+Badge = PayeeCredential
+
+
+_TEXT: Final = ShortText(Codec(PayeeCredential, bytes_max=1_024), "TALLYSTICK-BADGE", "a badge")
 
 
 class RootKeys(NamedTuple):
@@ -126,7 +129,7 @@ def check_name(name: object) -> str:
 
 
 @own_errors
-def check_badge(badge: Badge, genesis: Genesis, now_ms: int) -> ParticipantEntry:
+def check_badge(badge: PayeeCredential, genesis: Genesis, now_ms: int) -> ParticipantEntry:
     """Check a payee credential's name and expiry, and return the issuing bank.
 
     Raises `NotSent` if either is invalid. The signatures are not verified.
@@ -139,7 +142,7 @@ def check_badge(badge: Badge, genesis: Genesis, now_ms: int) -> ParticipantEntry
     return bank
 
 
-def has_enough_signatures(badge: Badge, root: RootKeys, digester: Digester) -> bool:
+def has_enough_signatures(badge: PayeeCredential, root: RootKeys, digester: Digester) -> bool:
     """Return whether at least `root.threshold` of the bank's keys have signed the credential."""
     digest = badge_digest(digester, badge.account, badge.bank, badge.name, badge.until_s)
     signers = {
@@ -153,7 +156,7 @@ def has_enough_signatures(badge: Badge, root: RootKeys, digester: Digester) -> b
 
 @own_errors
 def check_badge_signatures(
-    badge: Badge, bank: str, root: RootKeys, digester: Digester, which: str = "current"
+    badge: PayeeCredential, bank: str, root: RootKeys, digester: Digester, which: str = "current"
 ) -> None:
     """Raise `NotSent` unless enough of the bank's keys have signed the payee credential.
 
@@ -168,7 +171,7 @@ def check_badge_signatures(
         raise Refused(RejectReason.BAD_SIGNATURE, detail)
 
 
-def merge_badge_signatures(first: Badge, second: Badge) -> Badge:
+def merge_badge_signatures(first: PayeeCredential, second: PayeeCredential) -> PayeeCredential:
     """Merge the signatures of two copies of a payee credential. Raises `Refused` if their other
     fields differ.
     """

@@ -43,7 +43,7 @@ from tallystick.network.wire.transactions import (
     Transaction,
 )
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.core.payee_credential import Badge, TimeS, check_badge
+from tallystick.wallet.core.payee_credential import PayeeCredential, TimeS, check_badge
 from tallystick.wallet.core.split_signature import split_digest
 from tallystick.wallet.core.text_token import ShortText
 from tallystick.wallet.errors import own_errors
@@ -145,7 +145,7 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
 
     form: Literal[1, 2]
     chain: Chain
-    badge: Badge
+    badge: PayeeCredential
     """The payee credential, signed by the payee's bank."""
     asset: AssetCode
     amount_minor: Annotated[int, Meta(ge=0, le=bounds.AMOUNT_MINOR_MAX)]

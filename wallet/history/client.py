@@ -248,7 +248,7 @@ class BooksClient:
 
     async def keep_proofs(self, account: "AccountId", period: str | None = None) -> None:
         """Ask the books service to save proofs of an account's state, for use in verifiable
-        statements. See `Wallet.keep_proofs`.
+        statements. See `Wallet.enable_statement_proofs`.
         """
         await self._queries.enable_proofs(account, period)
 

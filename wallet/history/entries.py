@@ -201,7 +201,7 @@ class Entry:
     """
     order: str = ""
     """The payment request's reference, if this wallet created the request or it was registered with
-    `Wallet.expect`.
+    `Wallet.register_request`.
     """
     refunds: str = ""
     """The position of the payment that this one refunds in full or in part. Empty if it is not a

@@ -64,7 +64,7 @@ class CasesAnswer(Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Usual:
+class PayerBaseline:
     """The payer's recent activity in the payment's asset, as reported by the books service. It is
     not verified.
     """
@@ -74,6 +74,9 @@ class Usual:
     largest: Decimal
     typical: Decimal
     to_this_payee: int
+
+
+Usual = PayerBaseline
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,7 +127,7 @@ class WaitingPayment:
     """The reference that the payer's bank gave the payment, or an empty string."""
     let_go_by: tuple[bytes, ...]
     """The reviewers who have already approved the release, if it requires dual approval."""
-    usual: Usual | None
+    usual: PayerBaseline | None
     since_held: tuple[PayerActivity, ...] | None = None
     """The payer's later payments, by asset; None if the books service does not report them."""
 

@@ -58,10 +58,11 @@ REFUNDS_MAX: Final = 1_000
 
 NOT_RECEIVED_MESSAGE: Final = "only a payment that this account received can be refunded"
 NEW_NAME_HINT: Final = (
-    "To make another partial refund, pass a new name (`name=` or `--name`). Nothing was sent."
+    "To make another partial refund, pass a new key (`idempotency_key=` or `--idempotency-key`). "
+    "Nothing was sent."
 )
 REQUEST_REQUIRED_MESSAGE: Final = (
-    "a named refund requires the text of the payment request that was paid "
+    "a refund with an idempotency key requires the text of the payment request that was paid "
     "(`request=` or `--request`)"
 )
 NOT_SETTLED_HINT: Final = "Test `outcome.paid` first. To end an authorization, call `void`."
@@ -77,7 +78,7 @@ async def refund(
     name: str,
     request: PaymentRequest | None,
     timeout_s: float | None,
-    may_wait: bool = False,
+    allow_hold: bool = False,
     leg: int | None = None,
 ) -> Outcome:
     """Implement `Wallet.refund`."""
@@ -112,7 +113,7 @@ async def refund(
                 if _has_label(earlier, payment, name, labels):
                     expected_minor = requested_minor or await fetch_refundable_minor()
                     same_refund = _check_same_amount(earlier, expected_minor, name)
-                    return _replay_earlier_refund(same_refund, may_wait)
+                    return _replay_earlier_refund(same_refund, allow_hold)
                 refunded_total_minor += earlier_minor
                 last_refund = last_refund if isinstance(last_refund, Interim) else earlier
             elif isinstance(earlier, Rejected) and _is_cancelled_refund(
@@ -125,14 +126,14 @@ async def refund(
         is_fully_refunded = refunded_total_minor >= received_minor
         if last_refund is not None and is_fully_refunded and requested_minor is None and not name:
             # Named refunds already cover the full amount.
-            return _replay_earlier_refund(last_refund, may_wait)
+            return _replay_earlier_refund(last_refund, allow_hold)
         refund_minor = _resolve_refund_amount(
             wallet, payment, requested_minor, await fetch_refundable_minor()
         )
         draft = _build_refund(
-            wallet, payer, refund_minor, payment.asset, id_, now_ms, refund_reference, may_wait
+            wallet, payer, refund_minor, payment.asset, id_, now_ms, refund_reference, allow_hold
         )
-        outcome = await _send_refund(wallet, draft, timeout_s, may_wait)
+        outcome = await _send_refund(wallet, draft, timeout_s, allow_hold)
         if not (isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN):
             return outcome
         # A concurrent refund took this id: count it, then use the next one.
@@ -204,7 +205,7 @@ def _build_refund(
     id_: PaymentId,
     now_ms: int,
     refund_reference: bytes,
-    may_wait: bool,
+    allow_hold: bool,
 ) -> Transaction:
     """Return the unsigned refund."""
     fields: dict[str, Any] = {
@@ -215,15 +216,15 @@ def _build_refund(
         "id": id_,
         "now_ms": now_ms,
     }
-    if may_wait:
+    if allow_hold:
         return hold_builder.build_payment(wallet.terms, request=refund_reference, **fields)
     return tx_builder.transfer(wallet.terms, payload_root=refund_reference, **fields)
 
 
 async def _send_refund(
-    wallet: PayingWallet, draft: Transaction, timeout_s: float | None, may_wait: bool
+    wallet: PayingWallet, draft: Transaction, timeout_s: float | None, allow_hold: bool
 ) -> Outcome:
-    if not may_wait:
+    if not allow_hold:
         return await wallet.send_once(draft, timeout_s)
     try:
         return await wallet.send_once(draft, timeout_s, "ordered")
@@ -231,13 +232,13 @@ async def _send_refund(
         return await wallet._recover_held_outcome(error, draft)
 
 
-def _replay_earlier_refund(outcome: Settled | Interim, may_wait: bool) -> Settled | Interim:
+def _replay_earlier_refund(outcome: Settled | Interim, allow_hold: bool) -> Settled | Interim:
     """Return an earlier refund's outcome as the result of a repeated refund call.
 
-    If that refund is held for manual review and the caller did not pass `may_wait`, raise `Held`
+    If that refund is held for manual review and the caller did not pass `allow_hold`, raise `Held`
     instead.
     """
-    if isinstance(outcome, Interim) and not may_wait:
+    if isinstance(outcome, Interim) and not allow_hold:
         raise Held(outcome, "An earlier refund of this payment is not final")
     return outcome
 
@@ -410,7 +411,7 @@ def _check_same_amount(
     """
     if requested_minor == outcome.amount_minor:
         return outcome
-    name_text = "under this name" if name else "without a name"
+    name_text = "under this key" if name else "without a key"
     held_note = " (held for manual review)" if isinstance(outcome, Interim) else ""
     detail = f"{outcome.amount} {outcome.asset} was already refunded {name_text}{held_note}"
     raise NotSent(RejectReason.ID_TAKEN, detail, hint=NEW_NAME_HINT)

@@ -115,7 +115,7 @@ async def pay_request(
     amount: str | Decimal | None,
     id_: PaymentId | str | None,
     timeout_s: float | None,
-    may_wait: bool,
+    allow_hold: bool,
     review_until: datetime | timedelta | None = None,
     again: bool = False,
 ) -> Outcome:
@@ -147,7 +147,7 @@ async def pay_request(
                 amount_minor,
                 attempt_id,
                 timeout_s,
-                may_wait,
+                allow_hold,
                 not random_id,
                 review_until,
             )
@@ -224,7 +224,7 @@ async def _attempt_payment(
     amount_minor: int,
     attempt_id: PaymentId,
     timeout_s: float | None,
-    may_wait: bool,
+    allow_hold: bool,
     may_repeat: bool,
     review_until: datetime | timedelta | None,
 ) -> Outcome:
@@ -241,7 +241,7 @@ async def _attempt_payment(
     # No attempt is older than the request. While the ledger still reserves all ids used since then,
     # it prevents a second payment by itself and the lookup is optional. This does not hold for
     # a holdable `Payment`, whose deadline is later.
-    is_holdable = may_wait and not is_instruction
+    is_holdable = allow_hold and not is_instruction
     if may_repeat and (
         has_expired
         or is_holdable
@@ -263,12 +263,12 @@ async def _attempt_payment(
         raise NotSent(RejectReason.SETTLE_BY_PASSED, EXPIRED_MESSAGE)
     payment = (
         _build_instruction(
-            wallet, request, amount_minor, attempt_id, now_ms, may_wait, review_until
+            wallet, request, amount_minor, attempt_id, now_ms, allow_hold, review_until
         )
         if is_instruction
-        else _build_payment(wallet, request, amount_minor, attempt_id, now_ms, may_wait)
+        else _build_payment(wallet, request, amount_minor, attempt_id, now_ms, allow_hold)
     )
-    outcome = await wallet.send_once(payment, timeout_s, "ordered" if may_wait else "final")
+    outcome = await wallet.send_once(payment, timeout_s, "ordered" if allow_hold else "final")
     if isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN:
         # The earlier attempt had a different amount or type.
         first_outcome = await fetch_final_outcome_by_id(wallet, attempt_id, timeout_s)
@@ -292,11 +292,11 @@ def _build_payment(
     amount_minor: int,
     id_: PaymentId,
     now_ms: int,
-    may_wait: bool,
+    allow_hold: bool,
 ) -> Transaction:
     """Build the unsigned payment for a request. It cannot settle after the request expires."""
     terms, amount = wallet.terms, wallet.terms.text(amount_minor, request.asset)
-    if not may_wait:
+    if not allow_hold:
         return tx_builder.transfer(
             terms,
             account=wallet.account,
@@ -327,7 +327,7 @@ def _build_instruction(
     amount_minor: int,
     id_: PaymentId,
     now_ms: int,
-    may_wait: bool,
+    allow_hold: bool,
     review_until: datetime | timedelta | None,
 ) -> Instruction:
     """Build the unsigned authorization, split or long-held payment for a request.
@@ -351,7 +351,7 @@ def _build_instruction(
         settle_by_ms=settle_by_ms,
         request=request.commitment,
         capturer=request.payee if is_manual else NO_ACCOUNT,
-        options=InstructionOption.MAY_HOLD if may_wait and not is_manual else 0,
+        options=InstructionOption.MAY_HOLD if allow_hold and not is_manual else 0,
     )
 
 

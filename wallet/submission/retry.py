@@ -473,7 +473,7 @@ async def prove_expired(
     if is_held:
         return None  # It was ordered in time, so the deadline no longer applies.
     if len(no_receipt) <= checker.members.faults:
-        # `Wallet.resolve` can get a proof from any single node once the expiry window closes.
+        # `Wallet.fetch_outcome` can get a proof from any single node once the expiry window closes.
         return None
     time_ms, height = min((time_ms, height) for _, time_ms, height in no_receipt.values())
     evidence = DeadlineEvidence(

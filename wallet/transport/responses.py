@@ -114,7 +114,7 @@ class TransactionResponse(Struct, frozen=True):
     digest: HexText | None = None
 
 
-class MemberSaid(Struct, frozen=True):
+class ReportedValidator(Struct, frozen=True):
     """One entry in a node's report of the current validator set.
 
     `up` is whether the reporting node is connected to this validator. `up` is None in the entry for
@@ -124,6 +124,9 @@ class MemberSaid(Struct, frozen=True):
     id: int
     name: Text
     up: bool | None = None
+
+
+MemberSaid = ReportedValidator
 
 
 class StatusAnswer(Struct, frozen=True):
@@ -152,7 +155,7 @@ class StatusAnswer(Struct, frozen=True):
     """The ledger's current protocol level."""
     level_newest: int = 1
     """The highest protocol level that the node's release supports."""
-    members: tuple[MemberSaid, ...] = ()
+    members: tuple[ReportedValidator, ...] = ()
 
 
 class BulkResult(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):

@@ -1,4 +1,4 @@
-"""Verifies a payee credential (`Badge`) against its bank's current root keys, as reported by f+1
+"""Verifies a payee credential against its bank's current root keys, as reported by f+1
 validators.
 
 The keys are cached briefly. If the nodes are too old to report keys, the genesis keys are used.
@@ -17,7 +17,7 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.wallet.core.payee_credential import (
-    Badge,
+    PayeeCredential,
     RootKeys,
     check_badge_signatures,
     get_issuing_bank,
@@ -58,7 +58,7 @@ class Badges:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._locks: dict[int, asyncio.Lock] = {}
 
-    async def check(self, badge: Badge, timeout_s: float | None = None) -> None:
+    async def check(self, badge: PayeeCredential, timeout_s: float | None = None) -> None:
         """Verify that the bank's current keys signed a payee credential.
 
         Concurrent calls take turns and reuse the first response. If each queried all nodes, the TLS
@@ -90,7 +90,7 @@ class Badges:
             lock.release()
         check_badge_signatures(badge, bank.name, keys, self._digester)
 
-    def _is_signed_by_cached_keys(self, badge: Badge) -> bool:
+    def _is_signed_by_cached_keys(self, badge: PayeeCredential) -> bool:
         """Return whether the payee credential is signed by its bank's cached, unexpired keys."""
         if badge.bank not in self.remembered:
             return False

@@ -6,7 +6,7 @@ from dataclasses import replace
 from decimal import Decimal
 
 from tallystick.network.proofs import json_format, verifier
-from tallystick.network.proofs.non_inclusion import Absence
+from tallystick.network.proofs.non_inclusion import NonInclusionProof
 from tallystick.network.proofs.outcome_checks import moved_amount
 from tallystick.network.proofs.payment_details import Account, decode_legs_by_side
 from tallystick.network.proofs.payment_refs import get_payment_reference
@@ -44,7 +44,7 @@ def receipt_from_bytes(data: bytes) -> Receipt:
         raise BadProof(error.reason, error.detail, **error.facts) from None
 
 
-def absence_from_bytes(data: bytes) -> Absence:
+def absence_from_bytes(data: bytes) -> NonInclusionProof:
     """Parse a non-inclusion proof file without verifying it. Use `verify_absence` for that.
 
     Args:

@@ -29,8 +29,8 @@ from tallystick.network.proofs.json_format import (
 from tallystick.network.proofs.merkle import compute_root_from_path, leaf_hash
 from tallystick.network.proofs.non_inclusion import (
     ABSENCE_PROOF,
-    Absence,
     AbsenceProof,
+    NonInclusionProof,
     check_absence,
 )
 from tallystick.network.proofs.outcome_checks import resolves_pending_payment
@@ -231,7 +231,9 @@ class Checker:
         proof = _parse_or_raise(
             node, "absence", lambda: from_document(AbsenceProof, ABSENCE_PROOF, document)
         )
-        absence = Absence(1, encode(replace(transaction, witnesses=())), ours.digest, proof)
+        absence = NonInclusionProof(
+            1, encode(replace(transaction, witnesses=())), ours.digest, proof
+        )
         self._require_verified(node, check_absence(self._verifier, absence))
         return Expired(ours, None, None, (), absence, self._exponents)
 

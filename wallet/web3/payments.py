@@ -161,7 +161,7 @@ class Payments:
             sent.send_task = None  # If the task failed, the next request starts a new one.
             outcome = send_task.result()
             if sent.named and sent.signed is not None:
-                outcome = await self._wallet.first_outcome(decode(sent.signed.raw), outcome)
+                outcome = await self._wallet.find_original_outcome(decode(sent.signed.raw), outcome)
             if not is_final(outcome):
                 return None
             sent.outcome = outcome

@@ -120,7 +120,7 @@ class Session:
     ) -> None:
         """Load the network file without opening a connection."""
         key_signer = None if signer is None else to_signer(signer)
-        self._wallet = Wallet(network, key_signer, token=token, patience=patience)
+        self._wallet = Wallet(network, key_signer, token=token, timeouts=patience)
         self._account = None if account is None else parse_account_id(account)
         self._key_address = None if key_signer is None else derive_address(key_signer.key)
         self._payer: Holder | None = None

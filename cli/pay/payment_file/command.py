@@ -286,7 +286,7 @@ def _sign_and_journal_lines(
     """Return a journaled transaction for each remaining line, reusing those signed earlier."""
     wallet = loader.wallet
     valid_for_ms = None if loader.job.valid_for_s is None else loader.job.valid_for_s * 1_000
-    build_draft = build_holdable_payment if loader.job.may_wait else build_transfer
+    build_draft = build_holdable_payment if loader.job.allow_hold else build_transfer
     to_send = {
         index: signed_earlier.get(index)
         or wallet.sign(build_draft(wallet, lines[index], now_ms, valid_for_ms))
@@ -349,7 +349,7 @@ async def _resolve_duplicate_ids(
     async def resolve_duplicate(line: Line, end: PaymentResult) -> PaymentResult:
         async with semaphore:
             try:
-                return await wallet.first_outcome(build_transfer(wallet, line), end)
+                return await wallet.find_original_outcome(build_transfer(wallet, line), end)
             except OutcomeUnknown as error:
                 return error
 

@@ -314,7 +314,7 @@ def _possible_intents(line: Line) -> tuple[Intent, Intent]:
     """Return the two tuples of payment details under which a line may have been sent earlier.
 
     The first includes the line's settlement deadline. The second omits it, as a payment sent with
-    `--may-wait` does.
+    `--allow-hold` does.
     """
     details = line.account, line.creditor, line.asset, line.amount_minor
     return (*details, line.settle_by_ms), (*details, ANY_TIME)

@@ -37,7 +37,7 @@ class FileJob:
     """Confirmation code that a dry run printed for the payees resolved through the bank's
     directory.
     """
-    may_wait: bool = False
+    allow_hold: bool = False
     """Whether a payment that breaches an AML rule is held for manual review instead of being
     rejected.
     """

@@ -212,7 +212,7 @@ def _check_lost_batches(commitments: Commitments, give_up_held: bool) -> None:
         raise OperationalError(
             f"{commitments.lost_batches[0]}. Repairing the ledger would discard this node's "
             "copies of these payments, which it had promised to store. Nothing was "
-            "changed. To repair anyway, add --give-up-held: f other validators also store "
+            "changed. To repair anyway, add --discard-pending: f other validators also store "
             "each payment (f is the number of faulty validators tolerated)"
         )
 

@@ -58,7 +58,7 @@ from tallystick.services.personal_data.vault import Vault, open_vault
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import Outcome
-from tallystick.wallet.core.payee_credential import Badge
+from tallystick.wallet.core.payee_credential import PayeeCredential
 from tallystick.wallet.core.payment_request import PaymentRequest2
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import BadFile
@@ -181,7 +181,7 @@ class PaymentSubmitter:
     network: NetworkFile
     root_keys: RootKeyCache = field(default_factory=dict)
 
-    async def verify_payee_credential(self, badge: Badge, token: str) -> None:
+    async def verify_payee_credential(self, badge: PayeeCredential, token: str) -> None:
         """Verify a payee credential. Bank keys fetched from the nodes are cached for all users."""
         async with Wallet(self.network, token=token) as wallet:
             wallet.badges.remembered = self.root_keys
@@ -198,7 +198,7 @@ class PaymentSubmitter:
             Wallet(self.network, token=token) as wallet,
             asyncio.timeout(REVIEWERS_TIMEOUT_S),
         ):
-            record = await wallet.record(f"appointed/{bank}")
+            record = await wallet.state_record(f"appointed/{bank}")
         return () if record.value is None else APPOINTMENT.decode(record.value).deciders
 
     async def send(self, signed: Signed, token: str) -> Outcome:
@@ -213,12 +213,12 @@ class PaymentSubmitter:
                 # This service may lag by more than the two days for which the ledger keeps an id.
                 if isinstance(transaction, Instruction):  # it can stay pending for weeks
                     try:
-                        return await wallet.send_unless_paid(
+                        return await wallet.send_idempotent(
                             signed, PAYMENT_TIMEOUT_S, wait="ordered"
                         )
                     except Held as error:
                         return error.outcome
                 if isinstance(transaction, Transfer | Redeem):
-                    return await wallet.send_unless_paid(signed, PAYMENT_TIMEOUT_S)
+                    return await wallet.send_idempotent(signed, PAYMENT_TIMEOUT_S)
                 outcome = await wallet.send(signed, timeout_s=PAYMENT_TIMEOUT_S)
-                return await wallet.first_outcome(transaction, outcome)
+                return await wallet.find_original_outcome(transaction, outcome)

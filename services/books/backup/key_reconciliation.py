@@ -72,20 +72,20 @@ class KeyStoreDifferences:
         if self.unfinished:
             messages["erasures"] = (
                 "The store and the key database are from different moments, or an erasure was"
-                " interrupted: data of erased people is present. Run `tallystick people repair`."
+                " interrupted: data of erased people is present. Run `tallystick personal-data repair`."
             )
         if self.keyless:
             messages["missing keys"] = (
                 f"The key database lacks {len(self.keyless):,} of the keys that records in the"
                 " store require. Add them from a newer backup with `tallystick books restore"
-                " --keys-only`, or delete these records with `tallystick people repair"
+                " --keys-only`, or delete these records with `tallystick personal-data repair"
                 " --discard-unreadable`."
             )
         if self.replaces_store:
             messages["new store"] = (
                 "The store is new, but the key database was used by an earlier store. Its people"
                 " and legal holds cannot be found. Restore that store with `tallystick books"
-                " restore`, or accept the loss with `tallystick people repair`."
+                " restore`, or accept the loss with `tallystick personal-data repair`."
             )
         return messages
 
@@ -147,7 +147,7 @@ async def _check_consistency(books: Books) -> list[str]:
         await asyncio.to_thread(vault.scrub)
     except OperationalError as error:
         messages["scrub"] = (
-            f"Deleted keys may still be on disk: {error}. Then run `tallystick people repair`."
+            f"Deleted keys may still be on disk: {error}. Then run `tallystick personal-data repair`."
         )
     await books.database.write_durably(_update_alerts, messages, unix_ms())
     return list(messages.values())

@@ -50,7 +50,7 @@ from tallystick.services.books.web.browser_signatures import (
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.core.outcomes import Expired, Outcome
-from tallystick.wallet.core.payee_credential import Badge
+from tallystick.wallet.core.payee_credential import PayeeCredential
 from tallystick.wallet.core.payment_request import PaymentRequest2
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import Terms
@@ -79,7 +79,7 @@ class TransactionSubmitter(Protocol):
         """
         ...
 
-    async def verify_payee_credential(self, badge: Badge, token: str) -> None:
+    async def verify_payee_credential(self, badge: PayeeCredential, token: str) -> None:
         """Verify a payee credential against its bank's current keys. Raises `NotSent` if it is
         invalid, or another `WalletError` if the keys cannot be fetched.
         """

@@ -255,7 +255,7 @@ class ScrubFailed(OperationalError):
 
     def __init__(self, cause: OperationalError, keys: int, records: dict[str, int]) -> None:
         super().__init__(
-            f"the keys are deleted but may still be on disk: {cause}. Run `tallystick people"
+            f"the keys are deleted but may still be on disk: {cause}. Run `tallystick personal-data"
             " repair` to complete the erasure"
         )
         self.keys, self.records = keys, records

@@ -229,6 +229,6 @@ class NodeSelector:
             candidate.whole_from = 1
         return (
             f"no node still has block {first_height} with its transactions ({availability}). Stop a node "
-            "and restore its archive (`tallystick ledger prune --put-back`), add a node with "
+            "and restore its archive (`tallystick ledger prune --restore`), add a node with "
             "full history to `follow`, or start from a copy of another books database"
         )

@@ -1,4 +1,4 @@
-"""Implements the commands `tallystick iso card`, `iso trust` and `iso prove`."""
+"""Implements the commands `tallystick iso descriptor`, `iso trust` and `iso prove`."""
 
 import re
 from collections.abc import AsyncIterator

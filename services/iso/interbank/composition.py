@@ -44,7 +44,7 @@ class GatewayFiles:
     """Paths of the files that the gateway needs for interbank messaging."""
 
     card: Path
-    """The gateway descriptor, as written by `tallystick iso card`."""
+    """The gateway descriptor, as written by `tallystick iso descriptor`."""
     keys: Path
     """The private keys that belong to the descriptor."""
     received: Path

@@ -12,7 +12,7 @@ from tallystick.services.iso.interbank.gateway_descriptor import (
 )
 from tallystick.services.iso.interbank.gateway_keys import GatewayKeys
 
-CREATE_DESCRIPTOR_HINT = "create one with `tallystick iso card`"
+CREATE_DESCRIPTOR_HINT = "create one with `tallystick iso descriptor`"
 
 
 class LocalGateway:

@@ -222,7 +222,7 @@ def test_prune_keeps_blocks_of_recent_payments(grounds: StoppedNetwork) -> None:
     archive = grounds.folder / "archive"
     report = run_ledger_json("prune", "--config", grounds.member, "--archive", archive)
     assert report == {"blocks": 0, "files": 0, "first": 1}
-    put_back = run_ledger("prune", "--config", grounds.member, "--archive", archive, "--put-back")
+    put_back = run_ledger("prune", "--config", grounds.member, "--archive", archive, "--restore")
     assert put_back.exit_code == 1
     assert "cannot read the archive" in put_back.stderr
     report = run_ledger_json("verify", "--config", grounds.member)
@@ -272,7 +272,7 @@ def test_archive_verifies_alone_and_with_ledger(grounds: StoppedNetwork, archive
 
 
 def test_put_back_reports_missing_and_damaged_files(grounds: StoppedNetwork, archive: Path) -> None:
-    args = ("prune", "--config", grounds.member, "--archive", archive, "--put-back")
+    args = ("prune", "--config", grounds.member, "--archive", archive, "--restore")
     missing = archive / sorted(path.name for path in archive.iterdir())[1]
     content = missing.read_bytes()
     missing.unlink()

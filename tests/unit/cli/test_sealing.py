@@ -142,10 +142,10 @@ def test_plaintext_folder_is_encrypted_by_suggested_command(node_dir: Path) -> N
     store.write([ROWS])
     store.close()
     code, output = run_node_command("rekey", "--config", config)
-    assert (code, "is not encrypted; see `tallystick node seal`" in output) == (1, True)
+    assert (code, "is not encrypted; see `tallystick node encrypt`" in output) == (1, True)
     code, output = run_node_command("run", "--config", config)
     assert code == 1
-    assert f"`tallystick node seal --config {config}`" in output
+    assert f"`tallystick node encrypt --config {config}`" in output
     code, output = run_node_command("seal", "--config", config)
     assert code == 0, output
     assert "encrypted 700 rows with file:keys/storage.key" in output

@@ -246,14 +246,14 @@ def test_held_file_line_is_never_paid_twice(network: RunningNetwork, tmp_path: P
         code, output = run_cli_json(network, "bank-c", "pay", "--file", file, *options)
         return code, [result["outcome"] for result in output["results"]]
 
-    assert pay_file("list.csv", "--may-wait") == (3, ["settled", "held"])
+    assert pay_file("list.csv", "--allow-hold") == (3, ["settled", "held"])
     assert pay_file("list.csv") == pay_file("copy.csv") == (3, ["settled", "held"])
     with network.blocking_wallet("bank-c", reviewer, key) as officer:
         (held,) = officer.waiting()
         assert held.until_ms == (now_s + 3_600) * 1_000
         assert officer.let_go(held)
         assert officer.balance(payer, confirmed=True).amounts["USD"] == Decimal("790.00")
-    assert pay_file("list.csv", "--may-wait") == (0, ["settled", "settled"])
+    assert pay_file("list.csv", "--allow-hold") == (0, ["settled", "settled"])
     assert run_cli_json(network, "bank-c", "record", "show", f"account/{payer.hex()}")[0] == 0
     env = {"TALLYSTICK_NETWORK": str(network.folder), "TALLYSTICK_AS": "bank-c"}
     result = CliRunner().invoke(

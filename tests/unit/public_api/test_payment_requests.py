@@ -126,7 +126,7 @@ async def test_partial_refunds_never_exceed_payment(network: RunningNetwork) -> 
         repeated = await checkout.shop.refund(payment, "5.00", name="line-1")
         assert isinstance(repeated, Settled)
         assert repeated.settled_before
-        with pytest.raises(NotSent, match="under this name"):
+        with pytest.raises(NotSent, match="under this key"):
             await checkout.shop.refund(payment, "6.00", name="line-1")
 
         async with network.wallet("bank-b") as colleague:
@@ -177,7 +177,7 @@ async def test_unnamed_partial_refund_is_not_taken_as_full(
         payment = await checkout.next()
         assert await checkout.shop.refund(payment, "1.00")
         with pytest.raises(
-            NotSent, match=r"1\.00 USD was already refunded without a name"
+            NotSent, match=r"1\.00 USD was already refunded without a key"
         ) as exc_info:
             await checkout.shop.refund(payment)
         assert "name=" in exc_info.value.hint

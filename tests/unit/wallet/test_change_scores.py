@@ -35,7 +35,7 @@ async def test_summary_describes_score_rule_and_review_limit() -> None:
     assert " ".join(first.sentences) == (
         "Holdable payments of EUR from accounts of tier 1 get a fraud score, for which nodes wait 50 ms. "
         "A score of 80 % or more holds the payment for review; without a score the payment passes, from the next block on. "
-        "Currently no score is requested. No payment is held because of its score until people_decide is set."
+        "Currently no score is requested. No payment is held because of its score until review_limit is set."
     )
     wallet.settle(first)
     summary = str(

@@ -29,7 +29,7 @@ from tallystick.services.books.web.browser_signatures import (
 )
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core.instruction_builder import LEVEL, check_leg_count
-from tallystick.wallet.core.payee_credential import Badge, check_badge
+from tallystick.wallet.core.payee_credential import PayeeCredential, check_badge
 from tallystick.wallet.core.payment_request import (
     CAPTURE_S_MAX,
     PaymentRequest,
@@ -124,7 +124,7 @@ async def _verify_split_signer(page_request: PageRequest, signed: PaymentRequest
 def _build_base_request(
     page_request: PageRequest, terms: Terms, form: Mapping[str, str]
 ) -> PaymentRequest:
-    badge = Badge.read(form.get("badge", ""))
+    badge = PayeeCredential.read(form.get("badge", ""))
     check_badge(badge, page_request.pages.books.genesis, page_request.now_ms)
     days = _parse_days(form.get("days", ""), DAYS_MAX, "a validity period")
     asset, now_s = terms.known_asset(form.get("asset", "")), page_request.now_ms // 1_000

@@ -86,7 +86,7 @@ def test_unreadable_node_files_give_warning() -> None:
             findings = [
                 finding for finding in diagnose_node(settings) if finding.about == "node's files"
             ]
-            os._exit(0 if findings and findings[0].verdict is Verdict.LOOK else 1)
+            os._exit(0 if findings and findings[0].verdict is Verdict.WARNING else 1)
         assert os.waitpid(pid, 0)[1] == 0
 
 

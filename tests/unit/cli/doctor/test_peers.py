@@ -84,7 +84,7 @@ def test_peer_clock_offset_is_an_error(
 ) -> None:
     with run_fake_peer(identities["peer"], identities["me"], clock_offset_s=off_s) as port:
         finding = diagnose_peer(identities, port)
-    assert finding.verdict is Verdict.MEND
+    assert finding.verdict is Verdict.ERROR
     assert word in finding.says
 
 
@@ -108,5 +108,5 @@ def test_peer_refusal_reason_is_reported(
 ) -> None:
     with run_fake_peer(identities["peer"], identities["me"], status) as port:
         finding = diagnose_peer(identities, port)
-    assert finding.verdict is Verdict.MEND
+    assert finding.verdict is Verdict.ERROR
     assert says in finding.says

@@ -43,12 +43,12 @@ def test_healthy_machine_has_no_findings(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("file", "text", "about", "verdict"),
     [
-        ("proc/meminfo", "MemTotal: 500000 kB\nMemAvailable: 1 kB\n", "memory", Verdict.MEND),
-        ("proc/meminfo", "MemTotal: 8000000 kB\nMemAvailable: 1 kB\n", "memory", Verdict.LOOK),
-        ("sys/fs/cgroup/system.slice/memory.max", "99999999\n", "memory", Verdict.MEND),
-        ("proc/swaps", "Filename\n/dev/sda2 partition 1 0 -2\n", "swap", Verdict.LOOK),
-        ("proc/sys/vm/overcommit_memory", "2\n", "overcommit", Verdict.LOOK),
-        ("sys/fs/cgroup/system.slice/cpu.max", "50000 100000\n", "processors", Verdict.LOOK),
+        ("proc/meminfo", "MemTotal: 500000 kB\nMemAvailable: 1 kB\n", "memory", Verdict.ERROR),
+        ("proc/meminfo", "MemTotal: 8000000 kB\nMemAvailable: 1 kB\n", "memory", Verdict.WARNING),
+        ("sys/fs/cgroup/system.slice/memory.max", "99999999\n", "memory", Verdict.ERROR),
+        ("proc/swaps", "Filename\n/dev/sda2 partition 1 0 -2\n", "swap", Verdict.WARNING),
+        ("proc/sys/vm/overcommit_memory", "2\n", "overcommit", Verdict.WARNING),
+        ("sys/fs/cgroup/system.slice/cpu.max", "50000 100000\n", "processors", Verdict.WARNING),
     ],
 )
 def test_resource_problem_is_reported_with_severity(
@@ -60,14 +60,14 @@ def test_resource_problem_is_reported_with_severity(
 def test_unreadable_kernel_files_give_warning(tmp_path: Path) -> None:
     for finding in diagnose_machine(tmp_path):
         if finding.about in ("memory", "swap", "overcommit"):
-            assert finding.verdict is Verdict.LOOK
+            assert finding.verdict is Verdict.WARNING
             assert "could not be checked" in finding.says
 
 
 @pytest.mark.control("PCI 10.6.1", "`tallystick doctor` reports a clock that is not synchronised")
 def test_unsynchronised_clock_is_an_error() -> None:
-    assert diagnose_clock(lambda: (False, 16_000_000)).verdict is Verdict.MEND
-    assert diagnose_clock(lambda: (True, 700_000)).verdict is Verdict.MEND
+    assert diagnose_clock(lambda: (False, 16_000_000)).verdict is Verdict.ERROR
+    assert diagnose_clock(lambda: (True, 700_000)).verdict is Verdict.ERROR
     assert diagnose_clock(lambda: (True, 700_000), precision_ms=1_000).verdict is Verdict.OK
 
 
@@ -76,13 +76,18 @@ def test_unreadable_clock_status_gives_warning() -> None:
         raise PermissionError(1, "Operation not permitted")
 
     finding = diagnose_clock(raise_permission_error)
-    assert finding.verdict is Verdict.LOOK
+    assert finding.verdict is Verdict.WARNING
     assert "Operation not permitted" in finding.says
 
 
 @pytest.mark.parametrize(
     ("seconds", "verdict"),
-    [(0.000_001, Verdict.LOOK), (0.002, Verdict.OK), (0.05, Verdict.LOOK), (0.5, Verdict.MEND)],
+    [
+        (0.000_001, Verdict.WARNING),
+        (0.002, Verdict.OK),
+        (0.05, Verdict.WARNING),
+        (0.5, Verdict.ERROR),
+    ],
 )
 def test_disk_verdict_depends_on_sync_latency(
     tmp_path: Path, seconds: float, verdict: Verdict

@@ -19,7 +19,7 @@ def test_missing_library_is_reported_with_its_dependency(
     """Simulate a Python version for which the database library has no wheel."""
     monkeypatch.setitem(sys.modules, "plyvel", None)
     findings = {finding.about: finding for finding in versions.diagnose_software()}
-    assert findings["libraries"].verdict is Verdict.MEND
+    assert findings["libraries"].verdict is Verdict.ERROR
     assert "libleveldb-dev" in findings["libraries"].do
 
 
@@ -28,4 +28,4 @@ def test_missing_compiled_functions_give_warning(
 ) -> None:
     monkeypatch.setattr(versions, "C_EXTENSIONS", ("tallystick.not_there",))
     findings = {finding.about: finding for finding in versions.diagnose_software()}
-    assert findings["compiled functions"].verdict is Verdict.LOOK
+    assert findings["compiled functions"].verdict is Verdict.WARNING

@@ -19,7 +19,7 @@ from tallystick.node.storage.leveldb import LevelStore
 from tallystick.node.storage.store_factory import encrypt_database, open_store
 from tests.unit.node.storage.sealed_folder import NEW, OLD, opened
 
-HINT = "`tallystick node seal --config node.toml`"
+HINT = "`tallystick node encrypt --config node.toml`"
 ROWS = {b"t%04d" % number: b"a value in clear %d" % number for number in range(500)}
 
 

@@ -43,7 +43,7 @@ SMALL = ("--days", "10", "--people", "150")
 
 
 def test_model_train_approve_evaluate_rollback_lifecycle(office: Path) -> None:
-    training = run_fraud(office, "train", *SMALL, "--towns", "2", "--json", by="anna")
+    training = run_fraud(office, "train", *SMALL, "--populations", "2", "--json", by="anna")
     assert training.exit_code == 0, training.output
     name = json.loads(training.stdout)["model"]
     metadata = json.loads((office / "models" / name / "about.json").read_text())

@@ -32,7 +32,7 @@ def test_model_trained_on_history_detects_later_fraud(office: Path) -> None:
     with (office / "fraud.toml").open("a") as file:
         file.write("[thresholds]\nUSD = 10000\n")
     file = ("--history", str(write_history(office, 4_000)))
-    size_args = ("--days", "8", "--people", "100", "--towns", "1", "--no-synthetic")
+    size_args = ("--days", "8", "--people", "100", "--populations", "1", "--no-synthetic")
     training = run_fraud(office, "train", *file, *size_args, "--before", "2027-01-21", by="anna")
     assert "2880 payments from a history file, 144 of them labelled as fraud." in training.output
     (metadata_path,) = (office / "models").glob("*/about.json")

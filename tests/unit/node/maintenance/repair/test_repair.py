@@ -283,7 +283,7 @@ def test_held_batches_are_dropped_only_on_request(
 ) -> None:
     batch = schema.BATCH + bytes(32)
     folder = write_database(tmp_path, {**rows, batch: _encode([b"spoilt"])})
-    with pytest.raises(OperationalError, match="--give-up-held"):
+    with pytest.raises(OperationalError, match="--discard-pending"):
         run_repair(lab, folder, None)
     result = run_repair(lab, folder, None, give_up_held=True)
     assert len(result.lost_batches) == 1

@@ -126,9 +126,9 @@ async def test_retry_after_nodes_prune_id_never_reports_it_unused(
     ("banks", "books", "verdict", "says"),
     [
         ([1, "alder bank", str(BIRCH), 4], [], Verdict.OK, "all 4 banks"),
-        ([1, 2, BIRCH], [], Verdict.MEND, "no shard covers Cedar Bank"),
-        ([1, 2, BIRCH], [UNREACHABLE_ENDPOINT], Verdict.LOOK, "no shard covers Cedar Bank"),
-        (["Elm"], [], Verdict.MEND, "there is no bank 'Elm'"),
+        ([1, 2, BIRCH], [], Verdict.ERROR, "no shard covers Cedar Bank"),
+        ([1, 2, BIRCH], [UNREACHABLE_ENDPOINT], Verdict.WARNING, "no shard covers Cedar Bank"),
+        (["Elm"], [], Verdict.ERROR, "there is no bank 'Elm'"),
     ],
 )
 def test_doctor_reports_bank_without_shard(

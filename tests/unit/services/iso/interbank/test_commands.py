@@ -1,4 +1,4 @@
-"""`tallystick iso card`, `trust` and `prove` report each error in one sentence."""
+"""`tallystick iso descriptor`, `trust` and `prove` report each error in one sentence."""
 
 import re
 from pathlib import Path
