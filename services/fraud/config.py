@@ -49,8 +49,8 @@ class FraudConfig:
     books: Path | None = None
     """Path to books.toml, which identifies the books database and its network."""
     account: str = ""
-    """The account that has the `score` role, as 40 hex digits. If empty, no scores are signed and
-    payments are scored only after they are ordered.
+    """The account that has your bank's `attester` role, or the network's `score` or `screening`
+    role, as 40 hex digits. If empty, payments are assessed only after they are ordered.
     """
     keystore: Path | None = None
     """Keystore file with the key of `account`."""
@@ -90,6 +90,20 @@ class FraudConfig:
     """The legal reporting threshold of each asset, such as `USD = "10000.00"`."""
     customers: Path | None = None
     """CSV or Parquet file with the columns `account` and `kind` (person or business)."""
+    connect: bool = True
+    """Whether to connect to every validator and assess the payments that it receives. If false,
+    only nodes that have `score_service` reach the service.
+    """
+    network: Path | None = None
+    """Path of network.json, which lists the validators. Defaults to the one in books.toml."""
+    token: Path | None = None
+    """File with the access token for the validators. A bank's attester needs `read:own`, and a
+    service of the network needs `read:all`. Defaults to the token in books.toml.
+    """
+    require_payer_name: bool = False
+    """Whether a payment has no screening result if its payer is not in the payee directory. A payee
+    always needs a name.
+    """
 
     @property
     def settings_log(self) -> Path:
