@@ -69,6 +69,9 @@ def import_(
     if list_format is ListFormat.OPENSANCTIONS and not name:
         fail(as_json, "OpenSanctions publishes many lists; name this one, for example --name eu")
 
+    if " " in name.strip():
+        fail(as_json, "a list's name must not contain spaces, for example --name eu")
+
     async def store_list(
         books: "Books", number: int, _: "FraudConfig"
     ) -> "tuple[ListVersion, bool, tuple[str, ...]]":
@@ -90,6 +93,32 @@ def import_(
         *(f"warning: {warning}" for warning in warnings),
         _format_list_version(version),
         "The list is now in force." if is_new else "The list has not changed.",
+    )
+
+
+@screening_app.command("embargo")
+def embargo(
+    bank: Bank,
+    countries: Annotated[
+        list[str] | None,
+        typer.Argument(help="All embargoed countries, as ISO 3166 codes such as KP."),
+    ] = None,
+    config: Config = DEFAULT_CONFIG,
+    as_json: Json = False,
+) -> None:
+    """Replace the bank's embargoed countries, or show them if none is given. A party of an ISO
+    20022 payment that is located in one of them is a hit.
+    """
+    from tallystick.services.fraud.screening.embargoes import read_embargoes, replace_embargoes
+
+    async def update_embargoes(books: "Books", number: int, _: "FraudConfig") -> list[str]:
+        if countries:
+            await books.database.write_durably(replace_embargoes, number, countries, unix_ms())
+        return await books.database.read(read_embargoes, number)
+
+    codes = _run_for_bank(config, bank, as_json, update_embargoes)
+    print_result(
+        as_json, {"countries": codes}, f"Embargoed countries: {', '.join(codes) or 'none'}."
     )
 
 

@@ -1,13 +1,13 @@
 """Extracts every person, organization and bank that a payment message names, for screening.
 
 It reads the canonical document instead of the parsed content, which omits ultimate parties,
-intermediaries and a return's chain. Addresses and free text are not extracted.
+intermediaries and a return's chain. Of an address, only the country is extracted.
 """
 
 from typing import Final
 from xml.etree.ElementTree import Element, fromstring
 
-from tallystick.services.books.compliance.screening.hits import ScreenedParty
+from tallystick.services.books.compliance.screening.hits import REMITTANCE_TEXT, ScreenedParty
 from tallystick.services.personal_data.identifiers import iban_mark, number_mark
 from tallystick.services.personal_data.payee_entry import bank_mark
 
@@ -28,10 +28,14 @@ _ROLES: Final = {
     **{f"PrvsInstgAgt{number}": "previous instructing agent" for number in (1, 2, 3)},
 }
 _BICS: Final = ("BICFI", "BIC", "AnyBIC", "BICOrBEI")
+_FREE_TEXT: Final = frozenset(("Ustrd", "AddtlRmtInf", "InstrInf", "InstrForDbtrAgt", "AddtlInf"))
 
 
 def extract_parties(canonical: bytes) -> tuple[ScreenedParty, ...]:
-    """Return the parties that have a name or an identifier, each once, in its first role."""
+    """Return the parties that have a name or an identifier, each once, in its first role.
+
+    The message's free text, if it has any, follows as one party with the role `REMITTANCE_TEXT`.
+    """
     # Renaming the namespace declaration leaves the tags unqualified.
     root = fromstring(canonical.replace(b" xmlns=", b" ns=", 1))  # noqa: S314  # the gateway wrote it, without a DTD
     parties: dict[object, ScreenedParty] = {}
@@ -40,7 +44,10 @@ def extract_parties(canonical: bytes) -> tuple[ScreenedParty, ...]:
             if element.tag in _ROLES:
                 party = _parse_party(parent, element)
                 if party.name or party.identifiers:
-                    parties.setdefault((party.identity, party.identifiers), party)
+                    parties.setdefault((party.identity, party.identifiers, party.locations), party)
+    lines = (element.text or "" for element in root.iter() if element.tag in _FREE_TEXT)
+    if text := " ".join(lines).strip():
+        parties[REMITTANCE_TEXT] = ScreenedParty(text, REMITTANCE_TEXT)
     return tuple(parties.values())
 
 
@@ -62,8 +69,22 @@ def _parse_party(parent: Element, element: Element) -> ScreenedParty:
         mark = bank_mark(bic or lei)
     identifiers = tuple(filter(None, (iban, bic, lei)))
     return ScreenedParty(
-        name, _ROLES[element.tag], mark, identifiers, _first_text(element, "BirthDt")
+        name,
+        _ROLES[element.tag],
+        mark,
+        identifiers,
+        _first_text(element, "BirthDt"),
+        locations=_parse_locations(element, iban, bic),
     )
+
+
+def _parse_locations(element: Element, iban: str, bic: str) -> tuple[str, ...]:
+    """Return the countries of a party's addresses, residence, IBAN and BIC."""
+    countries = {iban[:2], bic[4:6]}
+    for child in element.iter():
+        if child.tag in ("Ctry", "CtryOfRes"):
+            countries.add(child.text or "")
+    return tuple(sorted(countries - {""}))
 
 
 def _parse_bank_code(agent: Element | None) -> str:

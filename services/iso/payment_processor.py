@@ -30,6 +30,7 @@ from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.amounts import get_currency
 from tallystick.services.iso.bank_codes import is_same_bank
+from tallystick.services.iso.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.duplicate_check import (
     CONCURRENT_LOOKUPS_MAX,
     DuplicateCheck,
@@ -95,6 +96,7 @@ class Ledger:
     signing: PaymentSigner
     claims: FileClaims
     rules: NetworkRules
+    restrictions: CustomerRestrictions
 
 
 class PaymentProcessor:
@@ -260,7 +262,12 @@ class PaymentProcessor:
         """
         by_bank: dict[int, list[RoutedPayment]] = defaultdict(list)
         unpayable = []
-        for row, message, route, amount in await self._statuses.resolve_payments(unsigned):
+        resolved = await self._statuses.resolve_payments(unsigned)
+        routes = (route for _, _, route, _ in resolved if isinstance(route, Route))
+        stopped = await self._ledger.restrictions.find_stopped(
+            {route.customer for route in routes if route.customer}
+        )
+        for row, message, route, amount in resolved:
             if not _is_instructing_agent(message, self._writer):
                 verdict = gateway_rejection_status(
                     "AGNT",
@@ -270,6 +277,8 @@ class PaymentProcessor:
                 verdict = route
             elif isinstance(amount, Verdict):
                 verdict = amount
+            elif route.customer in stopped:
+                verdict = stopped[route.customer]
             elif route.payee == self._wallet.account:
                 verdict = gateway_rejection_status("AC03", RejectReason.SAME_ACCOUNT.sentence)
             else:

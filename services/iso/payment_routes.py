@@ -32,6 +32,8 @@ class Route:
     """The payee's bank according to the directory, for a customer's order that does not name it."""
     original: SettledPayment | None = None
     """For a return, the payment that is returned."""
+    customer: AccountId | None = None
+    """The ordering customer's own ledger account at this bank, if the directory lists one."""
 
 
 class Routing(Protocol):

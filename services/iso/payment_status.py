@@ -173,6 +173,8 @@ def decode_refusal_note(note: bytes) -> Verdict | None:
     code = note.removeprefix(REJECTION_PREFIX).rstrip(b"\0").decode(errors="replace")[:4]
     if code == RECALLED.reason:
         return RECALLED
+    if code == _ISO_REASON_CODES[RejectReason.DECLINED]:
+        return ledger_rejection_status(RejectReason.DECLINED)
     if code == AFTER_CUTOFF:
         return gateway_rejection_status(
             code, "The payment was rejected earlier, because its value date had closed."

@@ -14,9 +14,11 @@ from tallystick.network.iso20022.values import (
     Account,
     Agent,
     BankTransfer,
+    Batch,
     CustomerTransfer,
     Initiation,
     Return,
+    Underlying,
 )
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId
@@ -95,9 +97,7 @@ class DirectoryRouter:
         """Return each payment's route, or the status that explains why it has none."""
         targets = [self._extract_target(message) for message in messages]
         identifiers = {mark for target in targets for mark in _target_identifiers(target)}
-        identifiers |= {
-            iban_mark(iban) for payment in messages if (iban := _get_debited_iban(payment))
-        }
+        identifiers |= {mark for message in messages for mark in self._debtor_identifiers(message)}
         directory = await self._books.ask(self._read_directory, identifiers)
         routes = []
         for message, target in zip(messages, targets, strict=True):
@@ -110,8 +110,22 @@ class DirectoryRouter:
             if isinstance(message.content, Return):
                 bank = route.bank if isinstance(route, Route) else None
                 route = await self._books.ask(self._resolve_return_route, message.content, bank)
+            debtor = _find_first_match(directory, self._debtor_identifiers(message))
+            if isinstance(route, Route) and debtor is not None and self._is_customer(debtor):
+                route = replace(route, customer=debtor.account)
             routes.append(route)
         return routes
+
+    def _is_customer(self, entry: DirectoryMatch) -> bool:
+        return entry.bank == self._bank and entry.account not in self._root_accounts
+
+    def _debtor_identifiers(self, message: Message) -> list[str]:
+        """Return the directory's identifiers for the account of the ordering customer."""
+        if (debit := _get_debit_side(message)) is None:
+            return []
+        agents = debit.debtor_agent, self._own_agent
+        targets = (Target(debit.debtor_account, agent) for agent in agents)
+        return [mark for target in targets for mark in _account_identifiers(target)]
 
     def _resolve_return_route(
         self, snapshot: ReadSnapshot, returned: Return, instructed: int | None
@@ -282,6 +296,18 @@ def _bank_identifiers(agent: Agent | None) -> list[str]:
         return []
     codes = agent.bic, (agent.bic or "")[:8], bank_identifier(replace(agent, bic=None))
     return [bank_mark(code) for code in codes if code]
+
+
+def _get_debit_side(
+    message: Message,
+) -> CustomerTransfer | BankTransfer | Underlying | Batch | None:
+    """Return the part of a payment message that names the ordering customer's account."""
+    content = message.content
+    if isinstance(content, Initiation):
+        return content.batches[0] if content.batches else None
+    if isinstance(content, BankTransfer):
+        return content.covers or content
+    return content if isinstance(content, CustomerTransfer) else None
 
 
 def _get_debited_iban(message: Message) -> str | None:

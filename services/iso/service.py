@@ -50,6 +50,7 @@ from tallystick.services.iso import store_ownership
 from tallystick.services.iso.account_reports import Reporter
 from tallystick.services.iso.api import ERROR_STYLE, ApiParts, make_iso_app
 from tallystick.services.iso.config import IsoConfig
+from tallystick.services.iso.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.duplicate_check import DuplicateCheck
 from tallystick.services.iso.file_claims import FileClaims
 from tallystick.services.iso.identity import resolve_identity
@@ -359,6 +360,7 @@ def _build_ledger(config: IsoConfig, wallet: Wallet, reporter: Reporter, vault: 
         ),
         FileClaims(duplicate_check, refusals, books.database, vault),
         rules,
+        CustomerRestrictions(wallet, books, reporter.bank),
     )
 
 

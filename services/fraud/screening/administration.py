@@ -31,7 +31,7 @@ class BankStatus(NamedTuple):
 
     def describe_problem(self, now_ms: int) -> str:
         """Return why the directory is not known to be screened against the lists, or ""."""
-        if not self.lists:
+        if not any(version.has_names for version in self.lists):
             return "No list is in force. Import one with `tallystick fraud screening import`."
         if restored := [version.name for version in self.lists if version.needs_import]:
             return (

@@ -12,6 +12,7 @@ from sqlalchemy import Connection
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.compliance.screening.lists import (
+    EMBARGO_LIST,
     ListVersion,
     end_list,
     list_versions,
@@ -65,7 +66,7 @@ def import_list(
         OperationalError: The name is invalid. Or the list is older or much shorter than the one in
             force, and `force` is not set.
     """
-    if not _NAME.fullmatch(name):
+    if name != EMBARGO_LIST and not _NAME.fullmatch(name):
         raise OperationalError(
             f"a list's name must be 1 to {LIST_NAME_MAX} lowercase letters, digits, - or _, "
             "such as eu"

@@ -1,8 +1,9 @@
 """A bank's lists in memory, with a cache of the results for recently screened names."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
+from itertools import chain
 from os import urandom
 from typing import Final
 
@@ -10,14 +11,21 @@ from sqlalchemy import Connection
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.compliance.screening.hits import ListMatch, ScreenedParty
+from tallystick.services.books.compliance.screening.hits import (
+    REMITTANCE_TEXT,
+    ListMatch,
+    ScreenedParty,
+)
 from tallystick.services.books.compliance.screening.lists import (
+    EMBARGO_LIST,
     ListVersion,
     list_set_digest,
     load_list_content,
 )
 from tallystick.services.books.database.connections import Database
-from tallystick.services.fraud.screening.entries import decode_entries
+from tallystick.services.fraud.screening.embargoes import build_embargo_match
+from tallystick.services.fraud.screening.entries import ListEntry, decode_entries
+from tallystick.services.fraud.screening.free_text import PhraseFinder
 from tallystick.services.fraud.screening.name_index import Match, NameIndex
 
 CACHED_NAMES_MAX: Final = 500_000
@@ -28,9 +36,17 @@ DETAIL_CHARACTERS_MAX: Final = 1_000
 class LoadedLists:
     """Matches parties against one set of list versions. Use it from one event loop."""
 
-    def __init__(self, index: NameIndex, digest: bytes, threshold: int) -> None:
-        self.digest = digest
-        self._index, self._threshold = index, threshold
+    def __init__(
+        self, lists: Mapping[str, Sequence[ListEntry]], digest: bytes, threshold: int
+    ) -> None:
+        """Index the lists, which takes seconds."""
+        self.digest, self._threshold = digest, threshold
+        name_lists = {name: entries for name, entries in lists.items() if name != EMBARGO_LIST}
+        self._index = NameIndex(name_lists)
+        self._phrases = PhraseFinder(chain.from_iterable(name_lists.values()))
+        self._embargoes = {
+            entry.id: build_embargo_match(entry) for entry in lists.get(EMBARGO_LIST, ())
+        }
         self._secret = urandom(32)
         self._results: BoundedCache[bytes, tuple[ListMatch, ...]] = BoundedCache(
             limit=CACHED_NAMES_MAX
@@ -41,12 +57,27 @@ class LoadedLists:
         """Return whether these are the bank's lists in force, and none may be outdated. Otherwise
         a name without a match may still be listed.
         """
-        return self.digest == list_set_digest(in_force) and not any(
-            version.needs_import for version in in_force
+        return (
+            self.digest == list_set_digest(in_force)
+            and any(version.has_names for version in in_force)
+            and not any(version.needs_import for version in in_force)
         )
 
+    def expand_text(self, parties: Iterable[ScreenedParty]) -> list[ScreenedParty]:
+        """Return the parties, with a message's free text replaced by the names that it may have."""
+        expanded = []
+        for party in parties:
+            if party.role != REMITTANCE_TEXT:
+                expanded.append(party)
+                continue
+            for phrase in self._phrases.find_phrases(party.name):
+                is_identifier = bool(self._index.lookup_identifier(phrase.upper()))
+                identifiers = (phrase.upper(),) if is_identifier else ()
+                expanded.append(ScreenedParty(phrase, REMITTANCE_TEXT, identifiers=identifiers))
+        return expanded
+
     def matches(self, party: ScreenedParty) -> tuple[ListMatch, ...]:
-        """Return the entries that match a party's identifiers or name, best first."""
+        """Return the entries that match a party's identifiers, location or name, best first."""
         key = self._cache_key(party.name)
         if (by_name := self._results.get(key)) is None:
             by_name = self._search_name(party.name)
@@ -56,8 +87,9 @@ class LoadedLists:
             for identifier in party.identifiers
             for match in self._index.lookup_identifier(identifier)
         ]
+        by_location = [self._embargoes[code] for code in party.locations if code in self._embargoes]
         unique: dict[tuple[str, bytes], ListMatch] = {}
-        for match in (*by_identifier, *by_name):
+        for match in (*by_identifier, *by_location, *by_name):
             unique.setdefault(match.key, match)
         return tuple(unique.values())
 
@@ -81,16 +113,15 @@ async def load_lists(
     def read_contents(connection: Connection) -> list[bytes | None]:
         return [load_list_content(connection, version) for version in versions]
 
-    def build_index(contents: list[bytes | None]) -> NameIndex:
+    def build_index(contents: list[bytes | None]) -> LoadedLists:
         lists = {}
         for version, content in zip(versions, contents, strict=True):
             if content is None:
                 raise OperationalError(f"the list {version.name} was replaced while it was loading")
             lists[version.name] = decode_entries(version.name, content, version.digest)
-        return NameIndex(lists)
+        return LoadedLists(lists, list_set_digest(versions), threshold)
 
-    name_index = await asyncio.to_thread(build_index, await database.read(read_contents))
-    return LoadedLists(name_index, list_set_digest(versions), threshold)
+    return await asyncio.to_thread(build_index, await database.read(read_contents))
 
 
 def _to_list_match(match: Match) -> ListMatch:

@@ -34,6 +34,8 @@ class ScreeningStatus:
             labels=["bank", "list"],
         )
         for version in self.lists:
+            if not version.has_names:
+                continue
             age.add_metric(
                 [str(version.bank), version.name], max(0, unix_ms() - version.checked_ms) / 1_000
             )

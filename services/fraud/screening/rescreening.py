@@ -201,7 +201,7 @@ async def _match_parties(
     bank: int, lists: LoadedLists, parties: Iterable[ScreenedParty]
 ) -> list[Finding]:
     findings = []
-    for party in parties:
+    for party in lists.expand_text(parties):
         await lists.prefetch_matches(party)
         if matches := lists.matches(party):
             account = party.account if party.role == bank_parties.CUSTOMER else None

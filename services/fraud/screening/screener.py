@@ -171,7 +171,7 @@ class Screener:
             )
             findings += [
                 Finding(bank, party, matches, payment.payer, blocked)
-                for party in payment_parties
+                for party in lists.expand_text(payment_parties)
                 if (matches := lists.matches(party))
             ]
             screened.append(payment.digest)

@@ -22,6 +22,8 @@ from tallystick.services.personal_data.vault import PersonId, Vault
 HitState = Literal["open", "cleared", "confirmed"]
 NextStep = Literal["review", "release", "seize"]
 ID_BYTES: Final = 16
+REMITTANCE_TEXT: Final = "remittance text"
+"""The role of a message's free text in a screening request, and of a name that was found in it."""
 
 
 class ScreenedParty(Struct, frozen=True):
@@ -38,6 +40,8 @@ class ScreenedParty(Struct, frozen=True):
     birth_date: str = ""
     account: bytes | None = None
     """The party's own ledger account. None if it shares a bank's account."""
+    locations: tuple[str, ...] = ()
+    """The countries of the party's address, residence, IBAN and BIC in a payment message."""
 
     @property
     def marks(self) -> tuple[str, ...]:

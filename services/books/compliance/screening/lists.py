@@ -15,6 +15,8 @@ from tallystick.services.books.compliance.screening.tables import LISTS, PROGRES
 REPORT_INTERVAL_MS: Final = 5_000
 SILENT_MS: Final = 30_000
 """The fraud service is considered down if it has not reported for this long."""
+EMBARGO_LIST: Final = "embargoed countries"
+"""The name of the list of a bank's embargoed countries. No imported list can have this name."""
 
 
 class ListVersion(NamedTuple):
@@ -30,6 +32,11 @@ class ListVersion(NamedTuple):
     imported_ms: int
     checked_ms: int
     ended_ms: int | None = None
+
+    @property
+    def has_names(self) -> bool:
+        """Whether this is a published list of names, and not the bank's embargoed countries."""
+        return self.name != EMBARGO_LIST
 
     @property
     def needs_import(self) -> bool:

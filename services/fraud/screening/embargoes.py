@@ -1,0 +1,54 @@
+"""A bank's embargoed countries.
+
+They are stored as one more list of the bank, with an entry per country. They therefore have
+versions, appear in the access log, and their hits are reviewed like any other.
+"""
+
+import re
+from collections.abc import Iterable
+
+from sqlalchemy import Connection
+
+from tallystick.network.iso20022.identifier_codes import find_country_error
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.compliance.screening.hits import ListMatch
+from tallystick.services.books.compliance.screening.lists import (
+    EMBARGO_LIST,
+    list_versions,
+    load_list_content,
+)
+from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList, decode_entries
+from tallystick.services.fraud.screening.list_import import import_list
+
+
+def replace_embargoes(
+    connection: Connection, bank: int, countries: Iterable[str], now_ms: int
+) -> None:
+    """Put these ISO 3166 codes in force. They may be separated by commas or spaces.
+
+    Raises:
+        OperationalError: A code is invalid, or there is none.
+    """
+    codes = sorted(set(re.findall(r"[^\s,;]+", " ".join(countries).upper())))
+    if invalid := [code for code in codes if find_country_error(code)]:
+        raise OperationalError(
+            f"not an ISO 3166 country code: {', '.join(invalid)}; use two letters, such as KP"
+        )
+    if not codes:
+        raise OperationalError("no country was given; use two-letter codes, such as KP")
+    entries = tuple(ListEntry(code, "other", code) for code in codes)
+    import_list(connection, bank, EMBARGO_LIST, SanctionsList(entries), now_ms, force=True)
+
+
+def read_embargoes(connection: Connection, bank: int) -> list[str]:
+    """Return the codes of a bank's embargoed countries."""
+    for version in list_versions(connection, bank):
+        if not version.has_names and (content := load_list_content(connection, version)):
+            return [entry.id for entry in decode_entries(version.name, content, version.digest)]
+    return []
+
+
+def build_embargo_match(entry: ListEntry) -> ListMatch:
+    """Return the match of a party that is located in the entry's country."""
+    reason = f"the party's address, residence, IBAN or BIC is in {entry.id}"
+    return ListMatch(EMBARGO_LIST, entry.id, entry.fingerprint, entry.name, 100, (reason,), ())

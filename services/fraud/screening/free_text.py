@@ -1,0 +1,100 @@
+"""Finds the phrases of a free text, such as remittance information, that may be listed names.
+
+Searching the lists for every run of words would take too long, and would match parts of ordinary
+sentences. A phrase is therefore a run of words that all occur in one listed name and cover nearly
+all of it. Each phrase is then screened like a party's name. Words are compared by their phonetic
+keys, so romanization variants are found, but typing errors are not.
+"""
+
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from tallystick.services.fraud.screening.entries import BIC8, ListEntry
+from tallystick.services.fraud.screening.normalization import normalize_name
+from tallystick.services.fraud.screening.vocabulary import PARTICLES
+
+PHRASE_WORDS_MAX: Final = 20
+SINGLE_WORD_LETTERS_MIN: Final = 5
+"""A name of one word is found only if it is an organization's, is spelled exactly, and has this
+many letters. Shorter acronyms, and the names of vessels, are too often ordinary words."""
+_BIC11: Final = 11
+_WORD: Final = re.compile(r"[^\W_]+(?:['’][^\W_]+)*")
+
+
+class PhraseFinder:
+    """An immutable index of the words of listed names."""
+
+    def __init__(self, entries: Iterable[ListEntry]) -> None:
+        self._names_by_key: dict[str, set[int]] = defaultdict(set)
+        self._required_counts: list[int] = []
+        """For each name, how many of its words a phrase must have."""
+        self._single_words: set[str] = set()
+        self._identifiers: set[str] = set()
+        for entry in entries:
+            self._identifiers.update(entry.identifiers)
+            for name in (entry.name, *entry.aliases):
+                self._add_name(name, entry)
+
+    def find_phrases(self, text: str) -> list[str]:
+        """Return the longest phrases, and the listed identifiers, as the text spells them."""
+        words = [
+            (word, keys) for word in _WORD.finditer(text) if (keys := _significant_keys(word[0]))
+        ]
+        keys_by_word = [keys for _, keys in words]
+        phrases, covered_until = [], 0
+        for start, (word, _) in enumerate(words):
+            end = start + self._measure_phrase(keys_by_word[start : start + PHRASE_WORDS_MAX])
+            if end > max(start, covered_until):
+                phrases.append(text[word.start() : words[end - 1][0].end()])
+                covered_until = end
+            if self._is_listed_word(word[0].upper()):
+                phrases.append(word[0])
+        return list(dict.fromkeys(phrases))
+
+    def _is_listed_word(self, word: str) -> bool:
+        """Return whether a word is a whole name, or a BIC, LEI or IBAN on a list."""
+        identifier = word[:BIC8] if len(word) == _BIC11 else word
+        return word in self._single_words or (len(word) >= BIC8 and identifier in self._identifiers)
+
+    def _add_name(self, name: str, entry: ListEntry) -> None:
+        keys = _significant_keys(name)
+        if len(keys) > 1:
+            # A person's middle names are often left out.
+            required = max(2, (len(keys) + 1) // 2) if entry.kind == "person" else len(keys)
+            for key in keys:
+                self._names_by_key[key].add(len(self._required_counts))
+            self._required_counts.append(required)
+        elif entry.kind == "organization":
+            words = normalize_name(name).words
+            if len(words) == 1 and len(words[0]) >= SINGLE_WORD_LETTERS_MIN:
+                self._single_words.add(words[0].upper())
+
+    def _measure_phrase(self, keys_by_word: Sequence[frozenset[str]]) -> int:
+        """Return the length of the longest phrase that starts at the first word, or 0."""
+        names: set[int] = set()
+        seen: set[str] = set()
+        length = 0
+        for count, keys in enumerate(keys_by_word, 1):
+            if keys <= seen:
+                continue
+            for key in keys:
+                names_with_key = self._names_by_key.get(key, set())
+                names = names & names_with_key if seen else names_with_key
+                seen.add(key)
+            if not names:
+                break
+            if len(seen) > 1 and any(self._required_counts[name] <= len(seen) for name in names):
+                length = count
+        return length
+
+
+def _significant_keys(text: str) -> frozenset[str]:
+    """Return the phonetic keys of the words, without particles, initials, titles or legal forms."""
+    name = normalize_name(text)
+    return frozenset(
+        key
+        for word, key in zip(name.words, name.sounds, strict=True)
+        if (len(word) > 1 or word.isdigit()) and word not in PARTICLES and word not in name.ignored
+    )

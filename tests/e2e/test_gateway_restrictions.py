@@ -1,0 +1,86 @@
+"""The gateway pays from the bank's account, but not for a customer who is restricted."""
+
+import asyncio
+import uuid
+
+import pytest
+
+from localnet.gateway import BICS, LocalGateway
+from localnet.network import LocalNetwork, wait_until
+from tallystick import LocalSigner, RestrictionFlag
+from tallystick.network.wire.genesis import Parameters
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.testing import running_network
+from tests.e2e.gateway import build_message, run_gateway
+from tests.e2e.test_gateway_netting import write_token_file
+from tests.unit.network.iso20022.samples import IBAN, agent_xml, sample_document
+
+pytestmark = pytest.mark.slow
+
+ORDER = sample_document("pain.001.001.09").replace(
+    "</Amt>", "</Amt>" + agent_xml("CdtrAgt", BICS["bank-b"])
+)
+
+
+@pytest.fixture(scope="module")
+def net(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("restrictions") / "network"
+    with running_network(folder, members=1, parameters=Parameters(window_ms=1_000)) as network:
+        network.raise_to_latest_level()
+        network.start_books()
+        network.fund(network.account("bank-a"), "1000.00", "EUR")
+        LocalGateway(LocalNetwork(network.folder), "bank-a", passes=False).create_config()
+        yield network
+
+
+@pytest.fixture(scope="module")
+def customer(net):
+    """The account of the sample messages' debtor, which is linked to a customer."""
+    account = net.open_account("bank-a", LocalSigner.generate())
+    asyncio.run(register_customer(net, account))
+    return account
+
+
+async def register_customer(net, account) -> None:
+    async with net.wallet("bank-a") as bank:
+        wait_until_indexed(net, await bank.link_customer(bytes(range(32)), [account]))
+        payees = [
+            {"name": "Müller", "account": account.hex(), "iban": IBAN},
+            {"name": "bank-b", "account": net.account("bank-b").hex(), "bic": BICS["bank-b"]},
+        ]
+        assert (await bank.books.payees.add(payees)).added == 2
+
+
+def wait_until_indexed(net, outcome) -> None:
+    assert outcome
+    height, network = outcome.receipt.outcome.height, LocalNetwork(net.folder)
+    wait_until(lambda: network.status("books")["height"] >= height, "not indexed", 60)
+
+
+@pytest.mark.parametrize("can_read", [True, False])
+async def test_restricted_customer_is_declined_until_lifted(net, customer, tmp_path, can_read):
+    settings = {"books": net.folder / "books" / "books.toml"}
+    if not can_read:
+        settings["token"] = write_token_file(net, tmp_path, "--scope=submit")
+    async with (
+        net.wallet("bank-a") as bank,
+        run_gateway(net.folder / "hubs" / "bank-a", **settings) as gateway,
+    ):
+
+        async def pay_after(change, *messages: str) -> list[str]:
+            outcome = await change
+            if not can_read:
+                await asyncio.to_thread(wait_until_indexed, net, outcome)
+            return await gateway.answers(*messages, build_message(str(uuid.uuid4())))
+
+        order = ORDER.replace("M-1", f"M-{can_read}").replace("E-1", f"E-{can_read}")
+        freeze = bank.restrict(customer, RestrictionFlag.NO_DEBITS, customer=True)
+        statuses = await pay_after(freeze, order)
+        assert statuses.count("RJCT MS03") >= 2
+        assert set(statuses) == {"RJCT MS03"}
+        assert all(RejectReason.DECLINED.sentence[:30] in text for text in gateway.responses)
+        assert await pay_after(bank.lift(customer, customer=True)) == ["ACSC"]
+        assert await pay_after(bank.restrict(customer, RestrictionFlag.REVIEW)) == ["RJCT MS03"]
+        assert await bank.lift(customer)
+        assert await pay_after(bank.restrict(customer, RestrictionFlag.NO_CREDITS)) == ["ACSC"]
+        assert await bank.lift(customer)
