@@ -26,6 +26,7 @@ from servers import (
     postgres,
     prometheus,
     redis_server,
+    softhsm,
 )
 from servers.server_folder import ServerDirectory, servers_root
 
@@ -54,6 +55,7 @@ SERVERS: dict[str, tuple[str, StartFunction]] = {
         "Prometheus and Alertmanager, for a network's metrics and alerts",
         prometheus.start,
     ),
+    "softhsm": ("SoftHSM, a PKCS#11 token for signing keys and storage keys", softhsm.start),
 }
 """The description and start function of each server, by name."""
 

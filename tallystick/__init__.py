@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     )
     from tallystick.wallet.history.entries import Entry, Statement
     from tallystick.wallet.history.pending_events import PendingEvent
+    from tallystick.wallet.keys.external import ExternalSigner, open_signer
     from tallystick.wallet.keys.signers import LocalSigner, Signer
     from tallystick.wallet.payment_requests.status import RequestState, RequestStatus
     from tallystick.wallet.reads.node_reader import Balance
@@ -113,6 +114,7 @@ _HOMES = {
     "tallystick.wallet.reads.node_reader": ("Balance",),
     "tallystick.wallet.transport.request_ids": ("request_id",),
     "tallystick.wallet.payment_requests.status": ("RequestState", "RequestStatus"),
+    "tallystick.wallet.keys.external": ("ExternalSigner", "open_signer"),
     "tallystick.wallet.keys.signers": ("LocalSigner", "Signer"),
     "tallystick.wallet.transport.endpoints": ("Timeouts",),
 }
@@ -140,6 +142,7 @@ __all__ = [
     "DealStatus",
     "Entry",
     "Expired",
+    "ExternalSigner",
     "Genesis",
     "Interim",
     "LocalSigner",
@@ -179,6 +182,7 @@ __all__ = [
     "customer_pseudonym",
     "errors",
     "load_genesis",
+    "open_signer",
     "outcomes",
     "receipt_from_bytes",
     "receipt_to_bytes",

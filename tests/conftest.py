@@ -186,3 +186,21 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
     if bare_modules:
         session.exitstatus = pytest.ExitCode.TESTS_FAILED
         raise pytest.UsageError(f"imported without 'tallystick.': {', '.join(bare_modules)}")
+
+
+@pytest.fixture
+def hsm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """A `SoftHsm` with the empty token `bank`, for this process and its children."""
+    from servers import softhsm
+    from tallystick.network import pkcs11_session
+
+    pkcs11 = pytest.importorskip("pkcs11", reason="python-pkcs11 is not installed")
+    if not softhsm.is_installed():
+        pytest.skip("SoftHSM is not installed: apt-get install softhsm2")
+    tokens = softhsm.SoftHsm.create(tmp_path / "hsm")
+    tokens.create_token("bank")
+    for name, value in tokens.environment.items():
+        monkeypatch.setenv(name, value)
+    with pkcs11_session.TOKEN_LOCK:
+        pkcs11.lib(str(softhsm.MODULE)).reinitialize()  # forget an earlier test's tokens
+    return tokens

@@ -92,6 +92,15 @@ class BadKeystore(WalletError):
     hint = "Check the password, and that the file is an unmodified version 3 Ethereum keystore."
 
 
+class SignerUnavailable(WalletError):
+    """A token or key service did not provide a valid signature. The transaction that it was asked
+    to sign was not sent.
+    """
+
+    code = "SIGNER_UNAVAILABLE"
+    hint = "Check the token or key service, then repeat the call with the same id."
+
+
 class WrongNetwork(WalletError):
     """A node belongs to a different network than the genesis file describes."""
 

@@ -1,7 +1,7 @@
-"""The `tallystick keys` commands, which create, list and export key files."""
+"""The `tallystick keys` commands, which create, list and export keys."""
 
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 import typer
@@ -10,15 +10,20 @@ from tallystick.cli.wallet_support.options import Force, Json, PasswordFile
 from tallystick.cli.wallet_support.output import report_errors, show_json, show_pairs, show_table
 from tallystick.cli.wallet_support.wallet_factory import read_password
 from tallystick.common.atomic_files import check_writable, write_output
-from tallystick.wallet.errors import BadKeystore
+from tallystick.wallet.errors import BadKeystore, SignerUnavailable
 from tallystick.wallet.keys import keystore
 
-app = typer.Typer(no_args_is_help=True, help="Manage key files (Ethereum keystore, version 3).")
+if TYPE_CHECKING:
+    from tallystick.common.key_source import ExternalKey
+    from tallystick.wallet.keys.external import ExternalSigner
+    from tallystick.wallet.keys.signers import LocalSigner
+
+app = typer.Typer(no_args_is_help=True, help="Manage keys in keystore files and PKCS#11 tokens.")
 
 
 @app.command()
 def new(
-    path: Annotated[Path, typer.Argument(help="Key file to create.")],
+    path: Annotated[str, typer.Argument(help="Key file to create, or a pkcs11: URI.")],
     password_file: PasswordFile = None,
     force: Force = False,
     fast: Annotated[
@@ -26,27 +31,64 @@ def new(
     ] = False,
     json: Json = False,
 ) -> None:
-    """Generate a key and save it in an encrypted file that only its owner can read."""
-    from tallystick.wallet.keys.signers import LocalSigner
+    """Generate a key in an encrypted file that only its owner can read, or inside a PKCS#11 token.
+
+    A key in a token cannot be exported and is never overwritten.
+    """
+    from tallystick.common.key_source import parse_key_source
 
     with report_errors(json):
-        check_writable(path, private=True, replace=force)
-        password = read_password(password_file, confirm=True)
-        if not password:
-            raise BadKeystore("the password must not be empty", hint="Choose a password.")
-        signer = LocalSigner.generate()
-        document = msgspec.json.encode(signer.to_keystore(password, fast))
-        content = msgspec.json.format(document, indent=2) + b"\n"
-        write_output(path, content, private=True, replace=force)
-        _show_key(
-            {"file": str(path), "public_key": signer.key.hex(), "address": signer.address}, json
-        )
+        source = parse_key_source(path)
+        signer: LocalSigner | ExternalSigner
+        if isinstance(source, Path):
+            signer = _create_keystore(source, password_file, force, fast)
+        else:
+            signer = _create_token_key(source, password_file)
+        location = {"file" if isinstance(source, Path) else "key": str(source)}
+        _show_key({**location, "public_key": signer.key.hex(), "address": signer.address}, json)
         if not json:
             typer.echo(
                 "hint:  To open an account for this key: tallystick account open --as BANK --key "
                 f"{signer.key.hex()}",
                 err=True,
             )
+
+
+def _create_keystore(
+    path: Path, password_file: Path | None, force: bool, fast: bool
+) -> "LocalSigner":
+    from tallystick.wallet.keys.signers import LocalSigner
+
+    check_writable(path, private=True, replace=force)
+    password = read_password(password_file, confirm=True)
+    if not password:
+        raise BadKeystore("the password must not be empty", hint="Choose a password.")
+    signer = LocalSigner.generate()
+    document = msgspec.json.encode(signer.to_keystore(password, fast))
+    content = msgspec.json.format(document, indent=2) + b"\n"
+    write_output(path, content, private=True, replace=force)
+    return signer
+
+
+def _create_token_key(source: "ExternalKey", pin_file: Path | None) -> "ExternalSigner":
+    from tallystick.network.pkcs11_session import TokenUri
+    from tallystick.network.pkcs11_signing import LOGIN_TIMEOUT_S, SECP256K1, generate_token_key
+    from tallystick.network.wire.errors import OperationalError
+    from tallystick.wallet.keys.external import ExternalSigner
+
+    if not source.is_in_token:
+        raise BadKeystore(
+            "a key command cannot create keys",
+            hint="Create a secp256k1 key in the key service. `tallystick keys export` then prints "
+            "its public key.",
+        )
+    try:
+        key = generate_token_key(TokenUri.parse(source, lambda: read_password(pin_file)), SECP256K1)
+    except OperationalError as error:
+        raise SignerUnavailable(str(error), hint="Check the URI and the token.") from None
+    return ExternalSigner(
+        key.public_key, lambda digest: key.sign(digest, LOGIN_TIMEOUT_S), str(source)
+    )
 
 
 @app.command("list")
@@ -84,7 +126,7 @@ def list_(
 
 @app.command()
 def export(
-    path: Annotated[Path, typer.Argument(help="Key file.")],
+    path: Annotated[str, typer.Argument(help="Key file, pkcs11: URI or command:.")],
     password_file: PasswordFile = None,
     private: Annotated[
         bool,
@@ -94,13 +136,18 @@ def export(
     ] = False,
     json: Json = False,
 ) -> None:
-    """Print the public key of a key file and, with --private, the private key."""
+    """Print the public key of a key and, with --private, the private key of a key file."""
+    from tallystick.wallet.keys.external import open_signer
     from tallystick.wallet.keys.signers import LocalSigner
 
     with report_errors(json):
-        signer = LocalSigner.from_keystore(path, read_password(password_file))
+        signer = open_signer(path, lambda: read_password(password_file))
         document = {"public_key": signer.key.hex(), "address": signer.address}
         if private:
+            if not isinstance(signer, LocalSigner):
+                raise BadKeystore(
+                    "a private key cannot leave its token or key service", hint="Omit --private."
+                )
             document["private_key"] = signer.reveal().hex()
         _show_key(document, json)
 

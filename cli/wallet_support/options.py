@@ -43,15 +43,21 @@ As = Annotated[
     ),
 ]
 Keystore = Annotated[
-    Path | None,
-    typer.Option("--keystore", "-k", envvar="TALLYSTICK_KEYSTORE", help="Keystore file."),
+    str | None,
+    typer.Option(
+        "--keystore",
+        "-k",
+        envvar="TALLYSTICK_KEYSTORE",
+        metavar="KEY",
+        help="Keystore file, pkcs11: URI, or command: for a key service.",
+    ),
 ]
 PasswordFile = Annotated[
     Path | None,
     typer.Option(
         "--password-file",
         envvar="TALLYSTICK_PASSWORD_FILE",
-        help="File containing the keystore password. If omitted, you are prompted.",
+        help="File containing the keystore password or token PIN. If omitted, you are prompted.",
     ),
 ]
 TokenFile = Annotated[

@@ -34,6 +34,7 @@ from tallystick.wallet.errors import (
     NotAccepted,
     NotFound,
     OutcomeUnknown,
+    SignerUnavailable,
     Unreachable,
     Untrusted,
     WalletError,
@@ -75,7 +76,7 @@ def is_interactive() -> bool:
 
 def exit_code_for_error(error: WalletError) -> int:
     match error:
-        case BadFile() | BadKeystore():
+        case BadFile() | BadKeystore() | SignerUnavailable():
             return EXIT_USAGE
         case OutcomeUnknown() | NotFound() | Archived():
             return EXIT_NOT_FINAL

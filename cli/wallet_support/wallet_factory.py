@@ -16,10 +16,12 @@ import typer
 from tallystick.wallet.errors import BadFile, BadKeystore
 
 if TYPE_CHECKING:
+    from tallystick.common.key_source import KeySource
     from tallystick.network.wire.genesis import Genesis
     from tallystick.network.wire.ids import AccountId
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core.approvals import Signer
+    from tallystick.wallet.keys.external import ExternalSigner
     from tallystick.wallet.keys.signers import LocalSigner
     from tallystick.wallet.transport.app_token import AppToken
     from tallystick.wallet.transport.network_file import NetworkFile
@@ -36,7 +38,7 @@ class WalletOptions:
 
     network: Path
     name: str = ""
-    keystore: Path | None = None
+    keystore: Path | str | None = None
     password_file: Path | None = None
     token_file: Path | None = None
     account: str = ""
@@ -47,14 +49,22 @@ class WalletOptions:
     def folder(self) -> Path:
         return self.network if self.network.is_dir() else self.network.parent
 
-    def signer(self) -> "LocalSigner":
-        """Unlock the keystore and return its signer.
+    @property
+    def key_source(self) -> "KeySource | None":
+        """The key that `--keystore` names, if any."""
+        from tallystick.common.key_source import parse_key_source
 
-        Raises `BadKeystore` if it cannot be unlocked, or `BadFile` if no keystore was specified.
+        return parse_key_source(self.keystore) if self.keystore else None
+
+    def signer(self) -> "LocalSigner | ExternalSigner":
+        """Open the key and return its signer.
+
+        Raises `BadKeystore` or `SignerUnavailable` if it cannot be opened, or `BadFile` if no key
+        was specified.
         """
-        from tallystick.wallet.keys.signers import LocalSigner
+        from tallystick.wallet.keys.external import open_signer
 
-        keystore, password_file = self.keystore, self.password_file
+        keystore, password_file = self.key_source, self.password_file
         if keystore is None and self.name:
             keystore = self.folder / "wallets" / f"{self.name}.keystore.json"
             if not keystore.exists():
@@ -65,7 +75,7 @@ class WalletOptions:
             password_file = password_file or self.folder / "wallets" / f"{self.name}.password"
         if keystore is None:
             raise BadFile("no key was specified", hint="Pass --keystore FILE or --as PARTICIPANT.")
-        return LocalSigner.from_keystore(keystore, read_password(password_file))
+        return open_signer(keystore, lambda: read_password(password_file))
 
     def _build_participant_hint(self) -> str:
         """Return a hint that lists the valid values for `--as`."""
@@ -89,8 +99,8 @@ class WalletOptions:
         token_path = self.folder / "tokens" / f"{self.name}.jwt"
         if token_path.exists():
             return read_token(token_path)
-        keystore = self.keystore or self.folder / "wallets" / f"{self.name}.keystore.json"
-        if not keystore.exists():
+        keystore = self.key_source or self.folder / "wallets" / f"{self.name}.keystore.json"
+        if isinstance(keystore, Path) and not keystore.exists():
             raise BadFile(
                 f"no participant named {self.name!r} in {self.folder.resolve()}",
                 hint=self._build_participant_hint(),

@@ -47,9 +47,9 @@ def open_key(source: str, folder: Path) -> KeyEncryptionKey:
                 )
             return KeyInMemory(_parse_hex_key(text, f"the environment variable {location}"), source)
         case "pkcs11":
-            from tallystick.node.storage.pkcs11 import open_token_key
+            from tallystick.node.storage.pkcs11 import TokenKey
 
-            return open_token_key(source, folder)
+            return TokenKey(source, folder)
     raise OperationalError(
         f"invalid [storage] key {source!r}; expected file:PATH, env:NAME or pkcs11:…"
     )

@@ -39,6 +39,8 @@ def test_manual_documents_impact_of_each_outage() -> None:
     table = PAGE.read_text().partition("## Impact of an outage")[2].lower()
     service_cells = [line.split("|")[1] for line in table.splitlines() if line.startswith("| ")]
     display_names = {"keycloak": "identity provider", "postgres": "postgresql"}
-    for service in SERVICES:
+    display_names["softhsm"] = "hsm"
+    services = {*SERVICES, "softhsm"}  # a library, whose outages the signers' own tests cause
+    for service in services:
         assert any(display_names.get(service, service) in row for row in service_cells), service
-    assert set(local_services.SERVERS) <= set(SERVICES)
+    assert set(local_services.SERVERS) <= services

@@ -32,6 +32,7 @@ from tallystick.wallet.core.signed_transaction import Signed, encode_signed
 from tallystick.wallet.core.tx_builder import has_same_intent
 from tallystick.wallet.errors import BadFile, NotAccepted, NotSent, OutcomeUnknown, WalletError
 from tallystick.wallet.event_loop_thread import run_on_caller_thread
+from tallystick.wallet.keys.external import ExternalSigner, run_signing
 from tallystick.wallet.submission.idempotency import IdempotencyCheck
 from tallystick.wallet.submission.merged_requests import SubmissionMerger
 from tallystick.wallet.submission.retry import RetryingSubmission, Wait
@@ -64,6 +65,7 @@ class SubmissionMixin(QueriesMixin):
         Raises:
             BadFile: The wallet has no signer.
             NotSent: The transaction or the signature is invalid.
+            SignerUnavailable: The token or key service did not sign.
         """
         if self.signer is None:
             raise BadFile(
@@ -147,7 +149,7 @@ class SubmissionMixin(QueriesMixin):
                 return original_outcome
             if timeout_s is not None:
                 timeout_s = max(0.0, timeout_s - (time.monotonic() - started_s))
-        signed = await run_on_caller_thread(self._sign_and_notify, transaction, on_signed)
+        signed = await self._sign_and_notify(transaction, on_signed)
         if not has_explicit_id:
             return await self._submit_with_retries(signed, wait, timeout_s)
         return await self._submit_idempotently(transaction, signed, wait, timeout_s)
@@ -221,7 +223,7 @@ class SubmissionMixin(QueriesMixin):
             Unreachable: No node could be reached. Nothing was sent.
         """
         self._check_open()
-        signed = await run_on_caller_thread(self.sign, transaction)
+        signed = await self._sign_and_notify(transaction, None)
         return await self._submit_idempotently(transaction, signed, wait, timeout_s)
 
     async def _submit_idempotently(
@@ -243,12 +245,15 @@ class SubmissionMixin(QueriesMixin):
             return outcome if original_outcome is None else original_outcome
         return await self.find_original_outcome(transaction, outcome)
 
-    def _sign_and_notify(
+    async def _sign_and_notify(
         self, transaction: Transaction, on_signed: Callable[[Signed], None] | None
     ) -> Signed:
-        signed = self.sign(transaction)
+        if isinstance(self.signer, ExternalSigner):
+            signed = await run_signing(self.signer, self.sign, transaction)
+        else:
+            signed = await run_on_caller_thread(self.sign, transaction)
         if on_signed is not None:
-            on_signed(signed)
+            await run_on_caller_thread(on_signed, signed)
         return signed
 
     async def _submit_with_retries(

@@ -205,13 +205,18 @@ def load(path: Path) -> dict[str, Any]:
 
 
 def derive_address(private_key: bytes) -> str:
-    """Return a private key's Ethereum address as 40 hex digits: the last 20 bytes of the Keccak
-    hash of the public key.
-    """
+    """Return a private key's Ethereum address as 40 hex digits."""
+    from coincurve import PublicKey
+
+    return address_of_public_key(PublicKey.from_secret(private_key).format())
+
+
+def address_of_public_key(public_key: bytes) -> str:
+    """Return a public key's Ethereum address (the last 20 bytes of its Keccak hash) in hex."""
     from coincurve import PublicKey
     from sha3 import keccak_256
 
-    point: bytes = PublicKey.from_secret(private_key).format(compressed=False)
+    point: bytes = PublicKey(public_key).format(compressed=False)
     digest: bytes = keccak_256(point[1:]).digest()
     return digest[-20:].hex()
 

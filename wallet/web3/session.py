@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from tallystick.common.key_source import ExternalKey, parse_key_source
 from tallystick.network.ethereum import contract_calls
 from tallystick.network.ethereum.addresses import Holder, derive_address
 from tallystick.network.ethereum.erc20 import AssetRegistry, Function, number
@@ -46,6 +47,7 @@ from tallystick.wallet.errors import (
     Untrusted,
     WalletError,
 )
+from tallystick.wallet.keys.external import open_signer
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.books_shards import create_books_endpoints
@@ -61,13 +63,16 @@ _PRIVATE_KEY_PATTERN: Final = re.compile(r"(0x)?[0-9a-fA-F]{64}")
 
 
 def to_signer(value: object) -> Signer:
-    """Return a `Signer` for an eth-account account, a private key (bytes or hex) or a signer.
+    """Return a `Signer` for an eth-account account, a private key (bytes or hex), a `pkcs11:`
+    URI, a `command:` or a signer.
 
     Raise `BadKeystore` for anything else, without including the value in the message.
     """
     if isinstance(value, str):
         if _PRIVATE_KEY_PATTERN.fullmatch(value.strip()):
             return LocalSigner(bytes.fromhex(value.strip().removeprefix("0x")))
+        if isinstance(source := parse_key_source(value), ExternalKey):
+            return open_signer(source)
     elif isinstance(value, bytes):
         return LocalSigner(bytes(value))
     elif isinstance(key := getattr(value, "key", None), bytes):
@@ -77,7 +82,7 @@ def to_signer(value: object) -> Signer:
             return value  # type: ignore[return-value]  # a signer of ours, or one with its interface
     raise BadKeystore(
         "the signer must be a private key, or an account that holds one",
-        hint="Pass eth_account's Account.from_key(…), a tallystick.LocalSigner, or the private key as hex.",
+        hint="Pass eth_account's Account.from_key(…), the result of tallystick.open_signer, or the private key as hex.",
     )
 
 

@@ -32,37 +32,31 @@ def find_payer_without_key(options: WalletOptions, wallet: "Wallet") -> "Account
     """Determine the paying account without unlocking the keystore, from the keystore's address or
     the --as name. Return None if that is not possible.
     """
+    from tallystick.common.key_source import ExternalKey
     from tallystick.wallet.errors import BadKeystore
     from tallystick.wallet.keys import keystore
 
     if wallet.own_account is not None:
         return wallet.own_account
-    path = options.keystore
+    path = options.key_source
     if path is None and options.name:
         path = options.folder / "wallets" / f"{options.name}.keystore.json"
     try:
-        address = keystore.get_stored_address(keystore.load(path)) if path else ""
+        if isinstance(path, ExternalKey):
+            address = options.signer().address
+        else:
+            address = keystore.get_stored_address(keystore.load(path)) if path else ""
     except BadKeystore:
         address = ""
     for participant in wallet.network.genesis.participants:
         is_match = (
-            address in map(_ethereum_address, participant.keys)
+            address in map(keystore.address_of_public_key, participant.keys)
             if address
             else participant.name == options.name
         )
         if is_match:
             return wallet.terms.root_account(participant.id)
     return None
-
-
-def _ethereum_address(key: bytes) -> str:
-    """Return the Ethereum address of a public key. A keystore reveals this address without a
-    password.
-    """
-    from coincurve import PublicKey
-    from sha3 import keccak_256
-
-    return keccak_256(PublicKey(key).format(compressed=False)[1:]).digest()[-20:].hex()
 
 
 def show_preview(

@@ -280,7 +280,7 @@ assert first.unwrap(b"x" * 40) is None and first.unwrap(b"x") is None
 assert copy.id == in_file.id != first.id and copy.wrap(bytes(32)) == in_file.wrap(bytes(32))
 
 in_clear = {Attribute.TOKEN: False, Attribute.CLASS: ObjectClass.SECRET_KEY}
-assert not list(first._session.get_objects(in_clear)), "keys are left in the token, in clear"
+assert not list(first._session._session.get_objects(in_clear)), "keys are left in the token, in clear"
 
 def restart():  # as a network HSM does, or a token that was taken out: every session ends, and with it the login
     pkcs11.lib(module).reinitialize()
