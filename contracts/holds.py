@@ -24,6 +24,7 @@ from tallystick.contracts.clearance import deliver_credit, is_debit_stopped
 from tallystick.contracts.expiry_index import schedule_expiry, unschedule_expiry
 from tallystick.contracts.limit_release import describe_usage, release_usage
 from tallystick.contracts.outcomes import Decision, held, interim, rejected
+from tallystick.contracts.pauses import delete_pause, is_paused
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
 from tallystick.contracts.restrictions import may_recall
 from tallystick.contracts.reviewers import approve_release, may_decide
@@ -99,7 +100,8 @@ def hold_payment(working: WorkingSet, payment: Payment, debtor: Account) -> Deci
     return interim(Status.HELD, _REVIEW_REASON)
 
 
-def _read_held_record(working: WorkingSet, key: bytes) -> WaitingRecord | None:
+def read_held_record(working: WorkingSet, key: bytes) -> WaitingRecord | None:
+    """Return the record of a held `Payment`, or None if there is none under `key`."""
     value = working.record(key)
     return None if value is None else decode_record(select_waiting_codec(value), value)
 
@@ -110,9 +112,9 @@ def decide_held_payment(working: WorkingSet, wish: Decide, sender: Account) -> D
     From level 4, the payer can also cancel an overdue payment, which expires it immediately.
 
     Under dual approval, the first release only records an approval. Rejects with the first that
-    applies of NOT_PERMITTED, NOT_WAITING, PAYMENT_DIFFERS, OWN_PAYMENT and SECOND_PERSON. A sender
-    who can neither review nor cancel the payment gets the same result whether or not it is held,
-    because the sender could be the payee.
+    applies of NOT_PERMITTED, NOT_WAITING, PAYMENT_DIFFERS, DECLINED (it is paused), OWN_PAYMENT
+    and SECOND_PERSON. A sender who can neither review nor cancel the payment gets the same result
+    whether or not it is held, because the sender could be the payee.
     """
     is_cancellation, is_reviewer = (
         wish.verdict == Ruling.CANCEL,
@@ -121,10 +123,10 @@ def decide_held_payment(working: WorkingSet, wish: Decide, sender: Account) -> D
     if not (is_cancellation or is_reviewer):
         return outcomes.NOT_PERMITTED
     key = waiting_key(sender.participant, wish.payment)
-    record = _read_held_record(working, key)
+    record = read_held_record(working, key)
     if record is None or working.state.record(key) is None:
         return outcomes.NOT_WAITING
-    payment = _decode_held_payment(record)
+    payment = decode_held_payment(record)
     is_overdue = payment.valid_until_ms < working.time_ms
     if is_overdue and not (
         working.level.controls and is_cancellation and wish.account == payment.account
@@ -134,11 +136,14 @@ def decide_held_payment(working: WorkingSet, wish: Decide, sender: Account) -> D
         return outcomes.NOT_PERMITTED if is_reviewer else outcomes.NOT_WAITING
     if _get_payment_terms(wish) != _get_payment_terms(payment):
         return outcomes.PAYMENT_DIFFERS
+    may_end_paused = is_overdue or wish.verdict == Ruling.DENY
+    if not may_end_paused and is_paused(working, payment.account, wish.payment):
+        return outcomes.DECLINED
     if is_cancellation:
-        _resolve_held_payment(working, key, record, Cause.LAPSED if is_overdue else Cause.CANCELLED)
+        resolve_held_payment(working, key, record, Cause.LAPSED if is_overdue else Cause.CANCELLED)
         return outcomes.SETTLED
     if wish.verdict == Ruling.DENY:
-        _resolve_held_payment(working, key, record, Cause.DENIED)
+        resolve_held_payment(working, key, record, Cause.DENIED)
         return outcomes.SETTLED
     amounts = [(payment.asset, payment.amount_minor)]
     result = approve_release(working, wish, sender, payment, amounts, record.let_go)
@@ -147,7 +152,7 @@ def decide_held_payment(working: WorkingSet, wish: Decide, sender: Account) -> D
     elif result is None:
         if stop_reason := find_pending_stop_reason(working, payment):
             return rejected(stop_reason)
-        _resolve_held_payment(working, key, record, Cause.RELEASED)
+        resolve_held_payment(working, key, record, Cause.RELEASED)
     return result if isinstance(result, Decision) else outcomes.SETTLED
 
 
@@ -158,17 +163,17 @@ def recall_held(working: WorkingSet, denial: Resolve, payer: Account) -> Decisio
     Rejects with NOT_PENDING, also if the sender may not do this, or PAYMENT_DIFFERS.
     """
     key = waiting_key(payer.participant, denial.payment)
-    record = _read_held_record(working, key) if working.level.binding_orders else None
+    record = read_held_record(working, key) if working.level.binding_orders else None
     if record is None or working.state.record(key) is None:
         return rejected(RejectReason.NOT_PENDING)
-    payment = _decode_held_payment(record)
+    payment = decode_held_payment(record)
     matches_denial = (payment.account, payment.id) == (denial.payer, denial.payment_id)
     if not (matches_denial and may_recall(working, denial.account, denial.payer, (payment.asset,))):
         return rejected(RejectReason.NOT_PENDING)
     if (denial.asset, denial.amount_minor) != (payment.asset, payment.amount_minor):
         return outcomes.PAYMENT_DIFFERS
     is_overdue = payment.valid_until_ms < working.time_ms
-    _resolve_held_payment(working, key, record, Cause.LAPSED if is_overdue else Cause.DENIED)
+    resolve_held_payment(working, key, record, Cause.LAPSED if is_overdue else Cause.DENIED)
     return outcomes.SETTLED
 
 
@@ -176,15 +181,17 @@ def _get_payment_terms(transaction: Decide | Payment) -> tuple[bytes, str, int]:
     return transaction.creditor, transaction.asset, transaction.amount_minor
 
 
-def _resolve_held_payment(
+def resolve_held_payment(
     working: WorkingSet, key: bytes, record: WaitingRecord, cause: Cause
 ) -> None:
     """Mark a held payment as resolved. `move_funds` moves its funds later."""
     working.written_records[key] = None
+    if working.level.pauses:
+        delete_pause(working, decode_held_payment(record).account, key[-32:])
     if isinstance(record, WaitingRecord2):
         usage = unschedule_expiry(working, record.due, parse_bank_from_key(key))
         if usage is not None and cause != Cause.RELEASED:
-            payment = _decode_held_payment(record)
+            payment = decode_held_payment(record)
             unpaid = [(payment.asset, record.held_minor)]
             release_usage(working, payment.account, usage, unpaid, was_held=True)
     working.ended_payments.append(PendingResolution(TxDigest(key[-32:]), record, int(cause)))
@@ -192,10 +199,10 @@ def _resolve_held_payment(
 
 def expire_held(working: WorkingSet, key: bytes) -> None:
     """Expire the held payment that the expiry index lists under `key`."""
-    _resolve_held_payment(
+    resolve_held_payment(
         working,
         key,
-        require_present(_read_held_record(working, key), "a due record is missing"),
+        require_present(read_held_record(working, key), "a due record is missing"),
         Cause.LAPSED,
     )
 
@@ -224,9 +231,9 @@ def expire_entries(working: WorkingSet, entries: Iterable[bytes]) -> None:
         flag = entry[84:85]
         if flag == WAITS:
             key = _held_key_for_entry(working, entry)
-            record = _read_held_record(working, key)
+            record = read_held_record(working, key)
             if record is not None:
-                _resolve_held_payment(working, key, record, Cause.LAPSED)
+                resolve_held_payment(working, key, record, Cause.LAPSED)
         elif flag == ATTESTS:
             key = attested_key(entry[:20], entry[20:52])
             attestation = decode_record(ATTESTED_RECORD, working.record(key))
@@ -238,7 +245,7 @@ def expire_entries(working: WorkingSet, entries: Iterable[bytes]) -> None:
 
 def move_funds(working: WorkingSet, ending: PendingResolution) -> ResolvedPayment:
     """Pay a released payment or return its funds, and return its outcome."""
-    payment = _decode_held_payment(ending.record)
+    payment = decode_held_payment(ending.record)
     code, held_minor = payment.asset, ending.record.held_minor
     payer = require_present(
         working.accounts[payment.account], "the payer's account of a held payment does not exist"
@@ -289,7 +296,8 @@ _OUTCOME_BY_CAUSE: Final[dict[int, tuple[Status, RejectReason | None]]] = {
 }
 
 
-def _decode_held_payment(record: WaitingRecord) -> Payment:
+def decode_held_payment(record: WaitingRecord) -> Payment:
+    """Return the payment that a record holds."""
     payment = decode_canonical(record.payment)
     return (
         payment

@@ -14,6 +14,7 @@ from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.clearance import deliver_credit, is_debit_stopped
 from tallystick.contracts.expiry_index import schedule_expiry, unschedule_expiry
 from tallystick.contracts.limit_release import describe_usage, release_usage
+from tallystick.contracts.pauses import delete_pause, is_paused
 from tallystick.contracts.seeds import find_approval_key
 from tallystick.contracts.state import (
     Account,
@@ -108,11 +109,13 @@ def legs_to_credits(legs: Sequence[Leg]) -> list[Credit]:
 
 
 def is_stopped(working: WorkingSet, pending: Pending, moved: Sequence[int]) -> bool:
-    """Return whether a restriction on the payer stops the reserved legs from moving `moved`."""
+    """Return whether a pause or a restriction stops the reserved legs from moving `moved`."""
     payer_id, legs = pending.instruction.account, pending.instruction.legs
     payer = require_present(
         working.accounts[payer_id], "the payer of a pending instruction does not exist"
     )
+    if is_paused(working, payer_id, pending.record.digest):
+        return True
     was_reviewed = pending.record.state == PendingState.REVIEW
     for asset, reserved_minor in pending.record.reserved:
         paid_minor = sum(
@@ -162,6 +165,7 @@ def _end_instruction(
     marker = replace(record, state=0, reserved=(), instruction=b"", reason=reason)
     marker = replace(marker, until_ms=until_ms, due=due, height=working.height)
     working.written_records[key] = PENDING_RECORD.encode(marker)
+    delete_pause(working, instruction.account, record.digest)
     if record.state == PendingState.REVIEW:
         working.delete(find_approval_key(working, instruction.account, payer, record.digest))
     elif record.state == PendingState.COUNTERPARTY:

@@ -99,6 +99,8 @@ class Level(Struct, array_like=True, frozen=True):
     """Whether money that a pending payment did not move stops counting towards amount limits."""
     expiry_by_bank: bool = False
     """Whether banks take turns in the expiry index."""
+    pauses: bool = False
+    """Whether a bank's attester can pause its pending payments and freeze its customers."""
 
 
 _FIRST_KINDS: Final = (
@@ -201,13 +203,18 @@ _LEVEL_6: Final = replace(
 _LEVEL_7: Final = replace(
     _LEVEL_6,
     number=7,
-    kinds=(*_LEVEL_6.kinds, (24, "replace_seed")),
+    kinds=(
+        *(kind for kind in _LEVEL_6.kinds if kind[1] != "attest"),
+        (11, "attest_or_pause"),
+        (24, "replace_seed"),
+    ),
     records=(
         *(record for record in _LEVEL_6.records if record[0] != "netting"),
         ("netting", 2),
         ("approval-seeds", 1),
         ("authority-keys", 1),
         ("former-keys", 1),
+        ("pause", 1),
     ),
     golden="100f660c55cc2e238d7245ad2ccbe6ebce7d7b401d6e1824589b38ae25f3ac32",
     independent_approvals=True,
@@ -217,6 +224,7 @@ _LEVEL_7: Final = replace(
     cost=2,
     releases_limits=True,
     expiry_by_bank=True,
+    pauses=True,
 )
 
 LEVELS: Final = {

@@ -10,6 +10,8 @@ from functools import cached_property, lru_cache
 from itertools import chain
 from typing import Final
 
+from msgspec.structs import replace
+
 from tallystick.network.proofs.business_calendar import (
     CALENDAR_RECORD,
     NO_CALENDAR,
@@ -92,6 +94,13 @@ class BankQueue:
     def update(self, entry: QueueEntry) -> None:
         """Replace a payment's entry in place. Its priority and due status must be the same."""
         self._lanes[entry.priority][entry.debtor + entry.id] = entry
+
+    def reschedule(self, entry: QueueEntry, from_ms: int) -> None:
+        """Change the time from which a payment is due, and keep its position."""
+        rescheduled = replace(entry, from_ms=from_ms)
+        self._update_counts(entry, -1)
+        self.update(rescheduled)
+        self._update_counts(rescheduled, 1)
 
     def remove(self, debtor: bytes, payment_id: bytes) -> None:
         """Take out a payment that is known to be queued."""

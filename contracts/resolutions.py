@@ -12,6 +12,7 @@ from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.holds import recall_held
 from tallystick.contracts.outcomes import Decision, rejected
+from tallystick.contracts.pauses import is_paused
 from tallystick.contracts.pending import Pending
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
 from tallystick.contracts.restrictions import may_recall
@@ -27,6 +28,7 @@ from tallystick.network.proofs.pending_records import (
     pending_key,
 )
 from tallystick.network.proofs.receipts import Cause
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Resolve
 from tallystick.network.wire.transactions.instructions import ResolveAction
@@ -66,6 +68,9 @@ def resolve_instruction(working: WorkingSet, resolution: Resolve, sender: Accoun
         return _resolve_overdue(working, resolution, pending_payment)
     if is_capture:
         return _capture_authorization(working, resolution, pending_payment)
+    obeys_pause = record.state == PendingState.REVIEW and resolution.action != ResolveAction.DENY
+    if obeys_pause and is_paused(working, resolution.payer, record.digest):
+        return outcomes.DECLINED
     if resolution.action == ResolveAction.RELEASE:
         return _release_instruction(working, resolution, sender, payer, pending_payment)
     if resolution.action == ResolveAction.CANCEL and record.state == PendingState.CAPTURE:
@@ -164,13 +169,20 @@ def _release_instruction(
         return outcomes.SETTLED
     if stop_reason := find_pending_stop_reason(working, instruction):
         return rejected(stop_reason)
+    complete_release(working, pending_payment)
+    return outcomes.SETTLED
+
+
+def complete_release(working: WorkingSet, pending_payment: Pending) -> None:
+    """Settle a released instruction, or reject it if it can no longer settle."""
+    instruction = pending_payment.instruction
+    payer = require_present(working.accounts[instruction.account], "a held payment has no payer")
     moved, incoming_credits = instruction.own_amounts, pending.legs_to_credits(instruction.legs)
     if not meets_threshold(payer, instruction.witnesses):
         pending.reject(working, pending_payment, Cause.RELEASED, RejectReason.KEYS_REPLACED)
     elif pending.is_stopped(working, pending_payment, moved) or not working.controls.admit_credits(
-        incoming_credits, resolution.payment
+        incoming_credits, pending_payment.record.digest
     ):
         pending.reject(working, pending_payment, Cause.RELEASED, RejectReason.DECLINED)
     else:
         pending.settle(working, pending_payment, Cause.RELEASED, moved)
-    return outcomes.SETTLED

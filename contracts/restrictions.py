@@ -1,7 +1,8 @@
 """The contracts that restrict accounts and customers, and that seize restricted money.
 
-A bank's reviewers restrict its own accounts. The freeze authority restricts any account, and only
-it can lift its orders. `tallystick.contracts.clearance` applies restrictions to payments.
+A bank's reviewers restrict its own accounts, and from level 7 so does its attester. The freeze
+authority restricts any account, and only it can lift its orders.
+`tallystick.contracts.clearance` applies restrictions to payments.
 """
 
 from collections.abc import Iterable
@@ -27,7 +28,12 @@ from tallystick.contracts.reviewers import (
     may_decide,
     may_manage,
 )
-from tallystick.contracts.roles import get_role_holder, is_bank_own_account, is_governor
+from tallystick.contracts.roles import (
+    get_role_holder,
+    is_bank_attester,
+    is_bank_own_account,
+    is_governor,
+)
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.control_records import Restriction
 from tallystick.network.proofs.governance_records import FREEZE_AUTHORITY
@@ -46,6 +52,11 @@ def apply_restriction(working: WorkingSet, transaction: Restrict, sender: Accoun
     UNKNOWN_ASSET, NO_RESTRICTION and TOO_MANY_RESTRICTIONS.
     """
     holder = _authorize_target(working, transaction, sender)
+    is_attester = isinstance(holder, Decision) and _may_attester_restrict(
+        working, transaction, sender
+    )
+    if is_attester:
+        holder = working.accounts[transaction.holder] or holder
     if isinstance(holder, Decision):
         return holder
     state = working.controls.get_account_state(transaction.holder)
@@ -53,6 +64,11 @@ def apply_restriction(working: WorkingSet, transaction: Restrict, sender: Accoun
         if not state.customer:
             return rejected(RejectReason.NO_CUSTOMER)
         state = working.controls.get_customer_state(holder.participant, state.customer)
+    if is_attester and any(
+        entry.account != transaction.account
+        for entry in state.find_restrictions(False, transaction.reference)
+    ):
+        return outcomes.NOT_PERMITTED
     if transaction.asset and working.assets[transaction.asset] is None:
         return outcomes.UNKNOWN_ASSET
     changes = plan_restriction_changes(
@@ -70,6 +86,22 @@ def apply_restriction(working: WorkingSet, transaction: Restrict, sender: Accoun
         state.replace_restriction(*change)
     working.controls.invalidate()
     return outcomes.SETTLED
+
+
+def _may_attester_restrict(working: WorkingSet, transaction: Restrict, sender: Account) -> bool:
+    """Return whether the sender is the attester of the holder's bank, and acts on a hit.
+
+    It must give a reference, and can change only the restrictions that it made.
+    """
+    holder = working.accounts[transaction.holder]
+    if not working.level.pauses or transaction.by_authority or transaction.reference == ZERO:
+        return False
+    return (
+        holder is not None
+        and holder.participant == sender.participant
+        and not is_bank_own_account(working, transaction.holder)
+        and is_bank_attester(working, transaction.account, sender)
+    )
 
 
 def _authorize_target(

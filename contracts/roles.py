@@ -10,9 +10,10 @@ The roles' permissions are enforced in `tallystick.contracts.governance`,
 """
 
 from tallystick.contracts.authorization import ROOT_SERIAL
-from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, WorkingSet, decode_record
+from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Account, WorkingSet, decode_record
 from tallystick.network.proofs.control_records import bank_role_key
 from tallystick.network.proofs.governance_records import (
+    ATTESTER,
     COMPLIANCE,
     GOVERNOR,
     GOVERNOR_ACTIVITY,
@@ -47,6 +48,11 @@ def get_bank_role_holder(working: WorkingSet, bank: int, role: str) -> bytes | N
     """Return the id of the account that holds one of a bank's roles, or None if there is none."""
     record = decode_record(ROLE, working.record(bank_role_key(bank, role)))
     return None if record is None or record.holder == NO_ACCOUNT else record.holder
+
+
+def is_bank_attester(working: WorkingSet, sender_id: bytes, sender: Account) -> bool:
+    """Return whether an account is the attester of its own bank."""
+    return sender_id == get_bank_role_holder(working, sender.participant, ATTESTER)
 
 
 def scoped_role_key(bank: int | None, role: str) -> bytes:

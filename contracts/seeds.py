@@ -6,6 +6,7 @@ record moves with the seed. The approvals cannot, because the state has no index
 instructions, so an `ApprovalSeeds` record lists the seeds under which they may be stored.
 """
 
+from collections.abc import Callable
 from typing import Final
 
 from tallystick.contracts import outcomes
@@ -49,7 +50,14 @@ def replace_seed(working: WorkingSet, transaction: ReplaceSeed, sender: Account)
 
 def find_approval_key(working: WorkingSet, payer_id: bytes, payer: Account, digest: bytes) -> bytes:
     """Return the state key of a held instruction's first approval, or the key for a new one."""
-    keys = [approval_key(digest, seed) for seed in _read_approval_seeds(working, payer_id, payer)]
+    return find_seeded_key(working, payer_id, payer, lambda seed: approval_key(digest, seed))
+
+
+def find_seeded_key(
+    working: WorkingSet, payer_id: bytes, payer: Account, build_key: Callable[[bytes], bytes]
+) -> bytes:
+    """Return the key of a pending payment's record under any of the payer's seeds, or a new one."""
+    keys = [build_key(seed) for seed in _read_approval_seeds(working, payer_id, payer)]
     return next((key for key in keys[:-1] if working.record(key) is not None), keys[-1])
 
 

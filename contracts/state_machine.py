@@ -50,6 +50,7 @@ from tallystick.contracts.invariants import (
 from tallystick.contracts.issuance import issue, redeem
 from tallystick.contracts.membership import activate_spare, change_members
 from tallystick.contracts.outcomes import Decision
+from tallystick.contracts.pause_control import attest_or_pause
 from tallystick.contracts.pending import read_pending_record
 from tallystick.contracts.policy import change_policy, link_customer
 from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, Level, decode_level
@@ -102,6 +103,7 @@ _CONTRACTS: Final[dict[str, Contract]] = {
     "payment": pay,
     "decide": decide_held_payment,
     "attest": attest,
+    "attest_or_pause": attest_or_pause,
     "appoint": appoint_reviewers,
     "change_policy": change_policy,
     "link_customer": link_customer,

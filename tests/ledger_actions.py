@@ -246,6 +246,16 @@ class TransactionBuilders(ABC):
         }
         return self.sign(Attest, service, **fields, **overrides)
 
+    def pause(
+        self, sender: bytes, pending: Payment | Instruction, action: int, **overrides: Any
+    ) -> Attest:
+        """Return a `PauseAction` on a pending payment."""
+        target = {"basis": self.digest(pending)}
+        if isinstance(pending, Instruction):
+            target = {"basis": pending.id, "payload_root": pending.account.rjust(32, b"\0")}
+        fields = {"subject": int(Subject.PAUSE), "value": int(action)}
+        return self.sign(Attest, sender, **fields, **target, **overrides)
+
     def assess(self, service: bytes, payment: Transaction, **results: Any) -> Attest:
         return self.attest(service, payment, Subject.ASSESSMENT, Assessment(**results).value)
 

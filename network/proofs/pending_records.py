@@ -29,6 +29,7 @@ from tallystick.network.wire.transactions import (
 PENDING: Final = b"pending/"
 APPROVAL: Final = b"approval/"
 APPROVAL_SEEDS: Final = b"approval-seeds/"
+PAUSE: Final = b"pause/"
 DEAL: Final = b"deal/"
 DUE: Final = b"due/"
 BANK_DUE: Final = DUE + b"bank/"
@@ -82,6 +83,22 @@ class ApprovalRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
 
     format: Literal[1]
     approval: FirstApproval
+
+
+class PauseRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """Whether a sanctions hit has paused a pending payment. The payer cannot read it."""
+
+    format: Literal[1]
+    is_paused: bool
+    releases: bool
+    """Whether the payment is held only for a possible match."""
+    action_until_ms: TimeMs
+    """The deadline of the latest `PauseAction`. One with an earlier deadline is rejected."""
+
+    @property
+    def is_released(self) -> bool:
+        """Whether the reason for holding the payment has ended."""
+        return self.releases and not self.is_paused
 
 
 class ApprovalSeeds(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -177,6 +194,7 @@ class DueEntry(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
 PENDING_RECORD: Final = Codec(PendingRecord, bytes_max=bounds.TRANSACTION_BYTES_MAX + 2_048)
 APPROVAL_RECORD: Final = Codec(ApprovalRecord, bytes_max=1_024)
 APPROVAL_SEEDS_RECORD: Final = Codec(ApprovalSeeds, bytes_max=256)
+PAUSE_RECORD: Final = Codec(PauseRecord, bytes_max=32)
 DEAL_RECORD: Final = Codec(DealRecord, bytes_max=160)
 DUE_MARK: Final = Codec(DueMark, bytes_max=32 + 24 * bounds.PARTICIPANTS_MAX)
 DUE_SLOT: Final = Codec(DueSlot, bytes_max=32)
@@ -200,6 +218,11 @@ def approval_key(digest: bytes, seed: bytes) -> bytes:
     The seed keeps a proof of a neighbouring record from revealing that the approval exists.
     """
     return APPROVAL + digest + seed
+
+
+def pause_key(digest: bytes, seed: bytes) -> bytes:
+    """Return the state key of a `PauseRecord`, which the payer's seed hides like an approval."""
+    return PAUSE + digest + seed
 
 
 def approval_seeds_key(account: bytes, seed: bytes) -> bytes:

@@ -71,6 +71,7 @@ LEVEL_FEATURES: Final[Mapping[int, tuple[str, ...]]] = {
     7: (
         "dual approval needs two people; below this level, one reviewer can seize money alone",
         "a bank cannot answer for the network's screening, or seize past the network's limits",
+        "a sanctions hit pauses pending payments, and a confirmed hit freezes the customer",
         "orders block each asset separately, and the freeze authority can reach reserved funds",
         (
             "every interbank payment of a root or settlement account obeys the close and the "

@@ -320,6 +320,11 @@ class Subject(IntEnum):
     """From level 4: the sender is the author or second signer of the transaction with this
     digest. The value is ignored.
     """
+    PAUSE = 7
+    """From level 7: a `controls.PauseAction` on a pending payment of the sender's bank. The id is
+    arbitrary. For a held `Payment`, `basis` is its digest. For an `Instruction`, `basis` is its id
+    and `payload_root` is its payer, padded on the left with zeros.
+    """
 
 
 class Attest(Envelope, frozen=True, tag=11):

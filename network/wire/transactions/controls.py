@@ -165,6 +165,16 @@ class Seize(Envelope, frozen=True, tag=17):
     witnesses: Witnesses = ()
 
 
+class PauseAction(IntEnum):
+    """What an attestation with the subject PAUSE does to a pending payment."""
+
+    PAUSE = 1
+    RESUME = 2
+    """Let it settle again. A payment that was held only for a possible match is released."""
+    END = 3
+    """Reject it as a reviewer's denial does."""
+
+
 class Assessment(NamedTuple):
     """The results of a bank's off-ledger checks of one payment. None means not checked."""
 

@@ -20,7 +20,14 @@ from tallystick.network.proofs.control_records import (
 )
 from tallystick.network.proofs.governance_records import FORMER_KEYS
 from tallystick.network.proofs.hold_records import ATTESTED, WAITING
-from tallystick.network.proofs.pending_records import APPROVAL, APPROVAL_SEEDS, DEAL, DUE, PENDING
+from tallystick.network.proofs.pending_records import (
+    APPROVAL,
+    APPROVAL_SEEDS,
+    DEAL,
+    DUE,
+    PAUSE,
+    PENDING,
+)
 from tallystick.network.proofs.state_map import StateMap
 from tallystick.network.proofs.state_records import TIER_KEY
 from tallystick.node.core.ledger import schema
@@ -40,7 +47,7 @@ them for records that do not exist.
 
 _FILTERED: Final = CONTROLS, PENDING
 _COUNTED: Final = CONTROLS, CUSTOMER
-_PER_ITEM: Final = WAITING, ATTESTED, PENDING, APPROVAL, APPROVAL_SEEDS, DEAL, FORMER_KEYS
+_PER_ITEM: Final = WAITING, ATTESTED, PENDING, APPROVAL, APPROVAL_SEEDS, PAUSE, DEAL, FORMER_KEYS
 _UNCACHED: Final = *_PER_ITEM, DUE, TIER_KEY
 """Key prefixes of records that are not cached, because they can be numerous and each is read only a
 few times.

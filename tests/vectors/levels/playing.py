@@ -53,6 +53,7 @@ from tests.vectors.levels import (
     budgets,
     controls,
     instructions,
+    pauses,
     queues,
     seeds,
     settlement,
@@ -471,6 +472,7 @@ SCENARIOS = {
         *queues.SCENARIOS,
         *settlement.SCENARIOS,
         *seeds.SCENARIOS,
+        *pauses.SCENARIOS,
         *budgets.SCENES,
     ),
 }

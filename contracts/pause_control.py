@@ -1,0 +1,115 @@
+"""The contract with which a bank pauses, resumes or ends one of its own pending payments.
+
+The sender is the bank's attester, which acts on sanctions hits, or its root account. The payment
+is looked up under the sender's bank, so no bank can reach another bank's payments.
+"""
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from tallystick.contracts import attestations, holds, outcomes, pending
+from tallystick.contracts.authorization import ROOT_SERIAL
+from tallystick.contracts.outcomes import Decision, rejected
+from tallystick.contracts.pauses import read_pause, write_pause
+from tallystick.contracts.pending import Pending
+from tallystick.contracts.queues.interbank import find_pending_stop_reason
+from tallystick.contracts.resolutions import complete_release
+from tallystick.contracts.roles import is_bank_attester
+from tallystick.contracts.state import Account, WorkingSet
+from tallystick.network.proofs.hold_records import waiting_key
+from tallystick.network.proofs.pending_records import PauseRecord, PendingState, pending_key
+from tallystick.network.proofs.queue_records import NEVER_MS
+from tallystick.network.proofs.receipts import Cause
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Attest, Subject
+from tallystick.network.wire.transactions.controls import PauseAction
+
+_NOT_PENDING: Final = rejected(RejectReason.NOT_PENDING)
+_ACCOUNT_BYTES: Final = 20
+
+
+def attest_or_pause(working: WorkingSet, transaction: Attest, sender: Account) -> Decision:
+    """Apply a `PauseAction`, or store any other attestation.
+
+    A pause is rejected with the first that applies of NOT_APPROVED, NOT_PENDING and STALE.
+    """
+    if transaction.subject != Subject.PAUSE:
+        return attestations.attest(working, transaction, sender)
+    is_permitted = sender.serial == ROOT_SERIAL or is_bank_attester(
+        working, transaction.account, sender
+    )
+    if not is_permitted or transaction.value not in tuple(PauseAction):
+        return outcomes.NOT_APPROVED
+    if transaction.payload_root == ZERO:
+        return _apply_to_held_payment(working, transaction, sender.participant)
+    return _apply_to_instruction(working, transaction, sender.participant)
+
+
+def _apply_to_held_payment(working: WorkingSet, transaction: Attest, bank: int) -> Decision:
+    key = waiting_key(bank, transaction.basis)
+    record = holds.read_held_record(working, key)
+    if record is None or working.state.record(key) is None:
+        return _NOT_PENDING
+    payment = holds.decode_held_payment(record)
+    if payment.valid_until_ms < working.time_ms:
+        return _NOT_PENDING
+    pause = _update_pause(working, transaction, payment.account, transaction.basis)
+    if pause is None:
+        return outcomes.STALE
+    if transaction.value == PauseAction.END:
+        holds.resolve_held_payment(working, key, record, Cause.DENIED)
+    elif pause.is_released and not find_pending_stop_reason(working, payment):
+        holds.resolve_held_payment(working, key, record, Cause.RELEASED)
+    return outcomes.SETTLED
+
+
+def _apply_to_instruction(working: WorkingSet, transaction: Attest, bank: int) -> Decision:
+    payer_id = transaction.payload_root[-_ACCOUNT_BYTES:]
+    key = pending_key(bank, payer_id, transaction.basis)
+    record = pending.read_pending_record(working, key)
+    if record is None or not record.state or record.until_ms < working.time_ms:
+        return _NOT_PENDING
+    pause = _update_pause(working, transaction, payer_id, record.digest)
+    if pause is None:
+        return outcomes.STALE
+    payment, is_queued = pending.decode_pending(key, record), record.state == PendingState.QUEUED
+    if transaction.value == PauseAction.END:
+        reason = RejectReason.REVOKED if is_queued else RejectReason.DENIED
+        pending.reject(working, payment, Cause.DENIED, reason)
+    elif is_queued:
+        _reschedule_queued(working, bank, payment, pause.is_paused)
+    elif pause.is_released and not find_pending_stop_reason(working, payment.instruction):
+        complete_release(working, payment)
+    return outcomes.SETTLED
+
+
+def _update_pause(
+    working: WorkingSet, transaction: Attest, payer_id: bytes, digest: bytes
+) -> PauseRecord | None:
+    """Store and return the payment's new record, or return None if a later action was applied.
+
+    Deadlines order the actions, so that one that was delayed cannot undo its successor.
+    """
+    previous = read_pause(working, payer_id, digest) or PauseRecord(1, False, False, 0)
+    if transaction.valid_until_ms < previous.action_until_ms:
+        return None
+    record = replace(
+        previous,
+        is_paused=transaction.value != PauseAction.RESUME,
+        action_until_ms=transaction.valid_until_ms,
+    )
+    write_pause(working, payer_id, digest, record)
+    return record
+
+
+def _reschedule_queued(working: WorkingSet, bank: int, payment: Pending, is_paused: bool) -> None:
+    """Keep a paused payment in its position, but never due, so that it blocks no other payment."""
+    instruction = payment.instruction
+    queue = working.queues.get_queue_for_update(bank, instruction.legs[0].asset)
+    entry = queue.get(instruction.account, instruction.id)
+    if is_paused:
+        queue.reschedule(entry, NEVER_MS)
+    elif entry.from_ms == NEVER_MS:
+        queue.reschedule(entry, max(working.time_ms, instruction.earliest_ms))
