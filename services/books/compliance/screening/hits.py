@@ -40,6 +40,10 @@ class ScreenedParty(Struct, frozen=True):
     birth_date: str = ""
     account: bytes | None = None
     """The party's own ledger account. None if it shares a bank's account."""
+    party_type: str = ""
+    """`person` or `organization`, if the bank's directory states it."""
+    country: str = ""
+    """An ISO 3166 code, if the bank's directory states it."""
     locations: tuple[str, ...] = ()
     """The countries of the party's address, residence, IBAN and BIC in a payment message."""
 

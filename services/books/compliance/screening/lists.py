@@ -4,6 +4,7 @@ The fraud service (`services.fraud.screening`) parses the lists and defines thei
 """
 
 from collections.abc import Iterable
+from datetime import UTC, datetime
 from hashlib import sha256
 from typing import Final, NamedTuple
 
@@ -15,6 +16,9 @@ from tallystick.services.books.compliance.screening.tables import LISTS, PROGRES
 REPORT_INTERVAL_MS: Final = 5_000
 SILENT_MS: Final = 30_000
 """The fraud service is considered down if it has not reported for this long."""
+DAY_MS: Final = 24 * 3_600_000
+STALE_MS: Final = 3 * DAY_MS
+"""A list is out of date at this age. The alert SanctionsListStale uses the same limit."""
 EMBARGO_LIST: Final = "embargoed countries"
 """The name of the list of a bank's embargoed countries. No imported list can have this name."""
 
@@ -42,6 +46,25 @@ class ListVersion(NamedTuple):
     def needs_import(self) -> bool:
         """Whether the list was restored from a backup, and has not been imported since."""
         return self.ended_ms is None and self.checked_ms == 0
+
+    def age_ms(self, now_ms: int) -> int:
+        """Return the time since the end of the list's own date, or since its last import if that is
+        longer. Importing an old file again therefore does not make it younger.
+        """
+        current_ms = self.checked_ms
+        if self.published:
+            day = datetime.fromisoformat(self.published).replace(tzinfo=UTC)
+            current_ms = min(current_ms, int(day.timestamp()) * 1_000 + DAY_MS)
+        return max(0, now_ms - current_ms)
+
+    def describe_staleness(self, now_ms: int) -> str:
+        """Return a warning if the list is in force and out of date, or ""."""
+        if self.ended_ms is not None or self.needs_import or self.age_ms(now_ms) <= STALE_MS:
+            return ""
+        return (
+            f"the list {self.name} is {self.age_ms(now_ms) // DAY_MS:,} days old, so newer listings "
+            "are not screened; download it again"
+        )
 
 
 class Progress(NamedTuple):
