@@ -35,7 +35,7 @@ def execute_instruction(working: WorkingSet, instruction: Instruction, debtor: A
         return rejected(RejectReason.QUEUES_NOT_ENABLED)
     error = _find_party_error(working, instruction)
     if error is None and is_timed:
-        error = admission.timing_fault(working, instruction)
+        error = admission.find_timing_error(working, instruction)
     if error is None:
         error = interbank.find_entry_stop_reason(working, instruction)
     if error is None and instruction.counterparty is not None:

@@ -27,7 +27,7 @@ _CUTOFF_REASONS: Final = {
 }
 
 
-def timing_fault(working: WorkingSet, instruction: Instruction) -> RejectReason | None:
+def find_timing_error(working: WorkingSet, instruction: Instruction) -> RejectReason | None:
     """Return why an instruction with MAY_QUEUE or FOR_CUSTOMER is not in time, or None.
 
     A timed payment is checked against the calendar at its earliest time.

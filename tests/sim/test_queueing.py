@@ -60,7 +60,7 @@ def test_seeds_cover_all_cases_and_keep_invariants(engine: Engine) -> None:
     [
         (NettingPass, "net", lambda self, due_ms: _net(self, due_ms + 60_000), "earliest time"),
         (BankQueue, "blocks", lambda *_: False, "overtook an urgent or high one"),
-        (admission, "timing_fault", lambda *_: None, "accepted after its cut-off"),
+        (admission, "find_timing_error", lambda *_: None, "accepted after its cut-off"),
         (schedule, "_select_assets_for_pass", lambda *_: [], "a payment that can end stays queued"),
     ],
     ids=["earliest times", "priorities", "cut-offs", "passes"],

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.network.proofs.receipts import Cause, Outcome, Outcome2, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import (
@@ -79,7 +80,7 @@ class ControlsChecker:
                 self.held_earlier.add(outcome.digest)
             if not is_later_outcome and (is_settled or not outcome.final):
                 totals = self._count_and_check_limits(transaction)
-                if self.level >= 7 and not outcome.final:
+                if LEVELS[self.level].releases_limits and not outcome.final:
                     self.releasable[outcome.digest] = totals
             if not outcome.final:
                 self.pending[outcome.digest] = code

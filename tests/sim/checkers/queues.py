@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
+from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.proofs.receipts import Cause, Outcome, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
@@ -90,7 +91,7 @@ class QueueChecker:
 
     @property
     def _is_binding(self) -> bool:
-        return self.controls.level >= 7
+        return LEVELS[self.controls.level].binding_business_day
 
     def check_block(
         self, time_ms: int, outcomes: Sequence[tuple[Transaction, Outcome]], balances: Balances
