@@ -23,8 +23,8 @@ from tallystick.services.books.index.projection.decoded_transactions import (
     PAYMENT,
     TRANSFER,
     decode_with_outcomes,
+    select_row_legs,
 )
-from tallystick.services.books.index.projection.leg_rows import build_leg_rows
 
 DIFFERENCES_LISTED_MAX: Final = 1_000
 """Maximum number of changed payments that are listed individually. All are counted."""
@@ -133,7 +133,7 @@ def _iter_debits(block: Block) -> Iterator[tuple[bytes, bytes, bytes, str, int, 
         is_reviewed = outcome.reason == RejectReason.A_PERSON_DECIDES.number
         reason = 0 if outcome.status in INTERIM_STATUSES and not is_reviewed else outcome.reason
         totals: dict[str, tuple[bytes, int]] = {}
-        for leg in build_leg_rows(transaction, outcome.status):
+        for leg in select_row_legs(transaction, outcome.status):
             first_creditor, total_minor = totals.get(leg.asset, (leg.payee or b"", 0))
             totals[leg.asset] = first_creditor, total_minor + leg.signed_minor
         for asset, (first_creditor, total_minor) in totals.items():

@@ -4,7 +4,8 @@ The bytes were validated when they were ordered and verified against the block's
 checks are skipped here for speed.
 """
 
-from typing import Final, TypeAlias
+from collections.abc import Sequence
+from typing import Any, Final, TypeAlias
 
 import msgspec
 from msgspec import Struct
@@ -13,6 +14,9 @@ from msgspec.structs import replace
 from tallystick.contracts.aml.measures import MEASURES, RESTRICTION_RULE, Source
 from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS, Unit
+from tallystick.network.proofs.payment_events import LegEffect, decode_legs
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import (
     Instruction,
     Issue,
@@ -162,3 +166,16 @@ def decode_with_outcomes(block: Block) -> list[TransactionWithOutcome]:
 def decode_deferred_outcomes(block: Block) -> list[RawOutcome]:
     """Return the outcomes of the pending payments that ended in this block."""
     return [_decode_outcome(block.outcomes[index]) for index in block.deferred_indexes]
+
+
+def select_row_legs(transaction: Any, status: int) -> Sequence[LegEffect]:
+    """Return the legs that get a row, without their effects.
+
+    A rejected seizure has none, because its row in the holder's history would tip off the holder.
+    """
+    if isinstance(transaction, RawTransfer):
+        payer, payee = AccountId(transaction.account), AccountId(transaction.creditor)
+        return (LegEffect(0, payer, payee, transaction.asset, transaction.amount_minor),)
+    if isinstance(transaction, Seize) and status != Status.SETTLED:
+        return ()
+    return decode_legs(transaction)

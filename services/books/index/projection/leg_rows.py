@@ -13,13 +13,11 @@ from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.network.proofs.payment_events import (
     LegEffect,
     PaymentEvent,
-    decode_legs,
     decode_payment_event,
 )
 from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, OUTCOME, Status
 from tallystick.network.wire.errors import require_present
-from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
     Attest,
@@ -57,26 +55,13 @@ from tallystick.services.books.index.projection.decoded_transactions import (
     REDEEM,
     TRANSFER,
     RawOutcome,
-    RawTransfer,
     encode_notable_findings,
+    select_row_legs,
 )
 from tallystick.services.books.index.projection.row_batch import RowBatch, append_entry
 from tallystick.services.books.index.projection.writer_cache import NO_ASSET, WriterCache
 
 _SETTLED: Final = int(Status.SETTLED)
-
-
-def build_leg_rows(transaction: Any, status: int) -> Sequence[LegEffect]:
-    """Return the legs that get a row, without their effects.
-
-    A rejected seizure has none, because its row in the holder's history would tip off the holder.
-    """
-    if isinstance(transaction, RawTransfer):
-        payer, payee = AccountId(transaction.account), AccountId(transaction.creditor)
-        return (LegEffect(0, payer, payee, transaction.asset, transaction.amount_minor),)
-    if isinstance(transaction, Seize) and status != _SETTLED:
-        return ()
-    return decode_legs(transaction)
 
 
 class _FinalOutcome(NamedTuple):
@@ -100,7 +85,7 @@ class BlockRows:
 
     def add_transaction(self, position: int, transaction: Any, outcome: RawOutcome) -> None:
         """Add the rows for a transaction of this block."""
-        legs = build_leg_rows(transaction, outcome.status)
+        legs = select_row_legs(transaction, outcome.status)
         # A transfer gets here only if it did not settle, and then it has no effect.
         if legs and outcome.kind != TRANSFER and outcome.status != Status.REJECTED:
             legs = self._decode_event(position, transaction).legs

@@ -32,8 +32,9 @@ from tallystick.services.books.index.projection.decoded_transactions import (
     decode_deferred_outcomes,
     decode_with_outcomes,
     encode_notable_findings,
+    select_row_legs,
 )
-from tallystick.services.books.index.projection.leg_rows import BlockRows, build_leg_rows
+from tallystick.services.books.index.projection.leg_rows import BlockRows
 from tallystick.services.books.index.projection.pending import (
     load_pending_payments,
     load_start_times,
@@ -128,7 +129,7 @@ def _iter_positions(block: Block) -> Iterable[int]:
 
 def _list_account_assets(transaction: Any, status: int = SETTLED) -> list[tuple[bytes, str]]:
     """Return the (account, asset code) of each payer and payee that gets a row."""
-    legs = build_leg_rows(transaction, status)
+    legs = select_row_legs(transaction, status)
     return [
         (account_id, leg.asset)
         for leg in legs
