@@ -30,7 +30,7 @@ from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.gateway import GatewayDriver, build_message, fetch_payee_balance, run_gateway
 from tests.unit.network.iso20022.samples import account_xml, agent_xml
 
-DURABLE_WRITES = ("release", "sign", "end")
+DURABLE_WRITES = ("release_file", "store_signed", "add_final_responses")
 """The store writes that change the contents of a backup."""
 RECALL, STATUS_REQUEST = "camt.056.001.08", "pacs.028.001.03"
 

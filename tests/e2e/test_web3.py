@@ -131,7 +131,7 @@ def test_asset_reads_as_erc20_contract(bank: Web3) -> None:
     assert functions.allowance(address, address).call() == 0
     assert bank.eth.get_code(bank.provider.assets["USD"])  # type: ignore[attr-defined]
     with pytest.raises(ContractLogicError, match="owner must sign each payment"):
-        functions.train_and_approve_model(address, 1).transact()
+        functions.approve(address, 1).transact()
 
 
 def test_twenty_unawaited_transfers_all_settle(network: RunningNetwork, bank: Web3) -> None:

@@ -67,7 +67,7 @@ TRUSTED_FIELDS = {
     },
     # progress of historical proofs; the resulting statement is verified separately
     "ProofsAnswer": {"made"},
-    "ProofsMade": {"why"},
+    "ProofJobResult": {"why"},
 }
 """Other fields that the SDK trusts. Statements are proven by `proven_statement`."""
 

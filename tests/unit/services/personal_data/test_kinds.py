@@ -12,7 +12,7 @@ def test_every_record_kind_is_registered():
     declared = [
         name
         for path in root.rglob("*.py")
-        for name in re.findall(r"\bKind\(\s*\"([^\"]+)\"", path.read_text())
+        for name in re.findall(r"\bRecordKind\(\s*\"([^\"]+)\"", path.read_text())
     ]
     assert len(declared) >= 5
     assert sorted(declared) == sorted(kind.name for kind in kinds.KINDS)

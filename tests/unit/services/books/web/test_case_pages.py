@@ -152,7 +152,7 @@ def test_case_is_withheld_if_view_cannot_be_logged(stage, token, officer, monkey
     async def fail(*_):
         raise OperationalError("the primary is down")
 
-    monkeypatch.setattr(stage.database, "keep", fail)
+    monkeypatch.setattr(stage.database, "write_durably", fail)
     visitor = PageClient(stage).sign_in(stage.token("read:own compliance", ALDER, sub="bo.lind"))
     statuses = [visitor.open(path).status for path in ("/cases/1", "/cases/1/export", "/payments")]
     assert statuses == [503, 503, 200]

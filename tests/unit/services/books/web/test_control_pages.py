@@ -70,7 +70,7 @@ class FakeBank:
 
     def officer(self):
         """Return a new browser session."""
-        return PageClient(self.pages).sign_in(self.pages.token("read:own submit compliance", ALDER))
+        return PageClient(self.stage).sign_in(self.stage.token("read:own submit compliance", ALDER))
 
     def sign(self, officer, page, holder):
         """Sign the page's transaction as a browser wallet would, and submit it."""
@@ -83,7 +83,7 @@ class FakeBank:
         response = officer.post(
             "/compliance/send", hidden_fields | {"signature": f"0x{bytes(signed.signature).hex()}"}
         )
-        self.pages.index_new_blocks()
+        self.stage.index_new_blocks()
         return response
 
     def customer(self):
@@ -93,7 +93,7 @@ class FakeBank:
 
     def hit(self, payer, name, minor):
         """Have a payment declined because of a hit on `name`. Return its case's path and alert."""
-        scenario, stage = self.made, self.pages
+        scenario, stage = self.made, self.stage
         raw = scenario.make_instruction(payer, (payer, scenario.carol, "USD", minor))
         digest, value = scenario.digest(raw), Assessment(None, True).value
         assessment_fields = {"subject": int(Subject.ASSESSMENT), "value": value, "basis": ZERO}
