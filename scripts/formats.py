@@ -18,14 +18,8 @@ from msgspec.structs import replace
 
 from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS
 from tallystick.network.proofs.equivocation import (
-    EVIDENCE,
-    Evidence,
     Kind,
-    SignedMessage,
     build_block_statement,
-    build_view_change_statement,
-    signed_bytes,
-    sort_statements,
 )
 from tallystick.network.proofs.equivocation_file import EvidenceFile, evidence_to_bytes
 from tallystick.network.proofs.json_format import receipt_to_bytes
@@ -45,7 +39,7 @@ from tallystick.network.proofs.state_map import StateMap
 from tallystick.network.proofs.state_proof import EMPTY_ROOT, NO_BLIND, STATE_PROOF, blind_of
 from tallystick.network.proofs.state_proof import leaf_hash as state_leaf
 from tallystick.network.proofs.state_records import ProvenRecord, record_to_bytes
-from tallystick.network.wire import eip712, vote_signing
+from tallystick.network.wire import eip712
 from tallystick.network.wire.blocks import (
     HEADER,
     RESULT,
@@ -58,12 +52,11 @@ from tallystick.network.wire.blocks import (
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.frames import Channel, pack, pack_many
 from tallystick.network.wire.genesis import GENESIS, genesis_to_json
-from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
+from tallystick.network.wire.ids import Height, Link
 from tallystick.network.wire.json_codec import to_readable
 from tallystick.network.wire.membership import EPOCH_MEMBERS, members_digest
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import body_id, encode, kind_number
-from tallystick.network.wire.vote_signing import Phase
 from tallystick.node.maintenance.backup_segments import SEGMENT
 from tallystick.node.maintenance.segment_files import encrypt_segment
 from tallystick.node.storage.key_encryption_key import KeyInMemory
@@ -81,7 +74,6 @@ from vectors.examples import (
     example_transactions,
     example_validator_changes,
     make_commit_certificate,
-    make_vote_key,
 )
 from vectors.instructions import ExampleTransactions
 from vectors.messages import build_message_vectors
@@ -96,6 +88,7 @@ from vectors.receipts_v2 import (
 )
 from vectors.requests import build_request_vectors
 from vectors.statements import build_statement_vectors
+from vectors.votes import build_evidence, build_evidence_vectors, build_signature_vectors
 
 ROOT = Path(__file__).resolve().parent.parent
 VECTORS = ROOT / "tests" / "vectors" / "formats.json"
@@ -197,80 +190,6 @@ def build_merkle_vectors() -> dict[str, Any]:
     }
 
 
-def build_signature_vectors(network: ExampleNetwork, link: Link, parent: Link) -> dict[str, Any]:
-    """Return every kind of message that a vote key signs, signed by validator 0 (seed: byte 0x10
-    repeated 32 times).
-    """
-    domain = network.chain, LANE, EPOCH
-    other_link = Link(sha256(b"other").digest())
-    messages = {
-        "prepare": vote_signing.vote_message(*domain, VIEW, HEIGHT, Phase.PREPARE, link, parent),
-        "commit": vote_signing.vote_message(*domain, VIEW, HEIGHT, Phase.COMMIT, link, parent),
-        "proposal": vote_signing.build_proposal_message(*domain, VIEW, HEIGHT, link, parent),
-        "view_change": vote_signing.build_view_change_message(
-            *domain, View(1), 2, VIEW, HEIGHT, link
-        ),
-        "view_change_without_certificate": vote_signing.build_view_change_message(
-            *domain, View(1), 0, View(0), Height(0), Link(bytes(32))
-        ),
-        "new_view": vote_signing.build_new_view_message(*domain, View(1), other_link),
-        "held": vote_signing.build_batch_ack_message(network.chain, LANE, other_link),
-        "ready": vote_signing.ready_message(network.chain, LANE, 2, other_link, CREATED_MS),
-        "disagree": vote_signing.build_disagree_message(*domain, VIEW, HEIGHT, link, other_link),
-    }
-    key = make_vote_key(0x10)
-    return {
-        name: {"message": message, "signature": key.sign(message)}
-        for name, message in messages.items()
-    }
-
-
-def build_evidence(
-    network: ExampleNetwork,
-    epoch: int,
-    signer: int,
-    position: tuple[Kind, View, Height],
-    *statements: SignedMessage,
-) -> Evidence:
-    """Return equivocation evidence: two conflicting statements signed by one validator for the same
-    position.
-    """
-    kind, view, height = position
-    key, domain = make_vote_key(0x10 + signer), (network.chain, LANE, Epoch(epoch))
-    draft = Evidence(1, *domain, NodeId(signer), kind, view, height, *sort_statements(*statements))
-    first, second = (
-        replace(statement, signature=key.sign(signed_bytes(draft, statement)))
-        for statement in (draft.first, draft.second)
-    )
-    return replace(draft, first=first, second=second)
-
-
-def build_evidence_vectors(network: ExampleNetwork, link: Link, parent: Link) -> dict[str, Any]:
-    """Return evidence vectors in which validator 0 sends COMMIT for two blocks, and a view change
-    for view 1 both with and without a certificate.
-    """
-    blank_signature, other_link = bytes(64), Link(sha256(b"other").digest())
-    blocks = [
-        build_block_statement(block_link, parent, blank_signature)
-        for block_link in (link, other_link)
-    ]
-    with_certificate = build_view_change_statement(
-        Phase.COMMIT, VIEW, HEIGHT, link, blank_signature
-    )
-    without_certificate = build_view_change_statement(0, 0, 0, bytes(32), blank_signature)
-    commits = build_evidence(network, 0, 0, (Kind.COMMIT, VIEW, HEIGHT), *blocks)
-    view_change_position = Kind.VIEW_CHANGE, View(1), Height(0)
-    return {
-        "commits": EVIDENCE.encode(commits),
-        "view_changes": EVIDENCE.encode(
-            build_evidence(
-                network, 0, 0, view_change_position, with_certificate, without_certificate
-            )
-        ),
-        "commits_file": evidence_to_bytes(EvidenceFile(commits)).decode(),
-    }
-
-
 def build_block_vectors(
     network: ExampleNetwork, transactions: Sequence[Transaction], state_root: bytes
 ) -> dict[str, Any]:
@@ -283,33 +202,16 @@ def build_block_vectors(
     outcome_tree = Tree([leaf_hash(OUTCOME.encode(outcome)) for outcome in outcomes])
     parent_link = genesis_link(network.hash, EMPTY_ROOT)
     history = Log([leaf_hash(parent_link)])
+    domain = 1, network.chain, LANE, EPOCH
     header = Header(
-        1,
-        network.chain,
-        LANE,
-        EPOCH,
-        HEIGHT,
-        parent_link,
-        history.root(),
-        CREATED_MS + 1_000,
-        0,
-        transaction_tree.root,
+        *domain, HEIGHT, parent_link, history.root(), CREATED_MS + 1_000, 0, transaction_tree.root
     )
     result = Result(state_root, outcome_tree.root)
     link = compute_link(header, result)
     history.append(leaf_hash(link))
     empty_root = Tree([]).root
     later_header = Header(
-        1,
-        network.chain,
-        LANE,
-        EPOCH,
-        Height(2),
-        link,
-        history.root(),
-        CREATED_MS + 2_000,
-        0,
-        empty_root,
+        *domain, Height(2), link, history.root(), CREATED_MS + 2_000, 0, empty_root
     )
     later_result = Result(state_root, empty_root)
     direct_proof = BlockProof(header, result, make_commit_certificate(network, header, link))

@@ -2,29 +2,35 @@
 
 import json
 import time
-from collections.abc import Awaitable, Callable
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from tallystick.cli.fraud import history_options as files
+from tallystick.cli.fraud.support import (
+    DEFAULT_CONFIG,
+    Config,
+    Json,
+    Keystore,
+    PasswordFile,
+    load_settings,
+    load_signer,
+    query_books,
+)
 from tallystick.cli.operator_support.output import fail, format_error, print_result, print_text
 from tallystick.common.install_hint import pip_install_command
-from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.errors import OperationalError
 
 if TYPE_CHECKING:
-    from tallystick.services.books.database.read_snapshot import Books
     from tallystick.services.books.database.store.fraud_tables import Health
     from tallystick.services.fraud.config import FraudConfig
     from tallystick.services.fraud.history.reader import HistoryOptions
     from tallystick.services.fraud.model_approval import ApprovalState, DecisionKind
     from tallystick.services.fraud.training_examples import Example
-    from tallystick.wallet.keys.signers import LocalSigner
 
-T = TypeVar("T")
 
 fraud_app = typer.Typer(
     no_args_is_help=True,
@@ -40,16 +46,7 @@ This command requires the fraud model libraries. Install them with:
 """
 
 
-Config = Annotated[Path, typer.Option("--config", help="Path to fraud.toml.")]
 As = Annotated[str, typer.Option("--as", help="Your name, as listed under `people` in fraud.toml.")]
-Keystore = Annotated[Path, typer.Option("--keystore", "-k", help="Path to your keystore file.")]
-PasswordFile = Annotated[
-    Path | None,
-    typer.Option(
-        "--password-file", help="File with the keystore password. If omitted, you are prompted."
-    ),
-]
-Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 Model = Annotated[str, typer.Argument(help="The model's name, or a unique prefix of it.")]
 Days = Annotated[int, typer.Option(min=8, max=365, help="Days of synthetic payments per town.")]
 People = Annotated[
@@ -73,11 +70,9 @@ Features = Annotated[
     ),
 ]
 
-DEFAULT_CONFIG = Path("fraud.toml")
-
 
 @fraud_app.callback()
-def _installed(context: typer.Context) -> None:
+def _require_libraries(context: typer.Context) -> None:
     if any(
         find_spec(module) is None for module in ("sqlalchemy", "lightgbm", "river", "rapidfuzz")
     ):
@@ -117,10 +112,10 @@ def run(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
         )
 
     try:
-        settings = _load_settings(config)
+        settings = load_settings(config)
         signer = None
         if settings.keystore is not None:
-            signer = _load_signer(settings.keystore, settings.password_file)
+            signer = load_signer(settings.keystore, settings.password_file)
         code = run_fraud(settings, signer, on_ready)
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))
@@ -171,7 +166,7 @@ def train(
         options = files.build_history_options(
             columns, asset, time_zone, date_order, encoding, skip_bad_rows
         )
-        settings, signer = _load_settings(config), _load_signer(keystore, password_file)
+        settings, signer = load_settings(config), load_signer(keystore, password_file)
         # Training is slow, so check first that its result can be signed and recorded.
         check_signer(settings.keys, name, signer)
         read_approval_state(settings.models, settings.keys, settings.trusted_until)
@@ -221,7 +216,7 @@ def _load_real_examples(
             payments, parse_start_time(before, options) if before else None
         )
     if ledger:
-        ledger_examples = _query_books(
+        ledger_examples = query_books(
             settings,
             lambda books: load_ledger_examples(books, load_feature_settings(settings, books)),
         )
@@ -270,7 +265,7 @@ def evaluate(
         options = files.build_history_options(
             columns, asset, time_zone, date_order, encoding, skip_bad_rows
         )
-        settings = _load_settings(config)
+        settings = load_settings(config)
         loaded_model = load_model(settings.models, _resolve_model_name(settings, model))
         if history is not None:
             payments = read_history(history, options, load_feature_settings(settings))
@@ -319,7 +314,7 @@ def models(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     from tallystick.services.fraud.model_approval import read_approval_state
 
     try:
-        settings = _load_settings(config)
+        settings = load_settings(config)
         state = read_approval_state(settings.models, settings.keys, settings.trusted_until)
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))
@@ -346,8 +341,8 @@ def status(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     )
 
     try:
-        report = _query_books(
-            _load_settings(config), lambda books: books.database.read(read_last_health_report)
+        report = query_books(
+            load_settings(config), lambda books: books.database.read(read_last_health_report)
         )
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))
@@ -382,12 +377,10 @@ def replay(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     from tallystick.services.fraud.settings_log import SettingsLog
 
     try:
-        settings = _load_settings(config)
-        model_loader, log = (
-            replaying.make_model_loader(settings.models),
-            SettingsLog(settings.settings_log),
-        )
-        result = _query_books(
+        settings = load_settings(config)
+        model_loader = replaying.make_model_loader(settings.models)
+        log = SettingsLog(settings.settings_log)
+        result = query_books(
             settings, lambda books: replaying.replay_scores(books, model_loader, log)
         )
     except (OSError, OperationalError) as error:
@@ -410,33 +403,9 @@ def replay(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     raise typer.Exit(int(bool(mismatches)))
 
 
-def _query_books(settings: "FraudConfig", query: "Callable[[Books], Awaitable[T]]") -> T:
-    """Run `query` on the books database and return its result. Raise `OperationalError` if the
-    database is unavailable.
-    """
-    import asyncio
-
-    from tallystick.services.fraud.config import open_books_database
-
-    async def run_query() -> T:
-        books = open_books_database(settings)
-        try:
-            return await query(books)
-        except Refused as error:
-            raise OperationalError(error.detail) from None
-        finally:
-            await books.database.close()
-
-    return asyncio.run(run_query())
-
-
 def _format_health(health: "Health") -> list[str]:
-    active_model = (
-        f"Model {health.model[:12]} is active"
-        if health.is_approved
-        else "The online model is active"
-    )
-    lines = [f"{active_model}; payments are scored up to block {health.height:,}."]
+    model = f"Model {health.model[:12]}" if health.is_approved else "The online model"
+    lines = [f"{model} is active; payments are scored up to block {health.height:,}."]
     if not health.judged:
         return [*lines, "Too few payments have been scored to measure drift."]
     lines.append(
@@ -473,11 +442,11 @@ def _record_decision(
     from tallystick.services.fraud.models.model_store import load_model
 
     try:
-        settings = _load_settings(config)
+        settings = load_settings(config)
         if kind == "approved":
             model = _resolve_model_name(settings, model)
             load_model(settings.models, model)  # never approve a model that cannot be loaded
-        signer = _load_signer(keystore, password_file)
+        signer = load_signer(keystore, password_file)
         state = record_decision(
             settings.models, settings.keys, kind, model, name, signer, settings.trusted_until
         )
@@ -514,27 +483,6 @@ def _format_approval_state(state: "ApprovalState") -> list[str]:
     if state.shadow is not None:
         lines.append(f"{state.shadow}: awaiting approval; trained by {state.authors[state.shadow]}")
     return lines
-
-
-def _load_settings(path: Path) -> "FraudConfig":
-    from tallystick.services.fraud.config import load_config
-
-    return load_config(path)
-
-
-def _load_signer(keystore: Path, password_file: Path | None) -> "LocalSigner":
-    from tallystick.wallet.errors import BadFile, BadKeystore
-    from tallystick.wallet.keys.signers import LocalSigner
-    from tallystick.wallet.transport.secret_file import read_secret_text
-
-    try:
-        if password_file is None:
-            password: str = typer.prompt("Password", hide_input=True, err=True)
-        else:
-            password = read_secret_text(password_file)
-        return LocalSigner.from_keystore(keystore, password)
-    except (BadFile, BadKeystore) as error:
-        raise OperationalError(str(error)) from None
 
 
 def _resolve_model_name(settings: "FraudConfig", prefix: str) -> str:

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tallystick.cli.fraud import history_options as fraud_history
-from tallystick.cli.fraud.commands import (
+from tallystick.cli.fraud.support import (
     DEFAULT_CONFIG,
     Config,
     Json,
     Keystore,
     PasswordFile,
-    _load_signer,
+    load_signer,
 )
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.atomic_files import check_writable, write_output
@@ -174,7 +174,7 @@ def propose(
         workspace = _load_workspace(config)
         content, draft = workspace.read_draft(file)
         store = workspace.open_store(draft.bank)
-        version = store.propose(content, str(file), name, _load_signer(keystore, password_file))
+        version = store.propose(content, str(file), name, load_signer(keystore, password_file))
         _print_status(
             as_json,
             store,
@@ -197,7 +197,7 @@ def activate(
     """Activate rules that another officer proposed."""
     with _report_errors(as_json):
         store = _load_workspace(config).open_store(bank, name)
-        store.activate(store.resolve_version(version), name, _load_signer(keystore, password_file))
+        store.activate(store.resolve_version(version), name, load_signer(keystore, password_file))
         _print_status(as_json, store)
 
 
@@ -213,7 +213,7 @@ def rollback(
     """Reactivate the previously active rules."""
     with _report_errors(as_json):
         store = _load_workspace(config).open_store(bank, name)
-        store.roll_back(name, _load_signer(keystore, password_file))
+        store.roll_back(name, load_signer(keystore, password_file))
         _print_status(as_json, store)
 
 

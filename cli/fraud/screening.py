@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
-from tallystick.cli.fraud.commands import DEFAULT_CONFIG, Config, Json, _load_settings, _query_books
+from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config, Json, load_settings, query_books
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
@@ -313,8 +313,8 @@ def _run_for_bank(
         return await work(books, bank_id, settings)
 
     try:
-        settings = _load_settings(config)
-        return _query_books(settings, run_checked)
+        settings = load_settings(config)
+        return query_books(settings, run_checked)
     except (OSError, OperationalError) as error:
         fail(as_json, ". ".join(filter(None, (format_error(error), consequence))))
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from datetime import date, datetime
 from typing import Final
 
+from tallystick.network.iso20022.header_writer import RespondingBank, build_response_header
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.iso20022.status_writer import RespondingBank, build_response_header
 from tallystick.network.iso20022.values import BusinessDayRequest
 from tallystick.network.iso20022.xml_writer import (
     build_file,

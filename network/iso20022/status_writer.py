@@ -14,7 +14,13 @@ from typing import Final, NamedTuple, TypeVar
 
 from tallystick.network.iso20022 import values
 from tallystick.network.iso20022.field_formats import BIC_2009
-from tallystick.network.iso20022.messages import NAMESPACE, Message
+from tallystick.network.iso20022.header_writer import (
+    RespondingBank,
+    build_header,
+    build_id_element,
+    build_response_header,
+)
+from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Agent, Header, PaymentIds
 from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.network.iso20022.xml_writer import (
@@ -27,7 +33,7 @@ from tallystick.network.iso20022.xml_writer import (
     party_or_agent_element,
     text_element,
 )
-from tallystick.network.wire.errors import invariant, require_present
+from tallystick.network.wire.errors import require_present
 
 _T = TypeVar("_T")
 
@@ -51,22 +57,6 @@ class Status(NamedTuple):
     status: str
     reason: str | None
     text: str | None
-
-
-@dataclass(frozen=True, slots=True)
-class RespondingBank:
-    """The bank that writes a response. At least one of BIC, member id and name must be set."""
-
-    bic: str | None
-    clearing_system: str | None
-    member_id: str | None
-    """The bank's member id in the clearing system."""
-    name: str | None
-
-    @property
-    def agent(self) -> Agent:
-        name = None if self.bic or self.member_id else self.name
-        return Agent(self.bic, None, self.clearing_system, self.member_id, name)
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +108,7 @@ def build_payment_status_report(
     content = parent_element(
         "FIToFIPmtStsRpt",
         parent_element(
-            "GrpHdr", _build_id_element("MsgId", response_id), datetime_element("CreDtTm", now)
+            "GrpHdr", build_id_element("MsgId", response_id), datetime_element("CreDtTm", now)
         ),
         parent_element(
             "TxInfAndSts",
@@ -240,7 +230,7 @@ def _build_customer_report(
         "CstmrPmtStsRpt",
         parent_element(
             "GrpHdr",
-            _build_id_element("MsgId", response_id),
+            build_id_element("MsgId", response_id),
             datetime_element("CreDtTm", now),
             bank,
         ),
@@ -310,7 +300,7 @@ def build_recall_resolution(
         "RsltnOfInvstgtn",
         parent_element(
             "Assgnmt",
-            _build_id_element("Id", response_id),
+            build_id_element("Id", response_id),
             party_or_agent_element("Assgnr", recall.assignee)
             or party_or_agent_element("Assgnr", responder.agent),
             party_or_agent_element("Assgne", recall.assigner)
@@ -393,7 +383,7 @@ def build_forwarded_file(
     text = canonical.decode()
     if header is None:
         return build_file("", text)
-    new_header = _build_header(
+    new_header = build_header(
         responder, header, header.sender, None, header.definition, header.service, now, message_id
     )
     return build_file(new_header, text)
@@ -491,15 +481,6 @@ def _build_resolved_case(case: values.Case | None) -> str:
     )
 
 
-def _build_id_element(tag: str, message_id: str) -> str:
-    invariant(
-        0 < len(message_id) <= 35,
-        "a response's message id must be 1 to 35 characters",
-        number=message_id,
-    )
-    return text_element(tag, message_id)
-
-
 def _build_reason(
     tag: str,
     responder: RespondingBank,
@@ -536,57 +517,3 @@ def _wrap_text(text: str, lines_max: int) -> list[str]:
         max_lines=lines_max,
         placeholder="...",
     )
-
-
-def build_response_header(
-    responder: RespondingBank,
-    original_header: Header | None,
-    definition: str,
-    now: datetime,
-    response_id: str,
-) -> str:
-    """Return a response header with sender and receiver swapped, or "" if the original had none.
-
-    CBPR+ has a business service for each kind of payment, and a common one for responses.
-    """
-    if original_header is None:
-        return ""
-    service = re.sub(r"^(swift\.cbprplus)\.[a-z]+\.", r"\1.", original_header.service or "")
-    return _build_header(
-        responder,
-        original_header,
-        original_header.receiver,
-        original_header.sender,
-        definition,
-        service,
-        now,
-        response_id,
-    )
-
-
-def _build_header(
-    responder: RespondingBank,
-    original_header: Header,
-    sender: Agent | None,
-    receiver: Agent | None,
-    definition: str,
-    service: str | None,
-    now: datetime,
-    message_id: str,
-) -> str:
-    """Return the business application header (AppHdr) for an outgoing message.
-
-    It has the same version as the original header `original_header`. A sender or receiver without
-    an identifier defaults to this bank.
-    """
-    own_agent = agent_element("FIId", responder.agent)
-    content = parent_element(
-        "AppHdr",
-        parent_element("Fr", agent_element("FIId", sender) or own_agent),
-        parent_element("To", agent_element("FIId", receiver) or own_agent),
-        _build_id_element("BizMsgIdr", message_id),
-        text_element("MsgDefIdr", definition),
-        text_element("BizSvc", service),
-        datetime_element("CreDt", now),
-    )
-    return content.replace("<AppHdr>", f'<AppHdr xmlns="{NAMESPACE}{original_header.version}">', 1)

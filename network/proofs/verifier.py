@@ -4,21 +4,20 @@ This module defines the checks and their order. It imports only `tallystick.netw
 `tallystick.network.proofs`, so that an auditor can read all of the code involved. It does not check
 whether a key was authorized for an account, because the quorum established that during execution.
 
-Outcome rules are in `tallystick.network.proofs.outcome_checks`, exit codes in
-`tallystick.network.proofs.verification_result` and file formats in
-`tallystick.network.proofs.json_format`. Most check messages are published in
-`tests/vectors/receipts.json` and repeated by the JavaScript verifier.
+In this package, outcome rules are in `outcome_checks`, Merkle paths in `inclusion_checks`, exit
+codes in `verification_result` and file formats in `json_format`. Most check messages are published
+in `tests/vectors/receipts.json` and repeated by the JavaScript verifier.
 """
 
 from collections.abc import Callable
 from dataclasses import replace
 from decimal import Decimal
-from functools import partial
 from hashlib import sha256
 from itertools import pairwise
 from typing import Final, TypeVar
 
-from tallystick.network.proofs.merkle import compute_root_from_path, leaf_hash, verify_inclusion
+from tallystick.network.proofs.inclusion_checks import build_inclusion_steps
+from tallystick.network.proofs.merkle import leaf_hash, verify_inclusion
 from tallystick.network.proofs.outcome_checks import (
     UNAUTHORISED,
     check_outcome,
@@ -38,7 +37,6 @@ from tallystick.network.proofs.quorum_certificates import Certificate, check_cer
 from tallystick.network.proofs.receipts import (
     BLOCK_PROOF,
     INTERIM_STATUSES,
-    OUTCOME,
     RECEIPT,
     BlockProof,
     EpochStep,
@@ -447,7 +445,7 @@ class Verifier:
                 ),
                 ("identity", lambda: self._check_identity(transaction, raw, outcome)),
                 ("signatures", lambda: _check_signatures(transaction, outcome.digest)),
-                *_build_inclusion_steps(receipt),
+                *build_inclusion_steps(receipt),
                 ("outcome", lambda: check_outcome(transaction, receipt)),
             ]
         )
@@ -479,7 +477,7 @@ class Verifier:
             [
                 ("transaction", check_envelope),
                 ("identity", check_body_id),
-                *_build_inclusion_steps(receipt),
+                *build_inclusion_steps(receipt),
                 ("outcome", lambda: check_outcome(None, receipt)),
             ]
         )
@@ -509,22 +507,6 @@ class Verifier:
         return f"the bytes give the outcome's body id and digest {digest.hex()}"
 
 
-def _build_inclusion_steps(receipt: Receipt) -> tuple[Step, Step]:
-    """Return the steps that check the inclusion of the transaction and of its outcome in the
-    block.
-    """
-    outcome, root = receipt.outcome, receipt.block.result.receipts_root
-
-    def check_executed() -> str:
-        leaf = leaf_hash(OUTCOME.encode(outcome))
-        return _check_inclusion("outcome", leaf, outcome.index, receipt.outcome_path, root)
-
-    check_ordered = partial(
-        _check_ordered, body_id(receipt.transaction), receipt, resolves_pending_payment(outcome)
-    )
-    return ("ordered", check_ordered), ("executed", check_executed)
-
-
 def _check_signatures(transaction: Transaction, digest: bytes) -> str:
     witnesses = transaction.witnesses
     require_proof(bool(witnesses), "the transaction carries no signature")
@@ -540,28 +522,3 @@ def _check_signatures(transaction: Transaction, digest: bytes) -> str:
         require_proof(is_valid, f"the signature of key {witness.key.hex()} is not genuine")
     keys = ", ".join(witness.key.hex() for witness in witnesses)
     return f"signed by {keys}"
-
-
-def _check_ordered(leaf: bytes, receipt: Receipt, was_pending: bool) -> str:
-    """Check the Merkle proof that the receipt's block includes the transaction.
-
-    A payment that was held for review was included in an earlier block, so its receipt must have no
-    such proof.
-    """
-    if was_pending:
-        require_proof(
-            not receipt.transaction_path, "the payment waited, so this block did not order it"
-        )
-        return "an earlier block ordered these bytes, which the outcome names"
-    root, path = receipt.block.header.tx_root, receipt.transaction_path
-    return _check_inclusion("transaction", leaf, receipt.outcome.index, path, root)
-
-
-def _check_inclusion(
-    subject: str, leaf: bytes, index: int, path: tuple[bytes, ...], root: bytes
-) -> str:
-    computed_root = compute_root_from_path(leaf, index, path)
-    require_proof(
-        computed_root == root, f"the path does not lead from the {subject} to the block's root"
-    )
-    return f"the {subject} stands at index {index} under root {root.hex()}"

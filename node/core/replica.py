@@ -14,34 +14,11 @@ from tallystick.network.wire.frames import Channel, unpack
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import Link, NodeId
 from tallystick.network.wire.keys import verify_vote
-from tallystick.node.core import recovery
+from tallystick.node.core import epoch_change, events, messages, recovery
 from tallystick.node.core.block_time import WallClockTracker
 from tallystick.node.core.effect_collector import AfterSyncWork, Step
 from tallystick.node.core.effects import Effects, Halt, TraceEvent
 from tallystick.node.core.engine_factory import MISBEHAVIOR_EVENTS, create_engine
-from tallystick.node.core.epoch_change import (
-    NON_VOTER_POLL_MS,
-    discard_epoch_state,
-    refuse_submission,
-)
-from tallystick.node.core.events import (
-    BodiesChecked,
-    BodyVerdict,
-    CheckedBody,
-    ClientGone,
-    ClockSet,
-    Event,
-    HandOver,
-    PeerDown,
-    PeerFrame,
-    PeerUp,
-    Persisted,
-    PruneRows,
-    ReadAtQuorum,
-    Submit,
-    SubmitMany,
-    Tick,
-)
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_data import get_block_content
 from tallystick.node.core.ledger.ledger import Ledger
@@ -49,13 +26,6 @@ from tallystick.node.core.ledger.speculative_state import Layer
 from tallystick.node.core.mempool.batch_forwarder import RESEND_COUNT, RESEND_MS
 from tallystick.node.core.mempool.intake import Intake
 from tallystick.node.core.mempool.prechecks import create_mempool
-from tallystick.node.core.messages import (
-    CATCH_UP_MESSAGE,
-    BelowSnapshot,
-    BlockDataResponse,
-    Blocks,
-    BlocksRequest,
-)
 from tallystick.node.core.outage_timers import StallTimes
 from tallystick.node.core.peers import Peers
 from tallystick.node.core.ports import GuardRecord, Store, VerifyVote, VoteSigner
@@ -105,7 +75,7 @@ class Replica:
         self.halted: str | None = None
         self._after_sync_work: dict[int, AfterSyncWork] = {}
         self._postponed_writes: dict[bytes, bytes | None] = {}
-        self._catch_up_checks: dict[int, list[CheckedBody | None]] = {}
+        self._catch_up_checks: dict[int, list[events.CheckedBody | None]] = {}
         self._next_resend_ms = now_ms + RESEND_MS
         self._quiet_until_ms = 0  # no timer other than the engine's fires before this
         self._token = self._arrived = 0
@@ -114,14 +84,12 @@ class Replica:
         self._step = Step()
         self._guard_to_rewrite = recovery.find_guard_to_rewrite(self.ledger, guard)
         self._crypto = recovery.Crypto(signer, verify)
-        self._start_engine(
-            recovery.load_engine_state(self.ledger, self.proposal_validator, guard), now_ms
-        )
+        self._start_engine(recovery.load_engine_state(self.ledger, validator, guard), now_ms)
         self._saved_proposals = recovery.SavedProposals(self.ledger)
 
     # -- Entry point -------------------------------------------------------------------------------
 
-    def handle(self, event: Event, now_ms: int) -> Effects:
+    def handle(self, event: events.Event, now_ms: int) -> Effects:
         """Process one event and return its effects. A violated invariant is reported as `Halt`,
         after which nothing is signed.
         """
@@ -174,7 +142,7 @@ class Replica:
         guard = step.pairs.get(schema.GUARD) or self._store.get(schema.GUARD)
         step.pairs[schema.ENGINE] = None
         self._start_engine(recovery.build_next_epoch_state(self.ledger, guard), now_ms)
-        discard_epoch_state(
+        epoch_change.discard_epoch_state(
             self.ledger, self.proposal_validator, self.pool, self._batches.forwarding
         )
         step.trace("epoch", epoch=self._epoch, votes=self.is_voter)
@@ -194,45 +162,45 @@ class Replica:
         self.intake.disk.restore_batches(self._step)
         self._drive_engine(engine_api.Tick(), now_ms)
 
-    def _dispatch(self, event: Event, now_ms: int) -> bool:
+    def _dispatch(self, event: events.Event, now_ms: int) -> bool:
         """Dispatch an event to its handler. Return whether any state outside the engine may have
         changed, which is not the case after most votes.
         """
         match event:
-            case PeerFrame(peer, frame):
+            case events.PeerFrame(peer, frame):
                 return self._on_frame(peer, frame, now_ms)
-            case Persisted(token):
+            case events.Persisted(token):
                 return self._on_persisted(token, now_ms)
-            case BodiesChecked(token, verdicts):
+            case events.BodiesChecked(token, verdicts):
                 known_bodies = self._catch_up_checks.pop(token, None)
                 if known_bodies is not None:
                     self._apply_fetched_blocks(known_bodies, verdicts, now_ms)
                 else:
                     self.intake.on_checked(token, verdicts, now_ms, self._step)
-            case Submit():
+            case events.Submit():
                 self._on_submit((event,), now_ms)
-            case SubmitMany(submits):
+            case events.SubmitMany(submits):
                 self._on_submit(submits, now_ms)
-            case ClientGone(token):
+            case events.ClientGone(token):
                 self.intake.clients.on_client_gone(token)
                 self.reads.remove_reader(token)
-            case ReadAtQuorum(token):
+            case events.ReadAtQuorum(token):
                 self.reads.ask(token)
-            case PruneRows(pairs, read_at):
+            case events.PruneRows(pairs, read_at):
                 self.ledger.prune_rows(pairs, read_at)
-            case HandOver(to):
+            case events.HandOver(to):
                 self._drive_engine(engine_api.HandOver(to), now_ms)
-            case ClockSet(ahead_ms):
+            case events.ClockSet(ahead_ms):
                 self.clock.ahead_ms = ahead_ms
                 self._retry_validation(now_ms)
-            case PeerUp(peer):
+            case events.PeerUp(peer):
                 self._on_peer_up(peer, now_ms)
-            case PeerDown(peer):
+            case events.PeerDown(peer):
                 self.peers.on_disconnected(peer)
                 if peer in self.ledger.members:
                     self.stall_times.on_peer_down(peer, now_ms)
                     self._drive_engine(engine_api.PeerDown(peer), now_ms)
-            case Tick():
+            case events.Tick():
                 self._on_tick(now_ms)
             case _:
                 assert_never(event)
@@ -259,17 +227,17 @@ class Replica:
         if self.reads.waits:
             self._serve_readers(now_ms)
         if not self.is_voter and not self.catch_up.needs_request:
-            self.catch_up.schedule_poll(now_ms + NON_VOTER_POLL_MS)
+            self.catch_up.schedule_poll(now_ms + epoch_change.NON_VOTER_POLL_MS)
         if validator.has_missing_data or self.catch_up.needs_request:
             is_in_transit, step = self.intake.members.is_being_checked, self._step
             request_missing_data(validator, self.catch_up, is_in_transit, now_ms, self.peers, step)
 
-    def _on_submit(self, submits: tuple[Submit, ...], now_ms: int) -> None:
+    def _on_submit(self, submits: tuple[events.Submit, ...], now_ms: int) -> None:
         if self.is_voter:
             self.intake.clients.on_submit(submits, now_ms, self._step)
         else:
             for submit in submits:
-                refuse_submission(submit, self._batches.submissions)
+                epoch_change.refuse_submission(submit, self._batches.submissions)
 
     def _serve_readers(self, now_ms: int) -> None:
         if (round_ := self.reads.start_round_if_due(now_ms, self.ledger.members.epoch)) is not None:
@@ -349,21 +317,19 @@ class Replica:
         return True
 
     def _on_catch_up(self, peer: NodeId, payload: bytes, now_ms: int) -> None:
-        match CATCH_UP_MESSAGE.decode(payload):
-            case Blocks() | BelowSnapshot() as blocks:
-                bodies = (
-                    self.catch_up.on_blocks(blocks)
-                    if self.catch_up.take_pending_request(peer)
-                    else None
-                )
+        match messages.CATCH_UP_MESSAGE.decode(payload):
+            case messages.Blocks() | messages.BelowSnapshot() as blocks:
+                was_requested = self.catch_up.take_pending_request(peer)
+                bodies = self.catch_up.on_blocks(blocks) if was_requested else None
                 if bodies is not None:
                     self._verify_fetched_bodies(bodies, now_ms)
-            case BlockDataResponse(encoded):
+            case messages.BlockDataResponse(encoded):
                 if self.proposal_validator.on_block_response(encoded):
                     self._retry_validation(now_ms)
             case request:
                 is_ahead = (
-                    isinstance(request, BlocksRequest) and request.height > self.ledger.height + 1
+                    isinstance(request, messages.BlocksRequest)
+                    and request.height > self.ledger.height + 1
                 )
                 if is_ahead and peer in self.ledger.members:
                     self.catch_up.on_peer_ahead(peer, now_ms)  # it has blocks that we are missing
@@ -384,8 +350,8 @@ class Replica:
 
     def _apply_fetched_blocks(
         self,
-        known_bodies: list[CheckedBody | None],
-        new_verdicts: tuple[BodyVerdict, ...],
+        known_bodies: list[events.CheckedBody | None],
+        new_verdicts: tuple[events.BodyVerdict, ...],
         now_ms: int,
     ) -> None:
         remaining = iter(new_verdicts)
@@ -522,15 +488,14 @@ class Replica:
         A timer that is omitted here fires late without any error.
         `tests/unit/node/core/test_waking.py` checks for that.
         """
+        is_catching_up = self.peers.sources and self.catch_up.needs_request
         deadlines = (
             self._next_resend_ms,
             self._batches.forwarding.deadline_ms,
             self.reads.deadline_ms if self.reads.waits else None,
             # only if there is a peer to ask
             self.proposal_validator.deadline_ms if self.peers.members else None,
-            self.catch_up.deadline_ms
-            if self.peers.sources and self.catch_up.needs_request
-            else None,
+            self.catch_up.deadline_ms if is_catching_up else None,
         )
         return min([deadline_ms for deadline_ms in deadlines if deadline_ms is not None])
 
@@ -551,12 +516,6 @@ class Replica:
         return has_quorum and (engine_status.leader == self.me or not engine_status.active)
 
     def status(self) -> NodeStatus:
-        components = (
-            self.ledger,
-            self.proposal_validator,
-            self.catch_up,
-            self.peers,
-            self.stall_times,
-            self.clock,
-        )
-        return build_node_status(self._engine.status(), *components, len(self.pool), self.halted)
+        chain = self._engine.status(), self.ledger, self.proposal_validator, self.catch_up
+        health = self.peers, self.stall_times, self.clock, len(self.pool), self.halted
+        return build_node_status(*chain, *health)

@@ -36,18 +36,7 @@ def ray_cluster(cpus: int = 2) -> Iterator[RayCluster]:
         # Without this file, Ray's head queries the cloud providers' metadata addresses, even if
         # usage statistics are off.
         (home / "ray_bootstrap_config.yaml").write_text("provider:\n  type: local\n")
-        environment = {
-            key: value for key, value in os.environ.items() if "proxy" not in key.lower()
-        }
-        environment |= {
-            "HOME": name,
-            "TMPDIR": name,
-            "RAY_AUTH_MODE": "token",
-            "RAY_AUTH_TOKEN": secrets.token_hex(32),
-            "RAY_USAGE_STATS_ENABLED": "0",
-            "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",  # on any system, this means loopback only
-            "PYTHONUNBUFFERED": "1",
-        }
+        environment = _build_environment(name)
         command = [
             str(Path(sys.executable).with_name("ray")),
             "start",
@@ -91,6 +80,20 @@ def ray_cluster(cpus: int = 2) -> Iterator[RayCluster]:
             with suppress(ProcessLookupError):
                 os.killpg(head.pid, signal.SIGKILL)
             head.wait()
+
+
+def _build_environment(home: str) -> dict[str, str]:
+    """Return the environment that keeps Ray on loopback and inside `home`."""
+    environment = {key: value for key, value in os.environ.items() if "proxy" not in key.lower()}
+    return environment | {
+        "HOME": home,
+        "TMPDIR": home,
+        "RAY_AUTH_MODE": "token",
+        "RAY_AUTH_TOKEN": secrets.token_hex(32),
+        "RAY_USAGE_STATS_ENABLED": "0",
+        "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",  # on any system, this means loopback only
+        "PYTHONUNBUFFERED": "1",
+    }
 
 
 def replay_killing_a_worker(

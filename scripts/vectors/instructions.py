@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from tallystick.network.proofs.receipts import Cause, Receipt2, Status
 from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import BY_CODE
 from tallystick.network.wire.transactions import (
     NO_ACCOUNT,
@@ -94,6 +95,13 @@ class ExampleTransactions:
             by_authority=True,
             reference=LEGAL_ORDER_HASH,
         )
+        self._build_payments(bank_a, bank_b, seller)
+        self._build_queue_actions(bank_a)
+        self.seed_replacement = self._build_signed(
+            ReplaceSeed, 0xBE, holder=bank_a, seed=b"\x5e" * 16
+        )
+
+    def _build_payments(self, bank_a: AccountId, bank_b: AccountId, seller: AccountId) -> None:
         shares = Leg(bank_a, seller, "USD", 9_000), Leg(bank_a, bank_b, "USD", 1_000)
         self.split = self._build_signed(Instruction, 0xB8, legs=shares, request=b"\xb0" * 32)
         self.reviewable_split = self.with_changes(self.split, options=1, settle_by_ms=SETTLE_BY_MS)
@@ -112,10 +120,12 @@ class ExampleTransactions:
             payment_id=self.authorization.id,
             action=4,
             asset="USD",
-            payment=network.digester.digest(self.authorization),
+            payment=self.network.digester.digest(self.authorization),
             amount_minor=9_500,
         )
         self.redemption = self._build_signed(Redeem, 0xBA, asset="USD", amount_minor=70_000)
+
+    def _build_queue_actions(self, bank_a: AccountId) -> None:
         self.reordering = self._build_signed(
             ManageQueue,
             0xBB,
@@ -123,7 +133,7 @@ class ExampleTransactions:
             payment_id=self.queued.id,
             action=1,
             priority=2,
-            payment=network.digester.digest(self.queued),
+            payment=self.network.digester.digest(self.queued),
         )
         self.calendar = self._build_signed(
             SetCalendar, 0xBC, asset="USD", days=(BUSINESS_DAY,), replaces=ZERO
@@ -136,9 +146,6 @@ class ExampleTransactions:
             customer_cutoff_ms=BUSINESS_DAY.close_ms,
             interbank_cutoff_ms=BUSINESS_DAY.close_ms,
             close_ms=BUSINESS_DAY.close_ms + 3_600_000,
-        )
-        self.seed_replacement = self._build_signed(
-            ReplaceSeed, 0xBE, holder=bank_a, seed=b"\x5e" * 16
         )
 
     def _build_signed(self, kind: Any, number: int, **fields: Any) -> Any:
@@ -233,6 +240,15 @@ def build_valid_receipts(builder: ReceiptBuilder) -> dict[str, Receipt2]:
             builder, side, moved_minor=(0, 99_850_000)
         ),
         "an unmatched side": make_receipt_v2(builder, side, (), TOO_LATE, **UNMATCHED),
+        **_build_queue_receipts(builder, examples),
+    }
+
+
+def _build_queue_receipts(
+    builder: ReceiptBuilder, examples: ExampleTransactions
+) -> dict[str, Receipt2]:
+    rejected = Status.REJECTED
+    return {
         "a change of priority": make_receipt_v2(builder, examples.reordering),
         "a calendar": make_receipt_v2(builder, examples.calendar),
         "an extended day": make_receipt_v2(builder, examples.extension),
@@ -255,13 +271,7 @@ def build_valid_receipts(builder: ReceiptBuilder) -> dict[str, Receipt2]:
 def _build_impossible_outcomes(
     builder: ReceiptBuilder, examples: ExampleTransactions
 ) -> dict[str, Receipt2]:
-    split, authorization, side, queued = (
-        examples.split,
-        examples.authorization,
-        examples.side,
-        examples.queued,
-    )
-    with_earliest_time = examples.with_changes(queued, earliest_ms=SETTLE_BY_MS)
+    split, authorization = examples.split, examples.authorization
     return {
         "a split that pays one leg": make_receipt_v2(builder, split, moved_minor=(9_000, 0)),
         "a split with its amounts swapped": make_receipt_v2(
@@ -309,6 +319,16 @@ def _build_impossible_outcomes(
         "a capture after the deadline": make_receipt_v2(
             builder, authorization, (), TOO_LATE, cause=Cause.POSTED, moved_minor=(1,)
         ),
+        **_build_impossible_outcomes_of_other_kinds(builder, examples),
+    }
+
+
+def _build_impossible_outcomes_of_other_kinds(
+    builder: ReceiptBuilder, examples: ExampleTransactions
+) -> dict[str, Receipt2]:
+    side, queued = examples.side, examples.queued
+    with_earliest_time = examples.with_changes(queued, earliest_ms=SETTLE_BY_MS)
+    return {
         "a side that moves the counterparty's leg": make_receipt_v2(
             builder, side, moved_minor=(100_000, 99_850_000)
         ),
@@ -335,11 +355,8 @@ def _build_impossible_outcomes(
 
 def _build_invalid_transactions(examples: ExampleTransactions) -> dict[str, Transaction]:
     first_leg, second_leg = examples.split.legs
-    (limit_set,), (role,), with_changes = (
-        examples.policy.limit_sets,
-        examples.policy.roles,
-        examples.with_changes,
-    )
+    (limit_set,), (role,) = examples.policy.limit_sets, examples.policy.roles
+    with_changes = examples.with_changes
     return {
         "a split that the sender does not pay": with_changes(
             examples.split, legs=examples.side.legs[:1]

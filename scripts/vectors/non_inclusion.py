@@ -170,15 +170,17 @@ def build_valid_absences(network: ExampleNetwork) -> dict[str, Absence]:
     }
 
 
+def with_proof_changes(absence: Absence, **changes: Any) -> Absence:
+    return replace(absence, proof=replace(absence.proof, **changes))
+
+
 def build_invalid_absences(network: ExampleNetwork) -> dict[str, tuple[str, Absence]]:
     """Return invalid non-inclusion proofs, each with the verification step that must fail."""
     transfer, entries = lost_transfer(network), sorted(example_entries(network))
     state, valid = make_closed_window_state(network, entries), build_valid_absences(network)
     between, empty = valid["between"], valid["empty"]
-    lower_neighbour, upper_neighbour = (
-        require_present(neighbour, "no neighbour")
-        for neighbour in (between.proof.before, between.proof.after)
-    )
+    lower = require_present(between.proof.before, "no neighbour")
+    upper = require_present(between.proof.after, "no neighbour")
     window = require_present(between.proof.window, "no window")
     transfer_entry = entries[1][:84] + TOOK_ID + body_id(encode(transfer))
     state_with_transfer = make_closed_window_state(network, [*entries, transfer_entry])
@@ -187,41 +189,30 @@ def build_invalid_absences(network: ExampleNetwork) -> dict[str, tuple[str, Abse
     later_ms = state.start_ms + network.genesis.parameters.window_ms
     later_transfer = replace(transfer, valid_until_ms=later_ms)
 
-    def with_proof_changes(absence: Absence, **changes: Any) -> Absence:
-        return replace(absence, proof=replace(absence.proof, **changes))
-
+    wrong_neighbours = {
+        "a gap between the neighbours": with_proof_changes(
+            false_absence,
+            before=state_with_transfer.get_neighbour(index - 1),
+            after=state_with_transfer.get_neighbour(index + 1),
+        ),
+        "the entry itself as a neighbour": false_absence,
+        "neighbours swapped": with_proof_changes(
+            between, before=between.proof.after, after=between.proof.before
+        ),
+        "the upper neighbour left out": with_proof_changes(between, after=None),
+        "the lower neighbour left out": with_proof_changes(between, before=None),
+        "no neighbours of a window that has entries": with_proof_changes(
+            between, before=None, after=None
+        ),
+        "neighbours of a window that has none": with_proof_changes(
+            empty, before=between.proof.before
+        ),
+        "an index that is not the neighbour's": with_proof_changes(
+            between, before=replace(lower, index=0), after=replace(upper, index=1)
+        ),
+    }
     return {
-        "a gap between the neighbours": (
-            "absent",
-            with_proof_changes(
-                false_absence,
-                before=state_with_transfer.get_neighbour(index - 1),
-                after=state_with_transfer.get_neighbour(index + 1),
-            ),
-        ),
-        "the entry itself as a neighbour": ("absent", false_absence),
-        "neighbours swapped": (
-            "absent",
-            with_proof_changes(between, before=between.proof.after, after=between.proof.before),
-        ),
-        "the upper neighbour left out": ("absent", with_proof_changes(between, after=None)),
-        "the lower neighbour left out": ("absent", with_proof_changes(between, before=None)),
-        "no neighbours of a window that has entries": (
-            "absent",
-            with_proof_changes(between, before=None, after=None),
-        ),
-        "neighbours of a window that has none": (
-            "absent",
-            with_proof_changes(empty, before=between.proof.before),
-        ),
-        "an index that is not the neighbour's": (
-            "absent",
-            with_proof_changes(
-                between,
-                before=replace(lower_neighbour, index=0),
-                after=replace(upper_neighbour, index=1),
-            ),
-        ),
+        **{name: ("absent", absence) for name, absence in wrong_neighbours.items()},
         "a record that is said not to be there": (
             "window",
             with_proof_changes(between, window=None, before=None, after=None),

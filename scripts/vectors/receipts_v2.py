@@ -195,7 +195,6 @@ def iter_v2_forgeries(builder: ReceiptBuilder) -> Iterator[ReceiptExample]:
     payment, holdable_payment = builder.transfer(), example_payment(builder.network)
     opening = example_payments(builder.network)[0]
     valid_receipt = make_receipt_v2(builder, payment, ALLOW_FINDINGS)
-    funded_receipt = make_receipt_v2(builder, holdable_payment, (), A_DAY_LATER, cause=Cause.FUNDED)
     other_findings = make_shown_findings(builder, holdable_payment, ALLOW_FINDINGS)
     for name, receipt in {
         "findings of another payment": replace(valid_receipt, findings=other_findings),
@@ -247,6 +246,12 @@ def iter_v2_forgeries(builder: ReceiptBuilder) -> Iterator[ReceiptExample]:
         ),
     }.items():
         yield ReceiptExample(f"version 2: {name}", "pbft", receipt, "outcome")
+    yield from _iter_v2_transaction_forgeries(builder)
+
+
+def _iter_v2_transaction_forgeries(builder: ReceiptBuilder) -> Iterator[ReceiptExample]:
+    holdable_payment = example_payment(builder.network)
+    funded_receipt = make_receipt_v2(builder, holdable_payment, (), A_DAY_LATER, cause=Cause.FUNDED)
     wrong_chain = make_unknown_kind_receipt(builder, chain=builder.network.chain ^ 1)
     yield ReceiptExample(
         "version 2: a kind of a later release, on another network",

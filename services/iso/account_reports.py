@@ -29,8 +29,8 @@ from tallystick.network.iso20022.camt_writer import (
     Report,
     build_report_file,
 )
+from tallystick.network.iso20022.header_writer import RespondingBank, build_response_header
 from tallystick.network.iso20022.identifier_codes import find_currency_error
-from tallystick.network.iso20022.status_writer import RespondingBank, build_response_header
 from tallystick.network.iso20022.values import Account, Header
 from tallystick.network.wire.errors import Refused, invariant
 from tallystick.network.wire.genesis import genesis_hash

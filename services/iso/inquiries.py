@@ -14,9 +14,9 @@ from typing import Final, NamedTuple, Protocol
 import structlog
 
 from tallystick.network.iso20022.business_day_writer import build_business_day_file
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.status_writer import (
-    RespondingBank,
     build_payment_status_report,
     build_recall_resolution,
     build_rejection_file,

@@ -10,8 +10,8 @@ from html import unescape
 from typing import Final
 
 from tallystick.network.iso20022.business_rules import find_address_errors
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message, read
-from tallystick.network.iso20022.status_writer import RespondingBank
 from tallystick.network.iso20022.values import Agent
 from tallystick.network.iso20022.versions import PAIN_001_2009, convert_from_2009
 from tallystick.network.iso20022.xml_writer import (

@@ -17,8 +17,8 @@ from dataclasses import dataclass, replace
 from datetime import datetime, tzinfo
 from typing import Protocol
 
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.iso20022.status_writer import RespondingBank
 from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Return
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.proofs.uetr_ids import list_attempt_ids

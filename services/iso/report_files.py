@@ -5,7 +5,7 @@ from datetime import date, datetime
 from pathlib import Path
 
 from tallystick.common.atomic_files import write_output
-from tallystick.network.iso20022.status_writer import RespondingBank
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash

@@ -16,8 +16,9 @@ from tallystick.network.iso20022.camt_writer import (
     STATEMENT,
     OriginalQuery,
 )
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.iso20022.status_writer import RespondingBank, build_rejection_file
+from tallystick.network.iso20022.status_writer import build_rejection_file
 from tallystick.network.iso20022.values import Account, AskedReport, ReportRequest
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused

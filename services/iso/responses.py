@@ -12,7 +12,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from tallystick.network.iso20022 import status_writer as answers
+from tallystick.network.iso20022 import status_writer
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.services.books.database.connections import Database
@@ -45,7 +46,7 @@ class GatewayResponses:
         self,
         database: Database,
         vault: Vault,
-        writer: answers.RespondingBank,
+        writer: RespondingBank,
         folder: AtomicFolder | None,
         metrics: GatewayMetrics,
         now_ms: Callable[[], int],
@@ -244,11 +245,11 @@ class GatewayResponses:
         writer, now = self._writer, self._now()
         if rejection.message is not None and self._should_use_pain_002(rejection.message):
             reason = INVALID_FILE if rejection.reason == NOT_ACCEPTED_REASON else rejection.reason
-            content = answers.build_initiation_rejection(
+            content = status_writer.build_initiation_rejection(
                 writer, rejection.message, reason, rejection.sentence, now, message_id
             )
         else:
-            content = answers.build_rejection_file(
+            content = status_writer.build_rejection_file(
                 writer,
                 reference,
                 rejection.reason,
@@ -281,12 +282,12 @@ class GatewayResponses:
     ) -> bytes:
         """Return the pacs.002 or pain.002 that reports a payment's status."""
         writer, entry, settled_at = self._writer, verdict.entry, verdict.settlement_time
-        status = answers.Status(verdict.status, verdict.reason, verdict.text)
+        status = status_writer.Status(verdict.status, verdict.reason, verdict.text)
         if self._should_use_pain_002(message):
-            return answers.build_order_status_report(
+            return status_writer.build_order_status_report(
                 writer, message, message.order, status, now, message_id, entry
             )
-        return answers.build_payment_status_report(
+        return status_writer.build_payment_status_report(
             writer,
             message,
             message.order or None,

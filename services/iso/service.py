@@ -22,7 +22,7 @@ from prometheus_client import CollectorRegistry
 
 from tallystick.common.address import HostPort
 from tallystick.common.clock import unix_ms
-from tallystick.network.iso20022.status_writer import RespondingBank
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId
@@ -224,18 +224,9 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         await intake.begin()
         await responses.begin()
         inbox = Inbox(config.folder / "in", intake, responses, worker.call)
+        components = bank, database, intake, inbox, responses, worker, metrics, registry
         api_parts = ApiParts(
-            bank,
-            database,
-            intake,
-            inbox,
-            responses,
-            worker,
-            metrics,
-            registry,
-            config.answer_s,
-            config.token,
-            inquiries.build_status_report,
+            *components, config.answer_s, config.token, inquiries.build_status_report
         )
         interbank_handler = (
             _reject_interbank_request if interbank is None else interbank.receiver.handle

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import structlog
 
-from tallystick.network.iso20022.status_writer import RespondingBank
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.database.read_snapshot import Books

@@ -15,7 +15,8 @@ import structlog
 from sqlalchemy import Connection, select
 
 from tallystick.common.clock import unix_ms
-from tallystick.network.iso20022.status_writer import RespondingBank, build_forwarded_file
+from tallystick.network.iso20022.header_writer import RespondingBank
+from tallystick.network.iso20022.status_writer import build_forwarded_file
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError, Refused

@@ -178,29 +178,15 @@ class BlockRows:
                 )
             if is_settled and kind in (ISSUE, REDEEM):
                 bank = payee_bank if kind == ISSUE else payer_bank
-                key = (
-                    self._quarter,
-                    require_present(bank, "money moved in an account without a bank"),
-                    asset_number,
-                )
-                batch.issued[key] = batch.issued.get(key, 0) + (
-                    amount_minor if kind == ISSUE else -amount_minor
+                self._count_issuance(
+                    bank, asset_number, amount_minor if kind == ISSUE else -amount_minor
                 )
             elif raw_outcome.status not in INTERIM_STATUSES and not is_marker_row(
                 kind, payer, payee, reference
             ):
                 is_time_critical = has_deadline and payee_bank not in (None, payer_bank)
-                moves.append(
-                    (
-                        self._quarter,
-                        payer_bank,
-                        payee_bank,
-                        asset_number,
-                        amount_minor,
-                        reason,
-                        is_time_critical,
-                    )
-                )
+                route = self._quarter, payer_bank, payee_bank, asset_number
+                moves.append((*route, amount_minor, reason, is_time_critical))
             payment_fields = payer, payee, cache.codes[leg.asset], amount_minor
             batch.payments.append(
                 (
@@ -216,6 +202,11 @@ class BlockRows:
             )
             findings = None
         return moves
+
+    def _count_issuance(self, bank: int | None, asset_number: int, change_minor: int) -> None:
+        bank = require_present(bank, "money moved in an account without a bank")
+        key = self._quarter, bank, asset_number
+        self.sheet.issued[key] = self.sheet.issued.get(key, 0) + change_minor
 
     def _has_intraday_deadline(self, transaction: Any, digest: bytes) -> bool:
         """Return whether the payer set an intraday deadline. An authorization only expires."""

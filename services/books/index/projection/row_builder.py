@@ -259,11 +259,8 @@ def _add_transaction_rows(rows: BlockRows, pairs: Sequence[TransactionWithOutcom
     """
     batch, cache, block = rows.sheet, rows.cache, rows.block
     accounts, asset_numbers, totals = cache.accounts, cache.existing_assets, cache.last
-    add_payment, add_entry, add_move = (
-        batch.payments.append,
-        batch.entries.append,
-        batch.moves.append,
-    )
+    add_payment, add_entry = batch.payments.append, batch.entries.append
+    add_move = batch.moves.append
     quarter = block.header.time_ms // QUARTER_MS
     ids = id_suffixes([outcome.id for _, outcome in pairs])
     digests = id_suffixes([outcome.digest for _, outcome in pairs])
@@ -311,23 +308,7 @@ def _add_transaction_rows(rows: BlockRows, pairs: Sequence[TransactionWithOutcom
         else:
             is_time_critical, reference = False, get_payment_reference(transfer) or ZERO
         add_move((quarter, payer_bank, payee_bank, asset, amount_minor, 0, is_time_critical))
-        add_payment(
-            (
-                position,
-                0,
-                kind,
-                payer,
-                payee,
-                asset,
-                amount_minor,
-                SETTLED,
-                0,
-                outcome.cause,
-                outcome.id,
-                id_end,
-                digest_end,
-                encode_notable_findings(outcome.findings),
-                None if reference == ZERO else reference,
-                None,
-            )
-        )
+        payment = position, 0, kind, payer, payee, asset, amount_minor, SETTLED, 0, outcome.cause
+        findings = encode_notable_findings(outcome.findings)
+        request = None if reference == ZERO else reference
+        add_payment((*payment, outcome.id, id_end, digest_end, findings, request, None))

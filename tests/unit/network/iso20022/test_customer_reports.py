@@ -12,7 +12,8 @@ from xsdata.formats.dataclass.serializers import XmlSerializer
 
 from tallystick.network.iso20022 import camt_writer, status_writer
 from tallystick.network.iso20022.entry_details import extract_details
-from tallystick.network.iso20022.status_writer import RespondingBank, Status
+from tallystick.network.iso20022.header_writer import RespondingBank
+from tallystick.network.iso20022.status_writer import Status
 from tallystick.network.iso20022.values import Account
 from tests.unit.network.iso20022.samples import IBAN, parse_single_message, sample_document
 from tests.unit.network.iso20022.test_status_writer import (

@@ -10,8 +10,8 @@ import pytest
 from lxml import etree
 
 from tallystick.network.iso20022 import status_writer, values
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import NAMESPACE, Message, read
-from tallystick.network.iso20022.status_writer import RespondingBank
 from tests.unit.network.iso20022.samples import (
     BODIES,
     HEADER,

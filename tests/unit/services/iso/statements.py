@@ -7,7 +7,7 @@ from typing import Any
 from lxml import etree
 
 from tallystick.network.iso20022.camt_writer import STATEMENT
-from tallystick.network.iso20022.status_writer import RespondingBank
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.iso.account_reports import Reporter, ReportFile
 from tests.books.ledgers import AccountHolder

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from lxml import etree
 
-from tallystick.network.iso20022.status_writer import RespondingBank
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database.cursor import Place
 from tallystick.services.books.database.time_zones import UTC

@@ -2,8 +2,8 @@
 
 import pytest
 
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message, iter_messages
-from tallystick.network.iso20022.status_writer import RespondingBank
 from tallystick.network.iso20022.values import Agent
 from tallystick.services.iso.interbank.travel_rule import find_missing_fields
 from tallystick.services.iso.message_ids import derive_message_key

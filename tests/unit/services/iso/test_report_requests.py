@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from lxml import etree
 
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import NAMESPACE
-from tallystick.network.iso20022.status_writer import RespondingBank
 from tallystick.network.iso20022.values import Account
 from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.iso.account_reports import Reporter

@@ -14,8 +14,8 @@ from types import SimpleNamespace
 
 from prometheus_client import CollectorRegistry
 
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message, read
-from tallystick.network.iso20022.status_writer import RespondingBank
 from tallystick.network.iso20022.values import StatusReport
 from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.store.migration_runner import migrate

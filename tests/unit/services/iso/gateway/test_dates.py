@@ -5,8 +5,8 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import iter_messages
-from tallystick.network.iso20022.status_writer import RespondingBank
 from tallystick.services.iso.execution_dates import find_future_date_error
 from tallystick.services.iso.pacs008_builder import build_pacs008
 from tests.unit.network.iso20022.samples import (

@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.network.iso20022.business_day_writer import DayError
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import iter_messages
-from tallystick.network.iso20022.status_writer import RespondingBank
 from tallystick.network.proofs.business_calendar import NO_CALENDAR
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Priority

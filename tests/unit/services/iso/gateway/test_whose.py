@@ -2,7 +2,7 @@
 
 import pytest
 
-from tallystick.network.iso20022.status_writer import RespondingBank
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.services.iso.payment_processor import _is_instructing_agent
 from tests.unit.network.iso20022.samples import parse_single_message, sample_document
 

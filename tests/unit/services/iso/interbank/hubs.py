@@ -18,8 +18,8 @@ from typing import Any
 from aiohttp import web
 from msgspec import structs
 
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.iso20022.status_writer import RespondingBank
 from tallystick.network.transport.tls import create_identity
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import genesis_hash
