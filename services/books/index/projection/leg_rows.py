@@ -13,13 +13,11 @@ from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.network.proofs.payment_events import (
     LegEffect,
     PaymentEvent,
-    decode_legs,
     decode_payment_event,
 )
 from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, OUTCOME, Status
 from tallystick.network.wire.errors import require_present
-from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
     Attest,
@@ -57,26 +55,13 @@ from tallystick.services.books.index.projection.decoded_transactions import (
     REDEEM,
     TRANSFER,
     RawOutcome,
-    RawTransfer,
     encode_notable_findings,
+    select_row_legs,
 )
 from tallystick.services.books.index.projection.row_batch import RowBatch, append_entry
 from tallystick.services.books.index.projection.writer_cache import NO_ASSET, WriterCache
 
 _SETTLED: Final = int(Status.SETTLED)
-
-
-def build_leg_rows(transaction: Any, status: int) -> Sequence[LegEffect]:
-    """Return the legs that get a row, without their effects.
-
-    A rejected seizure has none, because its row in the holder's history would tip off the holder.
-    """
-    if isinstance(transaction, RawTransfer):
-        payer, payee = AccountId(transaction.account), AccountId(transaction.creditor)
-        return (LegEffect(0, payer, payee, transaction.asset, transaction.amount_minor),)
-    if isinstance(transaction, Seize) and status != _SETTLED:
-        return ()
-    return decode_legs(transaction)
 
 
 class _FinalOutcome(NamedTuple):
@@ -100,7 +85,7 @@ class BlockRows:
 
     def add_transaction(self, position: int, transaction: Any, outcome: RawOutcome) -> None:
         """Add the rows for a transaction of this block."""
-        legs = build_leg_rows(transaction, outcome.status)
+        legs = select_row_legs(transaction, outcome.status)
         # A transfer gets here only if it did not settle, and then it has no effect.
         if legs and outcome.kind != TRANSFER and outcome.status != Status.REJECTED:
             legs = self._decode_event(position, transaction).legs
@@ -193,29 +178,15 @@ class BlockRows:
                 )
             if is_settled and kind in (ISSUE, REDEEM):
                 bank = payee_bank if kind == ISSUE else payer_bank
-                key = (
-                    self._quarter,
-                    require_present(bank, "money moved in an account without a bank"),
-                    asset_number,
-                )
-                batch.issued[key] = batch.issued.get(key, 0) + (
-                    amount_minor if kind == ISSUE else -amount_minor
+                self._count_issuance(
+                    bank, asset_number, amount_minor if kind == ISSUE else -amount_minor
                 )
             elif raw_outcome.status not in INTERIM_STATUSES and not is_marker_row(
                 kind, payer, payee, reference
             ):
                 is_time_critical = has_deadline and payee_bank not in (None, payer_bank)
-                moves.append(
-                    (
-                        self._quarter,
-                        payer_bank,
-                        payee_bank,
-                        asset_number,
-                        amount_minor,
-                        reason,
-                        is_time_critical,
-                    )
-                )
+                route = self._quarter, payer_bank, payee_bank, asset_number
+                moves.append((*route, amount_minor, reason, is_time_critical))
             payment_fields = payer, payee, cache.codes[leg.asset], amount_minor
             batch.payments.append(
                 (
@@ -231,6 +202,11 @@ class BlockRows:
             )
             findings = None
         return moves
+
+    def _count_issuance(self, bank: int | None, asset_number: int, change_minor: int) -> None:
+        bank = require_present(bank, "money moved in an account without a bank")
+        key = self._quarter, bank, asset_number
+        self.sheet.issued[key] = self.sheet.issued.get(key, 0) + change_minor
 
     def _has_intraday_deadline(self, transaction: Any, digest: bytes) -> bool:
         """Return whether the payer set an intraday deadline. An authorization only expires."""

@@ -32,8 +32,9 @@ from tallystick.services.books.index.projection.decoded_transactions import (
     decode_deferred_outcomes,
     decode_with_outcomes,
     encode_notable_findings,
+    select_row_legs,
 )
-from tallystick.services.books.index.projection.leg_rows import BlockRows, build_leg_rows
+from tallystick.services.books.index.projection.leg_rows import BlockRows
 from tallystick.services.books.index.projection.pending import (
     load_pending_payments,
     load_start_times,
@@ -128,7 +129,7 @@ def _iter_positions(block: Block) -> Iterable[int]:
 
 def _list_account_assets(transaction: Any, status: int = SETTLED) -> list[tuple[bytes, str]]:
     """Return the (account, asset code) of each payer and payee that gets a row."""
-    legs = build_leg_rows(transaction, status)
+    legs = select_row_legs(transaction, status)
     return [
         (account_id, leg.asset)
         for leg in legs
@@ -258,11 +259,8 @@ def _add_transaction_rows(rows: BlockRows, pairs: Sequence[TransactionWithOutcom
     """
     batch, cache, block = rows.sheet, rows.cache, rows.block
     accounts, asset_numbers, totals = cache.accounts, cache.existing_assets, cache.last
-    add_payment, add_entry, add_move = (
-        batch.payments.append,
-        batch.entries.append,
-        batch.moves.append,
-    )
+    add_payment, add_entry = batch.payments.append, batch.entries.append
+    add_move = batch.moves.append
     quarter = block.header.time_ms // QUARTER_MS
     ids = id_suffixes([outcome.id for _, outcome in pairs])
     digests = id_suffixes([outcome.digest for _, outcome in pairs])
@@ -310,23 +308,7 @@ def _add_transaction_rows(rows: BlockRows, pairs: Sequence[TransactionWithOutcom
         else:
             is_time_critical, reference = False, get_payment_reference(transfer) or ZERO
         add_move((quarter, payer_bank, payee_bank, asset, amount_minor, 0, is_time_critical))
-        add_payment(
-            (
-                position,
-                0,
-                kind,
-                payer,
-                payee,
-                asset,
-                amount_minor,
-                SETTLED,
-                0,
-                outcome.cause,
-                outcome.id,
-                id_end,
-                digest_end,
-                encode_notable_findings(outcome.findings),
-                None if reference == ZERO else reference,
-                None,
-            )
-        )
+        payment = position, 0, kind, payer, payee, asset, amount_minor, SETTLED, 0, outcome.cause
+        findings = encode_notable_findings(outcome.findings)
+        request = None if reference == ZERO else reference
+        add_payment((*payment, outcome.id, id_end, digest_end, findings, request, None))
