@@ -370,12 +370,12 @@ class Replica:
         """Deliver an event to the consensus engine and perform the resulting effects. Return False
         if there were none.
         """
-        events, had_effects = [event], False
-        for queued_event in events:  # responses are appended during iteration
+        queue, had_effects = [event], False
+        for queued_event in queue:  # responses are appended during iteration
             for effect in self._engine.handle(queued_event, now_ms):
                 had_effects = True
                 if (response := self._perform_effect(effect, now_ms)) is not None:
-                    events.append(response)
+                    queue.append(response)
             if self._epoch != self.ledger.members.epoch:
                 self._switch_epoch(now_ms)
                 return True
@@ -517,5 +517,7 @@ class Replica:
 
     def status(self) -> NodeStatus:
         chain = self._engine.status(), self.ledger, self.proposal_validator, self.catch_up
-        health = self.peers, self.stall_times, self.clock, len(self.pool), self.halted
-        return build_node_status(*chain, *health)
+        pending_count = len(self.pool)
+        return build_node_status(
+            *chain, self.peers, self.stall_times, self.clock, pending_count, self.halted
+        )

@@ -23,6 +23,7 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Content
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError, Refused, fail_invariant
+from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.connections import Database
 from tallystick.services.iso.interbank import bounds, store
@@ -148,12 +149,12 @@ class InterbankSender:
         }
         wire_notices = [
             Notice(
-                notice.notice,
-                notice.about,
+                PaymentId(notice.notice),
+                PaymentId(notice.about),
                 notice.message.name,
                 notice.message.canonical,
                 header_to_wire(notice.message.header),
-            )  # type: ignore[arg-type]
+            )
             for notice in notices
             if notice.notice not in oversized
         ]
