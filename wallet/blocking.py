@@ -295,9 +295,7 @@ class BlockingWallet:
             after: The `place` of the last payment that you processed, "0" for all payments, or None
                 to start when iteration begins.
             asset: Yield only payments in this asset.
-            receipts: Whether to verify each payment against its receipt. Pass False if the network
-                is at protocol level 1 and your token is restricted to specific accounts, because
-                such a token cannot read receipts.
+            receipts: Whether to verify each payment against its receipt.
             include_unknown: Whether to also yield entries that this SDK release cannot verify, such
                 as a later kind of payment. They have the status "unknown", an amount of 0 and no
                 receipt, and `received` is False. Do not resume from their `place`.

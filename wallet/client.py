@@ -26,12 +26,19 @@ from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet._api.authorizations import AuthorizationsMixin
+from tallystick.wallet._api.calendars import CalendarsMixin
+from tallystick.wallet._api.control_queries import ControlQueriesMixin
 from tallystick.wallet._api.controls import ControlsMixin
 from tallystick.wallet._api.deals import DealsMixin
+from tallystick.wallet._api.governance import GovernanceMixin
 from tallystick.wallet._api.holds import HoldsMixin
+from tallystick.wallet._api.instructions import InstructionsMixin
 from tallystick.wallet._api.payment_requests import PaymentRequestsMixin
+from tallystick.wallet._api.queries import QueriesMixin
 from tallystick.wallet._api.queues import QueuesMixin
 from tallystick.wallet._api.reserved_funds import ReservedFundsMixin
+from tallystick.wallet._api.submission import SubmissionMixin
 from tallystick.wallet.argument_checks import (
     convert_refusals,
     parse_account_id,
@@ -89,13 +96,26 @@ _OVERRIDABLE_EARLIER_NAMES = (
 
 
 class Wallet(
-    PaymentRequestsMixin, DealsMixin, QueuesMixin, ControlsMixin, HoldsMixin, ReservedFundsMixin
+    AuthorizationsMixin,
+    CalendarsMixin,
+    ControlQueriesMixin,
+    ControlsMixin,
+    DealsMixin,
+    GovernanceMixin,
+    HoldsMixin,
+    InstructionsMixin,
+    PaymentRequestsMixin,
+    QueriesMixin,
+    QueuesMixin,
+    ReservedFundsMixin,
+    SubmissionMixin,
 ):
     """Asynchronous client that sends payments from one account and reads the ledger.
 
     Create it with `Wallet.connect`, and use it in a single event loop. Close it with `close` or
     `async with`. After the wallet is closed, methods that use the network raise `Closed`. Methods
-    that sign raise `BadFile` if the wallet has no signer or no account.
+    that sign raise `BadFile` if the wallet has no signer or no account. On a network that has not
+    been upgraded far enough for a feature, its methods fail with the reason `NOT_AT_THIS_LEVEL`.
     """
 
     def __init__(
@@ -265,10 +285,9 @@ class Wallet(
             allow_hold: If True, a payment that an AML rule would reject can be held for manual
                 review by the payer's bank instead, with its funds reserved. The hold expires after
                 `valid_for_s` seconds. With `allow_hold`, `valid_for_s` defaults to the network's
-                maximum validity (normally one day). Requires protocol level 3.
+                maximum validity (normally one day).
             review_until: Like `allow_hold`, but the hold can last until this time or for this long,
-                up to 30 days. Use it if a review may have to wait over a weekend. Requires protocol
-                level 5.
+                up to 30 days. Use it if a review may have to wait over a weekend.
 
         Returns:
             `Settled`, `Rejected` or `Expired`, or a non-final outcome if `wait` is not "final". If

@@ -131,7 +131,6 @@ def replace_seed(
 
     Every bank runs this once for its root account, whose first seed is in the genesis file.
     Pending payments are unaffected. Keep the receipt and any approval file within your bank.
-    Requires protocol level 7.
     """
 
     async def call(wallet: "Wallet") -> "Outcome":

@@ -27,9 +27,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core.outcomes import Outcome
 
-app = typer.Typer(
-    no_args_is_help=True, help="Restrict accounts, link customers and seize money (level 4)."
-)
+app = typer.Typer(no_args_is_help=True, help="Restrict accounts, link customers and seize money.")
 
 Target = Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account id (40 hex digits).")]
 Asset = Annotated[str, typer.Argument(help="Asset code, such as USD.")]
@@ -147,8 +145,7 @@ def block(
 ) -> None:
     """Block an amount, which the account then cannot spend.
 
-    The amount replaces the one that the same reference or order blocks in this asset. Before
-    protocol level 7, it replaces the amount in any asset.
+    The amount replaces the one that the same reference or order blocks in this asset.
     """
     _send_restriction(
         sender, holder, RestrictionFlag.BLOCK_AMOUNT, grounds, blocked=(amount, asset)
@@ -259,7 +256,7 @@ def recall(
     *,
     sender: Sending,
 ) -> None:
-    """Deny a pending payment as the freeze authority, so that its funds can be seized (level 7).
+    """Deny a pending payment as the freeze authority, so that its funds can be seized.
 
     An order must stop the account's debits, or block more than the account has available.
     """

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.payment_queue import PaymentQueue
 
 app = typer.Typer(
-    no_args_is_help=True, help="Send and manage a bank's payments that wait for funds (level 6)."
+    no_args_is_help=True, help="Send and manage a bank's payments that wait for funds."
 )
 
 TIME_FORMS = "a local time (14:30), a date and time, or a duration from now (90m)"

@@ -71,7 +71,7 @@ class CalendarRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
         """Return the day that is open or opens next, or None if the calendar is not in force.
 
         A block belongs to the business day of its parent's time, so the first block at or after a
-        close still belongs to that day. From level 7, so do further blocks of its last netting.
+        close still belongs to that day. So do further blocks of its last netting.
         """
         in_force = self.from_ms <= time_ms < self.until_ms
         return self.days[self.closed_by(time_ms)] if in_force else None

@@ -156,7 +156,7 @@ class ControlsRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
     """Each asset's counters, indexed by `Flow`. Sorted by asset."""
     reserved: _Amounts = ()
     """The funds of the account's pending payments, sorted by asset. Payments that were held before
-    level 4 are not included.
+    the network had limit rows are not included.
     """
     incoming: Annotated[
         tuple[IncomingFinding, ...], Meta(max_length=bounds.INCOMING_FINDINGS_MAX)

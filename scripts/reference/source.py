@@ -152,6 +152,8 @@ def list_members(kind: Definition, inherited: bool = True) -> dict[str, Definiti
     for base in list_bases(kind) if inherited else ():
         by_name = list_members(base) | by_name
     for member in _iter_definitions(kind.module, getattr(kind.node, "body", ())):
+        if kind.name == "WalletBase" and "abstractmethod" in list_decorators(member.node):
+            continue  # The mixin that implements the method documents it.
         if member.docstring or member.name not in by_name or isinstance(member.node, Function):
             by_name[member.name] = member
         if member.name == "__init__" and isinstance(member.node, ast.FunctionDef):

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from decimal import Decimal
-from typing import Final, TypeAlias
+from typing import Final
 
 from tallystick.network.proofs.payment_details import describe_value_type
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
@@ -17,7 +17,8 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Leg, Resolve
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.wallet._api.instructions import ATTEMPTS_MAX, InstructionsMixin
+from tallystick.wallet._api.base import Authorized, WalletBase
+from tallystick.wallet._api.instructions import ATTEMPTS_MAX
 from tallystick.wallet.argument_checks import parse_account_id, parse_or_generate_id
 from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core.authorization import (
@@ -43,13 +44,8 @@ from tallystick.wallet.verification.response_checks import outcome_from_receipt
 
 AUTHORIZATION_LIFETIME: Final = timedelta(days=7)
 
-Authorized: TypeAlias = Authorization | PaymentRequest | Outcome | Reference | str
-"""Identifies an authorization: the `Authorization`, the payment request that it answers, the text
-of either, or the payer's outcome or `Reference`.
-"""
 
-
-class AuthorizationsMixin(InstructionsMixin):
+class AuthorizationsMixin(WalletBase):
     """The `Wallet` methods for authorization and capture."""
 
     async def authorize(
@@ -63,8 +59,7 @@ class AuthorizationsMixin(InstructionsMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Reserve funds for a payee, who can then capture all or part of them. Requires protocol
-        level 5.
+        """Reserve funds for a payee, who can then capture all or part of them.
 
         You cannot take an authorization back. It ends when the capturer captures or voids it, when
         your bank denies it, or when it expires. Your limits apply to the whole amount now.
@@ -86,7 +81,7 @@ class AuthorizationsMixin(InstructionsMixin):
             after the capture returns `Settled` with the captured amount.
 
         Raises:
-            NotSent: An argument is invalid, or the network is below protocol level 5.
+            NotSent: An argument is invalid.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The funds may still be reserved. Repeat the call with the same `id`.
             Denied: The token is invalid or does not permit the transaction.

@@ -10,7 +10,7 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, ExtendDay, SetCalendar
 from tallystick.network.wire.transactions.queues import BusinessDay, date_from_number
-from tallystick.wallet._api.instructions import InstructionsMixin
+from tallystick.wallet._api.base import WalletBase
 from tallystick.wallet.argument_checks import (
     convert_refusals,
     parse_account_id,
@@ -23,7 +23,7 @@ from tallystick.wallet.core.payment_queue import Calendar, decode_calendar
 from tallystick.wallet.errors import NotSent
 
 
-class CalendarsMixin(InstructionsMixin):
+class CalendarsMixin(WalletBase):
     """The `Wallet` methods for the business day."""
 
     async def calendar(self, asset: str) -> Calendar:
@@ -37,7 +37,7 @@ class CalendarsMixin(InstructionsMixin):
             clock.
 
         Raises:
-            NotSent: The asset is unknown, or the network is below protocol level 6.
+            NotSent: The asset is unknown.
             Denied: The token is invalid.
             Untrusted: No node returned a valid proof.
             Unreachable: No node responded.
@@ -68,8 +68,7 @@ class CalendarsMixin(InstructionsMixin):
             The unsigned transaction, for `set_calendar` or an approval file.
 
         Raises:
-            NotSent: The days are impossible or conflict with a day that has opened, or the network
-                is below protocol level 6.
+            NotSent: The days are impossible or conflict with a day that has opened.
             Unreachable: No node responded.
         """
         current, now_ms = (await self.calendar(asset)).record, self._reference_time_ms()
@@ -189,10 +188,3 @@ class CalendarsMixin(InstructionsMixin):
         """
         await self.check_endorsement(planned)
         return await self._sign_and_send(planned, True, "final", timeout_s)
-
-    async def _require_asset(self, feature: str, asset: str) -> None:
-        """Raise `NotSent` for an unknown asset, whose record would look like an empty one."""
-        await self._require_instructions(feature, queue_builder.LEVEL)
-        await self._ensure_asset_known(asset)
-        with convert_refusals():
-            self.terms.known_asset(asset)

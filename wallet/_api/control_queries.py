@@ -3,7 +3,8 @@
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy
-from tallystick.wallet._api.governance import GovernanceMixin, PlannedChange
+from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet._api.governance import PlannedChange
 from tallystick.wallet.argument_checks import parse_account_id
 from tallystick.wallet.core.change_description import NameFormatter, describe_change
 from tallystick.wallet.errors import NotSent
@@ -11,7 +12,7 @@ from tallystick.wallet.history.limit_replay import LimitReplay
 from tallystick.wallet.reads.controls import AccountControls, read_controls
 
 
-class ControlQueriesMixin(GovernanceMixin):
+class ControlQueriesMixin(WalletBase):
     """The read-only `Wallet` methods for controls."""
 
     async def controls(self, account: AccountId | str) -> AccountControls:

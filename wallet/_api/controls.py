@@ -23,7 +23,7 @@ from tallystick.network.wire.transactions import (
     Transaction,
 )
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.wallet._api.control_queries import ControlQueriesMixin
+from tallystick.wallet._api.base import WalletBase
 from tallystick.wallet._api.governance import PlannedChange
 from tallystick.wallet.argument_checks import (
     convert_refusals,
@@ -41,7 +41,7 @@ Hash = bytes | str
 """32 bytes or 64 hex digits."""
 
 
-class ControlsMixin(ControlQueriesMixin):
+class ControlsMixin(WalletBase):
     """The `Wallet` methods that a bank's reviewers and the freeze authority use."""
 
     async def restrict(
@@ -60,13 +60,13 @@ class ControlsMixin(ControlQueriesMixin):
         """Restrict an account or its customer, effective from the next transaction.
 
         The wallet's account must be a reviewer at the holder's bank or, with `order`, the freeze
-        authority. The holder is not notified. Requires protocol level 4.
+        authority. The holder is not notified.
 
         Args:
             holder: The account to restrict.
             flags: The `RestrictionFlag` values to add.
             amount: For BLOCK_AMOUNT, the amount to block. It replaces the amount that the same
-                reference or order blocks in this asset or, before level 7, in any asset.
+                reference or order blocks in this asset.
             asset: For BLOCK_AMOUNT, the asset code.
             customer: Whether to restrict all accounts of the holder's customer.
             reference: 32 bytes that distinguish this restriction from the bank's others.
@@ -195,7 +195,7 @@ class ControlsMixin(ControlQueriesMixin):
 
         Every bank must do this once for its root account, whose first seed is in the genesis
         file. Pending payments, limits and restrictions are unaffected. The new seed can be derived
-        from the receipt, so do not share the receipt. Requires protocol level 7.
+        from the receipt, so do not share the receipt.
 
         Args:
             holder: The account to change. Defaults to the wallet's account. A bank's root account

@@ -14,7 +14,8 @@ from typing import Final
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.wallet._api.instructions import ATTEMPTS_MAX, InstructionsMixin
+from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet._api.instructions import ATTEMPTS_MAX
 from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core.advice import get_advice
 from tallystick.wallet.core.deal import (
@@ -56,13 +57,13 @@ _EARLIER_SIDE: Final = {
 }
 
 
-class DealsMixin(InstructionsMixin):
+class DealsMixin(WalletBase):
     """The `Wallet` methods for deals."""
 
     async def commit(
         self, deal: Deal | str, *, again: bool = False, timeout_s: float | None = None
     ) -> Outcome:
-        """Commit this account to a deal. Requires protocol level 5.
+        """Commit this account to a deal.
 
         The first side to commit has its legs reserved. When the other side commits the same terms,
         all legs settle in one block. Every party can see all legs.
@@ -85,8 +86,8 @@ class DealsMixin(InstructionsMixin):
             `deal_status` lists the differences.
 
         Raises:
-            NotSent: The terms are invalid or past their deadline, this account has committed or
-                settled other terms under this name, or the network is below protocol level 5.
+            NotSent: The terms are invalid or past their deadline, or this account has committed or
+                settled other terms under this name.
             Archived: This account has committed or settled a deal with this name, but no server
                 has that receipt. Do not commit it again under a new name.
             NotAccepted: The validators refused the transaction before ordering it.

@@ -11,7 +11,6 @@ from typing import Any, Final, TypeVar
 
 from tallystick.network.proofs.control_records import NO_POLICY, POLICY_RECORD, StoredLimitSet
 from tallystick.network.proofs.governance_records import (
-    ASSETS,
     LIMIT_AUTHOR,
     OUTGOING_AUTHOR,
     ROLE,
@@ -23,11 +22,8 @@ from tallystick.network.proofs.governance_records import (
     required_author,
 )
 from tallystick.network.proofs.hex_repr import format_repr
-from tallystick.network.wire import bounds
-from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.text_checks import is_valid_code
 from tallystick.network.wire.transactions import (
     NO_ACCOUNT,
     Change,
@@ -36,7 +32,7 @@ from tallystick.network.wire.transactions import (
     Transaction,
 )
 from tallystick.network.wire.transactions.queues import ExtendDay
-from tallystick.wallet._api.submission import SubmissionMixin
+from tallystick.wallet._api.base import WalletBase
 from tallystick.wallet.argument_checks import convert_refusals, parse_or_generate_id, seconds_to_ms
 from tallystick.wallet.core import account_record, control_builder, two_approvals, tx_builder
 from tallystick.wallet.core.account_record import AccountRecord
@@ -57,11 +53,10 @@ from tallystick.wallet.core.change_plan import (
 from tallystick.wallet.core.outcomes import Outcome, Settled
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.upgrade_readiness import Readiness
-from tallystick.wallet.errors import Archived, Denied, NotFound, NotSent, WalletError
+from tallystick.wallet.errors import Archived, Denied, NotFound, NotSent
 from tallystick.wallet.reads.controls import read_controls
 from tallystick.wallet.submission.retry import Wait
-from tallystick.wallet.transport.network_file import NetworkFile, read_bounded
-from tallystick.wallet.verification.response_checks import Checker
+from tallystick.wallet.transport.network_file import read_bounded
 
 T = TypeVar("T")
 
@@ -79,7 +74,7 @@ class PlannedChange:
     """An unsigned governance change with a human-readable description of its effects."""
 
     transaction: Change | ChangePolicy
-    """A `ChangePolicy` only from protocol level 4. It has all fields of a `Change`."""
+    """A `ChangePolicy` has all fields of a `Change`."""
     sentences: tuple[str, ...]
 
     __repr__ = format_repr
@@ -88,13 +83,8 @@ class PlannedChange:
         return "\n".join(self.sentences)
 
 
-class GovernanceMixin(SubmissionMixin):
+class GovernanceMixin(WalletBase):
     """The `Wallet` methods for governance changes and protocol upgrades."""
-
-    network: NetworkFile
-    terms: tx_builder.Terms
-    checker: Checker
-    now_ms: Callable[[], int]
 
     async def plan_change(
         self,
@@ -118,8 +108,7 @@ class GovernanceMixin(SubmissionMixin):
 
         Raises:
             NotSent: The change is invalid on this network; the message gives the line and the
-                cause. If the network is below protocol level 2, the error has the reason
-                `NOT_AT_THIS_LEVEL`.
+                cause.
             BadFile: The change file cannot be read.
             Denied: The token is invalid or may not read this data.
             Untrusted: No node returned a valid proof.
@@ -235,7 +224,7 @@ class GovernanceMixin(SubmissionMixin):
     async def needs_cosigner(self, transaction: Seize | ExtendDay) -> bool:
         """Return whether a seizure or extension needs a cosigner in addition to its sender's keys.
 
-        From protocol level 7, two keys suffice only for a root account at its own bank, for the
+        Two keys suffice only for a root account at its own bank, for the
         governor, and for the keys that the freeze authority had when the governor assigned it.
 
         Args:
@@ -259,7 +248,7 @@ class GovernanceMixin(SubmissionMixin):
             [witness.key for witness in transaction.witnesses] or sender.keys,
             is_root=sender.serial == 0,
             founding_governor=self.terms.root_account(self.network.genesis.governor),
-            read_record=self.record,
+            read_record=self.state_record,
         )
 
     async def raise_level(
@@ -309,39 +298,6 @@ class GovernanceMixin(SubmissionMixin):
                 valid_for_ms=seconds_to_ms(valid_for_s),
             )
         return await self._sign_and_send(transaction, id is not None, wait, timeout_s, keep)
-
-    async def learn_assets(self) -> None:
-        """Fetch the assets that were added since genesis, so that the wallet can use them.
-
-        Raises:
-            Denied: The token is invalid or may not read this data.
-            Untrusted: No node returned a valid proof.
-            Unreachable: No node responded.
-        """
-        assets_record = await self._fetch_record_value("assets", ASSETS)
-        if assets_record is not None:
-            self.terms = self.terms.with_assets(assets_record.codes)
-
-    async def _ensure_asset_known(self, asset: str) -> None:
-        """Refresh the asset list if `asset` is unknown.
-
-        If the refresh fails, assume that the asset exists. The nodes and the ledger reject it
-        otherwise.
-        """
-        if asset in self.terms.exponents or not (
-            is_valid_code(asset) and 3 <= len(asset) <= bounds.ASSET_CODE_LENGTH_MAX
-        ):
-            return
-        try:
-            await self.learn_assets()
-        except WalletError:
-            self.terms = self.terms.with_assets([asset])
-
-    def _reference_time_ms(self) -> int:
-        """Return the time from which transaction deadlines are computed: the local clock or the
-        latest verified block's timestamp, whichever is later.
-        """
-        return max(self.now_ms(), self.checker.time_ms)
 
     async def _require_governance_level(self) -> None:
         """Raise `NotSent` if the protocol level does not support governance changes yet.
@@ -495,11 +451,6 @@ class GovernanceMixin(SubmissionMixin):
         return GovernanceState(
             rules.block.header.height, decode_limits(rules.value), roles, holders, tiers
         )
-
-    async def _fetch_record_value(self, name: str, codec: Codec[T]) -> T | None:
-        """Return the decoded value of a proven state record, or None if it does not exist."""
-        record = await self.state_record(name)
-        return None if record.value is None else codec.decode(record.value)
 
 
 def _load_change_entries(source: ChangeSource) -> tuple[Entry, ...]:

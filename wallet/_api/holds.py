@@ -22,7 +22,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Payment, Ruling, Subject
 from tallystick.network.wire.transactions.codec import decode, unknown_kind_number
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.wallet._api.instructions import InstructionsMixin
+from tallystick.wallet._api.base import WalletBase
 from tallystick.wallet.argument_checks import (
     convert_refusals,
     parse_account_id,
@@ -73,7 +73,7 @@ _ACTIONS: Final = {
 log = logging.getLogger("tallystick.wallet")
 
 
-class HoldsMixin(InstructionsMixin):
+class HoldsMixin(WalletBase):
     """The `Wallet` methods for held payments, reviewers, attestations and AML limits."""
 
     async def wait_for_outcome(
@@ -458,9 +458,9 @@ class HoldsMixin(InstructionsMixin):
             account: The account to query. Defaults to the wallet's account.
 
         Returns:
-            The limits, computed from proven state records as of `Limits.height`. The limit rows of
-            protocol level 4 (`Limits.rules`), and the reserved and queued payments in the 24-hour
-            total, are reported by one node without proof.
+            The limits, computed from proven state records as of `Limits.height`. The limit rows
+            (`Limits.rules`), and the reserved and queued payments in the 24-hour total, are
+            reported by one node without proof.
 
         Raises:
             NotSent: `account` is malformed.

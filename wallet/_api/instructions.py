@@ -7,7 +7,6 @@
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from datetime import datetime, timedelta
 from decimal import Decimal
 from typing import Final
@@ -15,35 +14,18 @@ from typing import Final
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Instruction, Leg, Transaction, all_parties
+from tallystick.network.wire.transactions import Instruction, Leg, all_parties
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
-from tallystick.wallet._api.governance import GovernanceMixin
-from tallystick.wallet.argument_checks import consume_new_id, parse_or_generate_id, seconds_to_ms
+from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet.argument_checks import parse_or_generate_id, seconds_to_ms
 from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.instruction_builder import PendingKey, Split
-from tallystick.wallet.core.outcomes import (
-    Interim,
-    Outcome,
-    Proven,
-    ReceiptOutcome,
-    Reference,
-    Rejected,
-    get_instruction,
-)
+from tallystick.wallet.core.outcomes import Interim, Outcome, Reference, Rejected, get_instruction
 from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.errors import (
-    Archived,
-    Denied,
-    NotFound,
-    NotSent,
-    OutcomeUnknown,
-    Unreachable,
-)
+from tallystick.wallet.errors import NotSent, OutcomeUnknown
 from tallystick.wallet.history.pending_instructions import PendingInstructions
 from tallystick.wallet.submission.retry import Wait
-from tallystick.wallet.transport.endpoints import Endpoint, HttpAnswer
-from tallystick.wallet.transport.responses import StatusAnswer, read_json
 
 ATTEMPTS_MAX: Final = 1_000
 """Maximum attempts to commit one deal or to end one instruction. Each looks up the earlier ones."""
@@ -58,11 +40,8 @@ _TEMPORARY_REASONS: Final = (
 """Rejections of a capture or a release that a later attempt can overcome."""
 
 
-class InstructionsMixin(GovernanceMixin):
+class InstructionsMixin(WalletBase):
     """The `Wallet` methods for splits and redemptions, and the steps that instructions share."""
-
-    _reported_level = 0
-    """A protocol level that a node has reported. The level never decreases."""
 
     async def pay_split(
         self,
@@ -73,7 +52,7 @@ class InstructionsMixin(GovernanceMixin):
         review_until: datetime | timedelta | None = None,
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Pay up to 16 accounts atomically: all are paid, or none. Requires protocol level 5.
+        """Pay up to 16 accounts atomically: all are paid, or none.
 
         Each payee sees its share as an ordinary incoming payment. The receipt shows every share to
         every payee. The payer's limits apply to the total.
@@ -92,7 +71,7 @@ class InstructionsMixin(GovernanceMixin):
             outcome's `legs` lists the shares.
 
         Raises:
-            NotSent: An argument is invalid, or the network is below protocol level 5.
+            NotSent: An argument is invalid.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Repeat the call with the same `id`.
             Denied: The token is invalid or does not permit the transaction.
@@ -110,7 +89,7 @@ class InstructionsMixin(GovernanceMixin):
         timeout_s: float | None = None,
     ) -> Outcome:
         """Destroy units that the wallet's account holds, which reduces the asset's supply. The
-        account must be the asset's issuer. Requires protocol level 5.
+        account must be the asset's issuer.
 
         Args:
             amount: The amount, as a string such as "12.50" or a `Decimal`.
@@ -123,7 +102,7 @@ class InstructionsMixin(GovernanceMixin):
             `Settled`, `Rejected` or `Expired`.
 
         Raises:
-            NotSent: An argument is invalid, or the network is below protocol level 5.
+            NotSent: An argument is invalid.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Repeat the call with the same `id`.
             Denied: The token is invalid or does not permit the transaction.
@@ -172,27 +151,6 @@ class InstructionsMixin(GovernanceMixin):
         if until_ms is not None and until_ms <= now_ms:
             return await self._earlier_outcome_after_deadline(draft, build.BAD_DEADLINE, timeout_s)
         return await self._send_instruction(draft, payment_id is not None, timeout_s, wait, keep)
-
-    async def _earlier_outcome_after_deadline(
-        self, draft: Transaction, error_message: str, timeout_s: float | None
-    ) -> Outcome:
-        """Return the earlier outcome of a payment whose deadline has passed, and send nothing.
-
-        A caller who was only told that the deadline is invalid would pay again. Raises `NotSent`
-        with the message `error_message` if this payment was never made.
-        """
-        self.used_ids.expire_cached_height()
-        try:
-            earlier = (
-                None
-                if consume_new_id(draft.id)
-                else await self._idempotency_check.check_before_signing(draft, timeout_s)
-            )
-        except Held as held:
-            return held.outcome
-        if earlier is None:
-            raise NotSent(RejectReason.BAD_FIELD, error_message)
-        return earlier
 
     async def _send_instruction(
         self,
@@ -246,25 +204,6 @@ class InstructionsMixin(GovernanceMixin):
                 return outcome
         raise NotSent(RejectReason.DECLINED, f"{ATTEMPTS_MAX} attempts were declined; pass an id")
 
-    async def _fetch_latest_outcome(self, reference: Reference) -> ReceiptOutcome:
-        """Return the latest verified outcome of an instruction.
-
-        An instruction can be pending for longer than the nodes keep its block. Its receipt then
-        comes from the books service.
-        """
-        account, payment_id, digest = reference.account, reference.id, reference.digest or None
-        try:
-            outcome = await self.reader.resolve(account, payment_id, digest)
-            if isinstance(outcome, Proven):
-                return outcome
-        except Archived:
-            if not self.books.known:
-                raise
-        stored = await self.books.outcome(account, payment_id, 0) if self.books.known else None
-        if stored is None or digest not in (None, stored.reference.digest):
-            raise NotFound("No server has a receipt for this payment.")
-        return stored
-
     async def _fetch_pending_instructions(
         self, request: bytes | None = None
     ) -> PendingInstructions:
@@ -292,31 +231,6 @@ class InstructionsMixin(GovernanceMixin):
         now_ms = self.checker.time_ms
         unexpired = (entry for entry in pending if entry[1].settle_by_ms >= max(now_ms, time_ms))
         return PendingInstructions(tuple(unexpired), time_ms)
-
-    async def _require_instructions(self, feature: str, level: int = build.LEVEL) -> None:
-        """Raise `NotSent` if every responding node reports a protocol level below `level`.
-
-        One node's word for a sufficient level is enough, because validators check it again.
-        """
-        self._check_open()
-        levels: list[int] = []
-
-        def read_level(_: Endpoint, response: HttpAnswer) -> None:
-            levels.append(read_json(response, StatusAnswer).level)
-            if levels[-1] < level:
-                raise NotFound("another node may already have reached the level")
-
-        if self._reported_level >= level:
-            return
-        with suppress(NotFound, Denied, Unreachable):
-            await self.reader.first("/v1/status", read_level)
-            self._reported_level = max(self._reported_level, *levels)
-        if levels and self._reported_level < level:
-            detail = (
-                f"{feature} requires protocol level {level}, but the network is at level "
-                f"{max(levels)}. Nothing was signed."
-            )
-            raise NotSent(RejectReason.NOT_AT_THIS_LEVEL, detail)
 
 
 def _was_declined_before(outcome: Outcome) -> bool:

@@ -16,14 +16,14 @@ from typing import TYPE_CHECKING, Final, Literal, cast
 from msgspec import structs
 
 from tallystick.network.card_numbers import refuse_card_numbers
-from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet._api.authorizations import AUTHORIZATION_LIFETIME, AuthorizationsMixin
+from tallystick.wallet._api.authorizations import AUTHORIZATION_LIFETIME
+from tallystick.wallet._api.base import WalletBase
 from tallystick.wallet.argument_checks import convert_refusals, parse_account_id
-from tallystick.wallet.core.approvals import Signer, sign_and_verify
+from tallystick.wallet.core.approvals import sign_and_verify
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.instruction_builder import Split, split_to_shares
 from tallystick.wallet.core.payee_credential import (
@@ -44,7 +44,6 @@ from tallystick.wallet.core.payment_request import (
     find_terms_error,
 )
 from tallystick.wallet.errors import BadFile, NotSent, OutcomeUnknown
-from tallystick.wallet.verification.payee_credentials import Badges
 from tallystick.wallet.verification.split_signers import check_split_signer
 
 if TYPE_CHECKING:
@@ -61,12 +60,9 @@ REQUEST_LIFETIME: Final = timedelta(days=30)
 BADGE_LIFETIME: Final = timedelta(days=365)
 
 
-class PaymentRequestsMixin(AuthorizationsMixin):
+class PaymentRequestsMixin(WalletBase):
     """The `Wallet` methods for payment requests, refunds and payee credentials."""
 
-    signer: Signer | None
-    digester: Digester
-    badges: Badges
     looks_before_repeating = True
     """Whether `pay_request` looks up each attempt before sending it, at the cost of one round trip.
 
@@ -94,8 +90,8 @@ class PaymentRequestsMixin(AuthorizationsMixin):
 
         The request is created locally and is not sent to the network. If the asset was added after
         the network was created, call `learn_assets` first. `BlockingWallet` does that
-        automatically. It also refuses manual capture and splits below protocol level 5, which this
-        method cannot check offline.
+        automatically. It also checks that the network supports manual capture and splits, which
+        this method cannot do offline.
 
         Args:
             amount: The amount, or None to let the payer choose.
@@ -109,12 +105,12 @@ class PaymentRequestsMixin(AuthorizationsMixin):
                 `sign_payee_credential`). A bank that requests payment to its own root account can
                 omit `badge`, provided that the account requires only one signature.
             capture: With "manual", paying the request only reserves the amount. You then call
-                `capture` or `void`. Paying it requires protocol level 5.
+                `capture` or `void`.
             capture_within: With manual capture, how long the funds stay reserved. The default is 7
                 days and the maximum is 30 days.
             split: The amount for each of up to 16 accounts, including your own. The amounts must
                 add up to `amount`, and settle together. The wallet's key signs the split. It cannot
-                be combined with manual capture, and paying it requires protocol level 5.
+                be combined with manual capture.
 
         Returns:
             The payment request.
@@ -384,8 +380,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
 
         The total refunded never exceeds the payment, even with concurrent refunds. The original
         payer and amount are read from the payment's receipt. If the access token cannot read
-        receipts, which can happen at protocol level 1, the wallet takes the payer and amount from
-        the books service without proof.
+        receipts, the wallet takes the payer and amount from the books service without proof.
 
         After a partial capture, at most the captured amount can be refunded. Each payee of a split
         refunds its own leg, up to that leg's amount.

@@ -5,7 +5,7 @@ Balances and records are proven. History comes from the books service, and each 
 verified against its receipt.
 """
 
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from pathlib import Path
 
 from tallystick.network.proofs.state_records import ProvenRecord, parse_record_name
@@ -13,16 +13,15 @@ from tallystick.network.proofs.statement_file import ProvenStatement
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet._api.base import WalletBase
 from tallystick.wallet.argument_checks import convert_refusals, parse_account_id
-from tallystick.wallet.core.approvals import Signer
-from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.core.upgrade_readiness import Readiness, ReadyAnswer, verify_readiness
-from tallystick.wallet.errors import BadFile, Closed, NotSent
-from tallystick.wallet.history.client import BooksClient, When, format_time_param
+from tallystick.wallet.errors import NotSent
+from tallystick.wallet.history.client import When, format_time_param
 from tallystick.wallet.history.entries import Entry, Statement
 from tallystick.wallet.history.incoming import Incoming
 from tallystick.wallet.history.pending_events import PendingEvent
-from tallystick.wallet.reads.node_reader import Balance, NodeStatus, Reader
+from tallystick.wallet.reads.node_reader import Balance, NodeStatus
 from tallystick.wallet.reads.outdated_clients import OutdatedClients, read_outdated_clients
 from tallystick.wallet.reads.protocol_level import (
     NetworkLevel,
@@ -30,39 +29,13 @@ from tallystick.wallet.reads.protocol_level import (
     collect_readiness,
 )
 from tallystick.wallet.reads.reserved_funds import add_reserved_funds
-from tallystick.wallet.transport.endpoints import Endpoints
-from tallystick.wallet.transport.network_file import NetworkFile
 
 BANKS_LISTED_MAX = 8
 """Maximum number of bank names to list in an error message."""
 
 
-class QueriesMixin:
+class QueriesMixin(WalletBase):
     """The read-only methods of `Wallet`."""
-
-    network: NetworkFile
-    endpoints: Endpoints
-    reader: Reader
-    books: BooksClient
-    own_account: AccountId | None
-    signer: Signer | None
-    terms: Terms
-    now_ms: Callable[[], int]
-
-    @property
-    def account(self) -> AccountId:
-        """The account that this wallet pays from.
-
-        Raises:
-            BadFile: No account was given, and the signer's key is not a participant's root key.
-        """
-        if self.own_account is None:
-            raise BadFile(
-                "cannot tell which account to use: no account was given, and the signer's key "
-                "is not a participant's root key (a bank's key in the genesis file)",
-                hint="Specify the key's account with --account (40 hex digits).",
-            )
-        return self.own_account
 
     def _find_account(self, account: AccountId | str | None) -> AccountId | None:
         if account is not None:
@@ -340,9 +313,7 @@ class QueriesMixin:
             after: The `place` of the last payment that you processed, "0" for all payments, or None
                 to start now.
             asset: Yield only payments in this asset.
-            receipts: Whether to verify each payment against its receipt. Pass False if the network
-                is at protocol level 1 and your token is restricted to specific accounts, because
-                such a token cannot read receipts.
+            receipts: Whether to verify each payment against its receipt.
             include_unknown: Whether to also yield entries that this SDK release cannot verify, such
                 as a later kind of payment. They have the status "unknown", an amount of 0 and no
                 receipt, and `received` is False. Do not resume from their `place`.
@@ -493,7 +464,3 @@ class QueriesMixin:
         """Return the certified validator set of the current epoch."""
         await self.reader.record("members")
         return self.reader.members
-
-    def _check_open(self) -> None:
-        if self.endpoints.closed:
-            raise Closed("the wallet is closed; nothing was sent")

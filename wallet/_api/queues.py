@@ -18,7 +18,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Leg, Priority
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.network.wire.transactions.queues import QueueAction
-from tallystick.wallet._api.calendars import CalendarsMixin
+from tallystick.wallet._api.base import WalletBase
 from tallystick.wallet.argument_checks import (
     convert_refusals,
     parse_account_id,
@@ -41,7 +41,7 @@ Queued: TypeAlias = QueuedPayment | Interim | Reference | PaymentId | str
 """Identifies a queued payment. An id alone names a payment of the wallet's own account."""
 
 
-class QueuesMixin(CalendarsMixin):
+class QueuesMixin(WalletBase):
     """The `Wallet` methods that send, read and manage queued payments."""
 
     async def queue_payment(
@@ -62,8 +62,7 @@ class QueuesMixin(CalendarsMixin):
         keep: Callable[[Signed], None] | None = None,
         may_wait: bool = False,
     ) -> Outcome:
-        """Pay immediately if possible, or else place the payment in the bank's queue. Requires
-        protocol level 6.
+        """Pay immediately if possible, or else place the payment in the bank's queue.
 
         Only a bank's root account and its settlement account can queue. From any other account this
         is an ordinary payment. The cut-offs of the asset's business day apply.
@@ -93,7 +92,7 @@ class QueuesMixin(CalendarsMixin):
             final, and use up the id.
 
         Raises:
-            NotSent: An argument is invalid, or the network is below protocol level 6.
+            NotSent: An argument is invalid.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Repeat the call with the same `id`.
             Denied: The token is invalid or does not permit the transaction.
@@ -142,7 +141,7 @@ class QueuesMixin(CalendarsMixin):
             The queue as of `PaymentQueue.height`.
 
         Raises:
-            NotSent: The asset is unknown, or the network is below protocol level 6.
+            NotSent: The asset is unknown.
             Denied: The token is invalid or may not read this queue.
             Untrusted: No node returned a valid proof.
             Unreachable: No node responded.

@@ -14,7 +14,8 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Payment
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.wallet._api.instructions import LOOKUPS_MAX, InstructionsMixin
+from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet._api.instructions import LOOKUPS_MAX
 from tallystick.wallet.argument_checks import parse_account_id, parse_or_generate_id
 from tallystick.wallet.core import instruction_builder
 from tallystick.wallet.core.instruction_builder import PendingKey
@@ -24,7 +25,7 @@ from tallystick.wallet.errors import NotSent
 RECALL_LEVEL: Final = 7
 
 
-class ReservedFundsMixin(InstructionsMixin):
+class ReservedFundsMixin(WalletBase):
     """The `Wallet` methods that list and recall the payments that reserve an account's funds."""
 
     async def reserved_payments(self, holder: AccountId | str) -> list[Interim]:
@@ -77,7 +78,7 @@ class ReservedFundsMixin(InstructionsMixin):
         """Deny a pending payment as the freeze authority, so that its funds can be seized.
 
         An order must stop the payer's debits, or block more of the payment's asset than the payer
-        has available. The funds return at the end of the block. Requires protocol level 7.
+        has available. The funds return at the end of the block.
 
         Args:
             payment: An entry of `reserved_payments`, or a pending outcome from `fetch_outcome`.
@@ -89,7 +90,7 @@ class ReservedFundsMixin(InstructionsMixin):
             that no order of the wallet's account reaches its funds.
 
         Raises:
-            NotSent: The payment is not pending, or the protocol level is too low.
+            NotSent: The payment is not pending.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """

@@ -12,14 +12,13 @@ from typing import TypeVar, get_args
 
 from msgspec import structs
 
-from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet._api.queries import QueriesMixin
+from tallystick.wallet._api.base import WalletBase
 from tallystick.wallet.argument_checks import consume_new_id, convert_refusals
-from tallystick.wallet.core.approvals import Signer, sign_transaction
+from tallystick.wallet.core.approvals import sign_transaction
 from tallystick.wallet.core.outcomes import (
     Expired,
     FinalOutcome,
@@ -33,24 +32,13 @@ from tallystick.wallet.core.tx_builder import has_same_intent
 from tallystick.wallet.errors import BadFile, NotAccepted, NotSent, OutcomeUnknown, WalletError
 from tallystick.wallet.event_loop_thread import run_on_caller_thread
 from tallystick.wallet.keys.external import ExternalSigner, run_signing
-from tallystick.wallet.submission.idempotency import IdempotencyCheck
-from tallystick.wallet.submission.merged_requests import SubmissionMerger
 from tallystick.wallet.submission.retry import RetryingSubmission, Wait
-from tallystick.wallet.submission.used_ids import UsedIds
-from tallystick.wallet.verification.response_checks import Checker
 
 T = TypeVar("T")
 
 
-class SubmissionMixin(QueriesMixin):
+class SubmissionMixin(WalletBase):
     """The `Wallet` methods for signing and submitting transactions."""
-
-    checker: Checker
-    digester: Digester
-    signer: Signer | None
-    used_ids: UsedIds
-    _idempotency_check: IdempotencyCheck
-    _merger: SubmissionMerger
 
     def sign(self, transaction: Transaction) -> Signed:
         """Sign a transaction with the wallet's key. To collect several signatures, use

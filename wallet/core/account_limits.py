@@ -50,7 +50,7 @@ class Bound(StrEnum):
     NO_RULE = "no rule"
     """No limit is set for this asset and tier, so no payment is allowed."""
     LIMIT_ROW = "limit row"
-    """A visible limit row, from protocol level 4. See `Limits.rules`."""
+    """A visible limit row. See `Limits.rules`."""
 
 
 BOUND_DESCRIPTIONS: Final[Mapping[Bound, str]] = {
@@ -164,7 +164,7 @@ class Limits:
     verifiable files.
     """
     rules: tuple[RuleUsage, ...] = ()
-    """The limit rows of protocol level 4. A token that is bound to accounts gets only the visible
+    """The limit rows. A token that is bound to accounts gets only the visible
     ones.
     """
 

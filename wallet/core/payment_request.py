@@ -330,7 +330,7 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
 
 
 class PaymentRequest2(PaymentRequest, frozen=True):
-    """A request for an authorization or for a split. Paying it requires protocol level 5.
+    """A request for an authorization or for a split.
 
     The payee credential covers only the payee's own account. The payee therefore signs a split, or
     anyone could combine a genuine credential with shares that go to their own account.

@@ -107,7 +107,7 @@ class Balance:
     """The funds that those payments reserve, by asset. They are not part of `amounts`.
 
     A node reports this without proof, and possibly as of a slightly later block. It omits payments
-    that were held before protocol level 4.
+    that were held before the network had limit rows.
     """
 
     __repr__ = format_repr

@@ -149,7 +149,7 @@ class Seize(Envelope, frozen=True, tag=17):
     """A transaction that moves restricted money out of an account without its owner's consent.
 
     It needs two signatures: two keys of the sending account, or an endorsement by `cosigner`.
-    From level 7, two keys count only for a root account at its own bank, for the governor, and for
+    Two keys count only for a root account at its own bank, for the governor, and for
     the freeze authority's keys that the governor has confirmed.
     """
 

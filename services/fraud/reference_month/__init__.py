@@ -23,4 +23,7 @@ from tallystick.services.fraud.reference_month.csv_export import write_csv
 from tallystick.services.fraud.reference_month.generator import DEFAULT_SEED, generate_month
 from tallystick.services.fraud.reference_month.records import Account, Month, Payment
 
-__all__ = ["DEFAULT_SEED", "Account", "Month", "Payment", "generate_month", "write_csv"]
+generate = generate_month
+"""The earlier name, which a command in the manual of an earlier release imports."""
+
+__all__ = ["DEFAULT_SEED", "Account", "Month", "Payment", "generate", "generate_month", "write_csv"]

@@ -1,0 +1,310 @@
+"""`WalletBase`, the one base of `Wallet`'s mixins.
+
+No mixin derives from another, so their order does not matter. Whatever one mixin needs from another
+is declared here as an abstract method.
+"""
+
+from abc import abstractmethod
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TypeAlias, TypeVar
+
+from tallystick.network.proofs.governance_records import ASSETS
+from tallystick.network.proofs.state_records import ProvenRecord
+from tallystick.network.wire import bounds
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.eip712 import Digester
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.text_checks import is_valid_code
+from tallystick.network.wire.transactions import Instruction, Transaction
+from tallystick.network.wire.transactions.instructions import ResolveAction
+from tallystick.wallet.argument_checks import consume_new_id, convert_refusals
+from tallystick.wallet.core import instruction_builder as build
+from tallystick.wallet.core import queue_builder
+from tallystick.wallet.core.approvals import Signer
+from tallystick.wallet.core.authorization import Authorization
+from tallystick.wallet.core.change_description import GovernanceState, SetKey
+from tallystick.wallet.core.held_error import Held
+from tallystick.wallet.core.instruction_builder import PendingKey
+from tallystick.wallet.core.outcomes import Interim, Outcome, Proven, ReceiptOutcome, Reference
+from tallystick.wallet.core.payment_request import PaymentRequest
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.errors import (
+    Archived,
+    BadFile,
+    Closed,
+    Denied,
+    NotFound,
+    NotSent,
+    OutcomeUnknown,
+    Unreachable,
+    WalletError,
+)
+from tallystick.wallet.history.client import BooksClient
+from tallystick.wallet.history.pending_instructions import PendingInstructions
+from tallystick.wallet.reads.node_reader import Balance, Reader
+from tallystick.wallet.reads.protocol_level import NetworkLevel
+from tallystick.wallet.submission.idempotency import IdempotencyCheck
+from tallystick.wallet.submission.merged_requests import SubmissionMerger
+from tallystick.wallet.submission.retry import Wait
+from tallystick.wallet.submission.used_ids import UsedIds
+from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, HttpAnswer
+from tallystick.wallet.transport.network_file import NetworkFile
+from tallystick.wallet.transport.responses import StatusAnswer, read_json
+from tallystick.wallet.verification.payee_credentials import Badges
+from tallystick.wallet.verification.response_checks import Checker
+
+T = TypeVar("T")
+Authorized: TypeAlias = Authorization | PaymentRequest | Outcome | Reference | str
+"""Identifies an authorization: the `Authorization`, the payment request that it answers, the text
+of either, or the payer's outcome or `Reference`.
+"""
+
+
+class WalletBase:
+    """The state that `Wallet.__init__` sets, and the steps that several mixins share."""
+
+    network: NetworkFile
+    endpoints: Endpoints
+    reader: Reader
+    books: BooksClient
+    own_account: AccountId | None
+    signer: Signer | None
+    terms: Terms
+    now_ms: Callable[[], int]
+    checker: Checker
+    digester: Digester
+    badges: Badges
+    used_ids: UsedIds
+    _idempotency_check: IdempotencyCheck
+    _merger: SubmissionMerger
+    _reported_level = 0
+    """A protocol level that a node has reported. The level never decreases."""
+
+    @property
+    def account(self) -> AccountId:
+        """The account that this wallet pays from.
+
+        Raises:
+            BadFile: No account was given, and the signer's key is not a participant's root key.
+        """
+        if self.own_account is None:
+            raise BadFile(
+                "cannot tell which account to use: no account was given, and the signer's key "
+                "is not a participant's root key (a bank's key in the genesis file)",
+                hint="Specify the key's account with --account (40 hex digits).",
+            )
+        return self.own_account
+
+    def _check_open(self) -> None:
+        if self.endpoints.closed:
+            raise Closed("the wallet is closed; nothing was sent")
+
+    def _reference_time_ms(self) -> int:
+        """Return the time from which transaction deadlines are computed: the local clock or the
+        latest verified block's timestamp, whichever is later.
+        """
+        return max(self.now_ms(), self.checker.time_ms)
+
+    async def _fetch_record_value(self, name: str, codec: Codec[T]) -> T | None:
+        """Return the decoded value of a proven state record, or None if it does not exist."""
+        record = await self.state_record(name)
+        return None if record.value is None else codec.decode(record.value)
+
+    async def learn_assets(self) -> None:
+        """Fetch the assets that were added since genesis, so that the wallet can use them.
+
+        Raises:
+            Denied: The token is invalid or may not read this data.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
+        """
+        assets_record = await self._fetch_record_value("assets", ASSETS)
+        if assets_record is not None:
+            self.terms = self.terms.with_assets(assets_record.codes)
+
+    async def _ensure_asset_known(self, asset: str) -> None:
+        """Refresh the asset list if `asset` is unknown.
+
+        If the refresh fails, assume that the asset exists. The nodes and the ledger reject it
+        otherwise.
+        """
+        if asset in self.terms.exponents or not (
+            is_valid_code(asset) and 3 <= len(asset) <= bounds.ASSET_CODE_LENGTH_MAX
+        ):
+            return
+        try:
+            await self.learn_assets()
+        except WalletError:
+            self.terms = self.terms.with_assets([asset])
+
+    async def _require_instructions(self, feature: str, level: int = build.LEVEL) -> None:
+        """Raise `NotSent` if every responding node reports a protocol level below `level`.
+
+        One node's word for a sufficient level is enough, because validators check it again.
+        """
+        self._check_open()
+        levels: list[int] = []
+
+        def read_level(_: Endpoint, response: HttpAnswer) -> None:
+            levels.append(read_json(response, StatusAnswer).level)
+            if levels[-1] < level:
+                raise NotFound("another node may already have reached the level")
+
+        if self._reported_level >= level:
+            return
+        with suppress(NotFound, Denied, Unreachable):
+            await self.reader.first("/v1/status", read_level)
+            self._reported_level = max(self._reported_level, *levels)
+        if levels and self._reported_level < level:
+            detail = (
+                f"{feature} requires protocol level {level}, but the network is at level "
+                f"{max(levels)}. Nothing was signed."
+            )
+            raise NotSent(RejectReason.NOT_AT_THIS_LEVEL, detail)
+
+    async def _require_asset(self, feature: str, asset: str) -> None:
+        """Raise `NotSent` for an unknown asset, whose record would look like an empty one."""
+        await self._require_instructions(feature, queue_builder.LEVEL)
+        await self._ensure_asset_known(asset)
+        with convert_refusals():
+            self.terms.known_asset(asset)
+
+    async def _fetch_latest_outcome(self, reference: Reference) -> ReceiptOutcome:
+        """Return the latest verified outcome of an instruction.
+
+        An instruction can be pending for longer than the nodes keep its block. Its receipt then
+        comes from the books service.
+        """
+        account, payment_id, digest = reference.account, reference.id, reference.digest or None
+        try:
+            outcome = await self.reader.resolve(account, payment_id, digest)
+            if isinstance(outcome, Proven):
+                return outcome
+        except Archived:
+            if not self.books.known:
+                raise
+        stored = await self.books.outcome(account, payment_id, 0) if self.books.known else None
+        if stored is None or digest not in (None, stored.reference.digest):
+            raise NotFound("No server has a receipt for this payment.")
+        return stored
+
+    async def _earlier_outcome_after_deadline(
+        self, draft: Transaction, error_message: str, timeout_s: float | None
+    ) -> Outcome:
+        """Return the earlier outcome of a payment whose deadline has passed, and send nothing.
+
+        A caller who was only told that the deadline is invalid would pay again. Raises `NotSent`
+        with the message `error_message` if this payment was never made.
+        """
+        self.used_ids.expire_cached_height()
+        try:
+            earlier = (
+                None
+                if consume_new_id(draft.id)
+                else await self._idempotency_check.check_before_signing(draft, timeout_s)
+            )
+        except Held as held:
+            return held.outcome
+        if earlier is None:
+            raise NotSent(RejectReason.BAD_FIELD, error_message)
+        return earlier
+
+    @abstractmethod
+    async def balance(
+        self, account: AccountId | str | None = None, *, confirmed: bool = False
+    ) -> Balance:
+        """Implemented by `QueriesMixin`."""
+
+    @abstractmethod
+    async def state_record(self, name: str) -> ProvenRecord:
+        """Implemented by `QueriesMixin`."""
+
+    @abstractmethod
+    async def level(self) -> NetworkLevel:
+        """Implemented by `QueriesMixin`."""
+
+    @abstractmethod
+    async def _sign_and_send(
+        self,
+        transaction: Transaction,
+        has_explicit_id: bool,
+        wait: Wait,
+        timeout_s: float | None,
+        on_signed: Callable[[Signed], None] | None = None,
+    ) -> Outcome:
+        """Implemented by `SubmissionMixin`."""
+
+    @abstractmethod
+    async def send_once(
+        self, transaction: Transaction, timeout_s: float | None = None, wait: Wait = "final"
+    ) -> Outcome:
+        """Implemented by `SubmissionMixin`."""
+
+    @abstractmethod
+    async def _recover_held_outcome(
+        self, error: OutcomeUnknown, intended_transaction: Transaction | None
+    ) -> Interim:
+        """Implemented by `SubmissionMixin`."""
+
+    @abstractmethod
+    async def check_endorsement(self, transaction: Transaction) -> None:
+        """Implemented by `GovernanceMixin`."""
+
+    @abstractmethod
+    async def _fetch_policy_state(
+        self, accounts: set[AccountId], bank: int | None, keys: set[SetKey]
+    ) -> GovernanceState:
+        """Implemented by `GovernanceMixin`."""
+
+    @abstractmethod
+    async def _send_instruction(
+        self,
+        draft: Instruction,
+        has_own_id: bool,
+        timeout_s: float | None,
+        wait: Wait = "final",
+        on_signed: Callable[[Signed], None] | None = None,
+    ) -> Outcome:
+        """Implemented by `InstructionsMixin`."""
+
+    @abstractmethod
+    async def _resolve_pending(
+        self,
+        pending: PendingKey,
+        action: ResolveAction,
+        payment_id: PaymentId | str | None,
+        timeout_s: float | None,
+        amount_minor: int | None = None,
+    ) -> Outcome:
+        """Implemented by `InstructionsMixin`."""
+
+    @abstractmethod
+    async def _fetch_pending_instructions(
+        self, request: bytes | None = None
+    ) -> PendingInstructions:
+        """Implemented by `InstructionsMixin`."""
+
+    @abstractmethod
+    async def authorizations(
+        self, request: PaymentRequest | str | None = None
+    ) -> list[Authorization]:
+        """Implemented by `AuthorizationsMixin`."""
+
+    @abstractmethod
+    async def void(
+        self,
+        authorization: Authorized,
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Implemented by `AuthorizationsMixin`."""
+
+    @abstractmethod
+    def _build_authorizations(
+        self, pending: PendingInstructions, request: PaymentRequest | None
+    ) -> list[Authorization]:
+        """Implemented by `AuthorizationsMixin`."""
