@@ -3,12 +3,12 @@
 Four nodes, the books service, the fraud service with an approved model, and the load generator
 share this machine's CPUs. There are three measurements:
 
-- Payments that may be held arrive at a fixed rate, and the nodes report how long they waited for
-  each score. That rate saturates two cores, so the wait is mostly for a CPU.
+- Payments under a fraud score rule arrive at a fixed rate, and the nodes report how long they
+  waited for each score. That rate saturates two cores, so the wait is mostly for a CPU.
 - The service is queried directly at the same rate for three intervals, and those payments are then
   submitted to the nodes in batches.
-- Full load alternates with and without the service, both for payments that are scored before
-  ordering and for Transfers, which are scored afterwards.
+- Full load alternates with and without the service, both with the rule, which has payments scored
+  before ordering, and without it, when they are scored afterwards.
 """
 
 import argparse
@@ -119,7 +119,7 @@ def compare_throughput(
     """Measure throughput with and without the fraud service.
 
     `set_rule` turns scoring before ordering on or off. If it is None, the load consists of
-    Transfers.
+    Transfers under no rule.
     """
     rates: dict[bool, list[float]] = {False: [], True: []}
     before, scored_counts = sum_scoring_metrics(network), []
@@ -185,7 +185,7 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     try:
         network.start_all(observer=False)
         network.start(BOOKS)
-        network.raise_level()
+        network.raise_to_latest_level()
         set_score_rule(True, ROLE.format(account=network.set_up_service()))
         log_progress("training and approving a model")
         model = network.run_json_command("fraud", "train", "--features", "2", *signer_args("anna"))[
@@ -239,7 +239,7 @@ def build_table(result: dict[str, Any]) -> Table:
             "p99 ≤ 20 ms",
         )
     for name, key, target in (
-        ("Transfers", "transfers", "≥ 0.9"),
+        ("Transfers under no rule", "transfers", "≥ 0.9"),
         ("payments scored before ordering", "scored_first", ""),
     ):
         stats = result[key]

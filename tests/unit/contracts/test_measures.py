@@ -85,6 +85,7 @@ def test_every_measure_has_test_case_and_level() -> None:
         for action in MEASURES_BY_NAME[name].actions
     ],
 )
+@pytest.mark.control("AML fraud score", "a score at the threshold triggers the rule's action")
 def test_row_acts_only_above_threshold(
     name: str, table: MeasureCase, action: int, above: bool
 ) -> None:
@@ -132,6 +133,7 @@ def test_payment_counts_for_period_plus_under_one_bucket(
     s.expect(s.transfer(s.alice, s.carol, 1))
 
 
+@pytest.mark.control("AML fraud score", "the rule defines the outcome for a missing score")
 @pytest.mark.parametrize("if_missing", RESULTS)
 @pytest.mark.parametrize("name", [name for name, each in MEASURES_BY_NAME.items() if each.attested])
 def test_missing_attestation_applies_if_missing_action(name: str, if_missing: int) -> None:

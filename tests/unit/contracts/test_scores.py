@@ -113,9 +113,6 @@ class ScoringHarness:
 UNSCORED = HELD, HOLD, NO_SCORE
 
 
-@pytest.mark.control(
-    "AML R28", "the rule defines the outcome for a high fraud score and for a missing score"
-)
 @pytest.mark.parametrize("high_waits", [False, True])
 @pytest.mark.parametrize("none_waits", [False, True])
 def test_rule_defines_outcome_for_high_and_missing_scores(
