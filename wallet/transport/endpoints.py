@@ -63,7 +63,7 @@ SLOW_NODE_PROBE_S = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Timeouts:
-    """The SDK's timeouts and retry delays, in seconds. Pass a `Timeouts` instance as the `patience`
+    """The SDK's timeouts and retry delays, in seconds. Pass a `Timeouts` instance as the `timeouts`
     argument of a wallet.
     """
 
