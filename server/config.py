@@ -11,10 +11,13 @@ from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import MISSING, dataclass, field, fields, is_dataclass
 from difflib import get_close_matches
+from functools import reduce
+from operator import or_
 from pathlib import Path
 from types import NoneType, UnionType
 from typing import Any, Final, Literal, TypeVar, get_args, get_origin, get_type_hints
 
+from tallystick.common.key_source import KeySource, parse_key_source
 from tallystick.network.wire.errors import OperationalError
 
 T = TypeVar("T")
@@ -27,6 +30,7 @@ _EXPECTED: Final[Mapping[Any, str]] = {
     str: "a quoted string",
     bool: "true or false",
     Path: "a quoted path",
+    KeySource: "a quoted path, pkcs11: URI or command:",
     tuple[str, ...]: "a list of quoted strings",
     dict[str, str]: "a table of quoted strings",
 }
@@ -152,7 +156,8 @@ class _SettingsReader:
             if required or name in document:
                 self.invalid_names.add(name)
             if required:
-                values[name] = (get_origin(hints[name]) or hints[name])()
+                empty_type = Path if hints[name] == KeySource else hints[name]
+                values[name] = (get_origin(empty_type) or empty_type)()
             elif isinstance(setting.default, Path):
                 values[name] = self.folder / setting.default
         return settings_type(**values)
@@ -177,10 +182,10 @@ class _SettingsReader:
                 return value
             choices = ", ".join(choice or '""' for choice in get_args(hint))
             error = f"is {value!r}, expected one of {choices}"
-        elif hint is Path:
+        elif hint in (Path, KeySource):
             if isinstance(value, str) and (value or self.empty_paths):
-                return self.folder / value
-            error = f"expected {_EXPECTED[Path]}"
+                return self.folder / value if hint is Path else parse_key_source(value, self.folder)
+            error = f"expected {_EXPECTED[hint]}"
         else:
             if get_origin(hint) is dict and isinstance(value, dict):
                 value = self._remove_misplaced_settings(value, name)
@@ -245,7 +250,7 @@ def _convert(hint: Any, value: object) -> object:
 def _strip_optional(hint: Any) -> Any:
     """Return `X` for `X | None`. TOML has no null, so None can only be a default."""
     if get_origin(hint) is UnionType:
-        return next(member for member in get_args(hint) if member is not NoneType)
+        return reduce(or_, (member for member in get_args(hint) if member is not NoneType))
     return hint
 
 

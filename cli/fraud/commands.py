@@ -439,7 +439,7 @@ def _record_decision(
     kind: "DecisionKind",
     model: str,
     name: str,
-    keystore: Path,
+    keystore: str,
     config: Path,
     password_file: Path | None,
     as_json: bool,

@@ -9,13 +9,20 @@ import typer
 from tallystick.network.wire.errors import OperationalError, Refused
 
 if TYPE_CHECKING:
+    from tallystick.common.key_source import KeySource
     from tallystick.services.books.database.read_snapshot import Books
     from tallystick.services.fraud.config import FraudConfig
+    from tallystick.wallet.keys.external import ExternalSigner
     from tallystick.wallet.keys.signers import LocalSigner
 
 T = TypeVar("T")
 Config = Annotated[Path, typer.Option("--config", help="Path to fraud.toml.")]
-Keystore = Annotated[Path, typer.Option("--keystore", "-k", help="Path to your keystore file.")]
+Keystore = Annotated[
+    str,
+    typer.Option(
+        "--keystore", "-k", metavar="KEY", help="Your keystore file, pkcs11: URI or command:."
+    ),
+]
 PasswordFile = Annotated[
     Path | None,
     typer.Option(
@@ -52,16 +59,19 @@ def load_settings(path: Path) -> "FraudConfig":
     return load_config(path)
 
 
-def load_signer(keystore: Path, password_file: Path | None) -> "LocalSigner":
-    from tallystick.wallet.errors import BadFile, BadKeystore
-    from tallystick.wallet.keys.signers import LocalSigner
+def load_signer(
+    keystore: "str | KeySource", password_file: Path | None
+) -> "LocalSigner | ExternalSigner":
+    from tallystick.wallet.errors import WalletError
+    from tallystick.wallet.keys.external import open_signer
     from tallystick.wallet.transport.secret_file import read_secret_text
 
-    try:
+    def read_password() -> str:
         if password_file is None:
-            password: str = typer.prompt("Password", hide_input=True, err=True)
-        else:
-            password = read_secret_text(password_file)
-        return LocalSigner.from_keystore(keystore, password)
-    except (BadFile, BadKeystore) as error:
+            return str(typer.prompt("Password", hide_input=True, err=True))
+        return read_secret_text(password_file)
+
+    try:
+        return open_signer(keystore, read_password)
+    except WalletError as error:
         raise OperationalError(str(error)) from None

@@ -14,6 +14,8 @@ import tallystick
 from tallystick.cli.systemd.unit_files import Service
 from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import LINKS_MAX
+from tallystick.common.key_source import ExternalKey, KeySource
+from tallystick.network.pkcs11_session import TokenUri
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
 from tallystick.node.preflight import load_genesis
@@ -221,8 +223,7 @@ def build_gateway_service(settings: IsoConfig, config: Path, name: str) -> Servi
     config, books_config = config.resolve(), settings.books.resolve()
     books_settings = load_books(books_config)
     secrets = (
-        settings.keystore,
-        settings.password,
+        *_list_key_files(settings.keystore, settings.password),
         settings.token,
         books_settings.tls_key,
         books_settings.token,
@@ -242,6 +243,7 @@ def build_gateway_service(settings: IsoConfig, config: Path, name: str) -> Servi
         code=code(),
         writable=tuple(dict.fromkeys(folders)),
         private=tuple(resolve_safely(path) for path in (*secrets, *card_keys)),
+        uses_pkcs11=isinstance(settings.keystore, ExternalKey),
         ports=(_parse_listen_port(settings.listen),),
         memory_mb=BOOKS_MEMORY_MB,
         notifies_ready=False,
@@ -277,7 +279,7 @@ def build_fraud_service(settings: "FraudConfig", config: Path, name: str) -> Ser
                 )
     if settings.customers is not None:
         readable += (resolve_safely(settings.customers),)
-    secrets = (settings.keystore, settings.password_file)
+    secrets = _list_key_files(settings.keystore, settings.password_file)
     return Service(
         unit=unit_name(name or config.parent.name),
         kind="fraud",
@@ -289,6 +291,7 @@ def build_fraud_service(settings: "FraudConfig", config: Path, name: str) -> Ser
         writable=tuple(dict.fromkeys(folders)),
         private=tuple(resolve_safely(path) for path in secrets if path is not None),
         readable=readable,
+        uses_pkcs11=isinstance(settings.keystore, ExternalKey),
         ports=(_parse_listen_port(settings.listen),),
         memory_mb=FRAUD_MEMORY_MB,
         notifies_ready=False,
@@ -328,6 +331,13 @@ def _list_storage_key_files(settings: NodeConfig) -> list[Path]:
         if source.startswith("file:")
     ]
     return [settings.source.parent / source for source in sources]
+
+
+def _list_key_files(key: KeySource | None, password: Path | None = None) -> list[Path]:
+    """Return the secret files that unlock a signing key: its key file, password or PIN file."""
+    if isinstance(key, ExternalKey):
+        key = TokenUri.parse(key, lambda: "").pin_file if key.is_in_token else None
+    return [path for path in (key, password) if path is not None]
 
 
 def _build_run_command(kind: str, config: Path) -> tuple[str, ...]:

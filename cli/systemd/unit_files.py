@@ -48,8 +48,8 @@ class Service:
     schedule: str = ""
     """The schedule of a periodic task (systemd.time(7)), or empty for a long-running service."""
     uses_pkcs11: bool = False
-    """Whether the key is in a PKCS#11 token, whose driver needs device access and may generate code
-    at run time.
+    """Whether a key is in a PKCS#11 token or behind a command. The driver or the command may need
+    device access and generate code at run time.
     """
     readable: tuple[Path, ...] = ()
     """Directories that the service reads but does not own."""

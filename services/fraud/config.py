@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from tallystick.common.address import find_address_errors
+from tallystick.common.key_source import ExternalKey, KeySource
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.config import load_settings
 from tallystick.services.books.app.reader import open_reader
@@ -52,8 +53,8 @@ class FraudConfig:
     """The account that has your bank's `attester` role, or the network's `score` or `screening`
     role, as 40 hex digits. If empty, payments are assessed only after they are ordered.
     """
-    keystore: Path | None = None
-    """Keystore file with the key of `account`."""
+    keystore: KeySource | None = None
+    """The key of `account`: a keystore's path, a `pkcs11:` URI or a `command:`."""
     password_file: Path | None = None
     """File that contains only the keystore's password."""
     listen: str = "127.0.0.1:7692"
@@ -201,7 +202,8 @@ def _find_config_errors(config: FraudConfig) -> list[str]:
             "people: two names have the same key, which would let one person approve their "
             "own model"
         )
-    if len({bool(config.account), bool(config.keystore), bool(config.password_file)}) > 1:
+    can_unlock = bool(config.password_file) or isinstance(config.keystore, ExternalKey)
+    if len({bool(config.account), bool(config.keystore), can_unlock}) > 1:
         errors.append("account, keystore and password_file must be set together")
     if config.account and not _ACCOUNT.fullmatch(config.account):
         errors.append("account: must be 40 hex digits")

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from tallystick.common.address import find_address_errors
+from tallystick.common.key_source import KeySource
 from tallystick.network.iso20022.identifier_codes import find_bic_error
 from tallystick.server.config import load_settings
 from tallystick.services.iso.bank_codes import BANK_CODE
@@ -24,14 +25,14 @@ class IsoConfig:
     """Path of books.toml, which configures the bank's store, the key database, the network and
     authentication.
     """
-    keystore: Path
-    """Path of the keystore with the key that signs payments."""
-    password: Path
-    """Path of a file that contains only the keystore's password."""
+    keystore: KeySource
+    """The key that signs payments: a keystore's path, a `pkcs11:` URI or a `command:`."""
     token: Path
     """Path of a file with the bank's access token for nodes, with the scopes submit and
     read:own.
     """
+    password: Path | None = None
+    """Path of a file that contains only the keystore's password. Required for a keystore."""
 
     bic: str = ""
     """The bank's BIC. Required unless `clearing_system` and `member_id` are set."""
@@ -120,6 +121,8 @@ def load_config(path: Path) -> IsoConfig:
 def _find_config_errors(config: IsoConfig) -> list[str]:
     """Return the configuration errors that the field types alone cannot detect."""
     errors = []
+    if config.password is None and isinstance(config.keystore, Path):
+        errors.append("password: is missing")
     if not config.bic and not (config.clearing_system and config.member_id):
         errors.append(
             "bic is missing: set it, or clearing_system and member_id, to identify the bank"

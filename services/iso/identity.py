@@ -3,13 +3,19 @@
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import partial
+from pathlib import Path
 from typing import Final, NamedTuple
 
+from tallystick.common.key_source import KeySource
 from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Denied, NotFound, WalletError
+from tallystick.wallet.keys.external import ExternalSigner, open_signer
+from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.transport.secret_file import read_secret_text
 
 LOOKUP_S: Final = 10.0
 """How long the gateway waits for the ledger at startup and in each check of its credentials."""
@@ -20,6 +26,14 @@ class Identity(NamedTuple):
 
     bank: int
     account: AccountId
+
+
+def open_configured_signer(key: KeySource, password: Path | None) -> LocalSigner | ExternalSigner:
+    """Open the gateway's key. Raises `OperationalError` if it is unavailable."""
+    try:
+        return open_signer(key, partial(read_secret_text, password) if password else None)
+    except WalletError as error:
+        raise OperationalError(str(error)) from None
 
 
 async def resolve_identity(
@@ -86,12 +100,22 @@ async def find_credential_error(wallet: Wallet) -> str | None:
                 )
             return None
         if key in balance.keys:
-            return ""
+            return await _find_threshold_error(wallet, balance.threshold)
         return (
             f"the key in `keystore` is no longer a key of account {wallet.account.hex()}:"
             " configure the current key and restart the gateway"
         )
     return None
+
+
+async def _find_threshold_error(wallet: Wallet, threshold: int) -> str | None:
+    """Return why the gateway's one key cannot pay, "" if it can, or None if that is unknown."""
+    if threshold == 1:
+        return ""
+    return (
+        f"account {wallet.account.hex()} requires {threshold} signatures, but the gateway has one "
+        "key: set `account` to an account with a threshold of 1"
+    )
 
 
 def is_invalid_token(error: WalletError) -> bool:

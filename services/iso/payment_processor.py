@@ -63,6 +63,7 @@ from tallystick.services.iso.screening import MessageScreening
 from tallystick.services.iso.tables import State
 from tallystick.services.iso.value_dates import ValueDates
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.keys.external import run_batch_signing
 
 
 @dataclass(frozen=True, slots=True)
@@ -327,7 +328,7 @@ class PaymentProcessor:
                 for payment, failure in deliveries
                 if isinstance(failure, DeliveryFailure)
             ]
-        raw_by_row = await asyncio.to_thread(self._sign_payments, ready)
+        raw_by_row = await run_batch_signing(self._wallet.signer, self._sign_payments, ready)
         missing_rows = (
             await self._database.write_durably(store.store_signed, raw_by_row)
             if raw_by_row

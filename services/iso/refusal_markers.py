@@ -7,7 +7,6 @@ id is still in flight, for example from a process whose database was lost, the l
 comes first.
 """
 
-import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -36,6 +35,7 @@ from tallystick.wallet.core.marker_transactions import build_marker
 from tallystick.wallet.core.outcomes import Interim, Outcome, Rejected
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import WalletError
+from tallystick.wallet.keys.external import run_batch_signing
 
 RECORD_TIMEOUT_S: Final = 10.0
 """How long one attempt waits for the ledger. An unrecorded rejection is retried later."""
@@ -91,7 +91,7 @@ class RefusalRecorder:
     ) -> dict[bytes, EarlierTransaction]:
         if not notes:
             return {}
-        markers = await asyncio.to_thread(self._sign_markers, notes, lookup_ms)
+        markers = await run_batch_signing(self._wallet.signer, self._sign_markers, notes, lookup_ms)
         outcomes = await self._wallet.submit_many(markers, timeout_s=RECORD_TIMEOUT_S)
         results: dict[bytes, EarlierTransaction] = {}
         duplicate_ids = []

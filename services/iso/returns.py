@@ -26,6 +26,7 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.marker_transactions import build_marker
 from tallystick.wallet.core.outcomes import Rejected
 from tallystick.wallet.core.refund_ids import refund_id
+from tallystick.wallet.keys.external import run_signing
 from tallystick.wallet.payment_requests.refunds import REFUNDS_MAX
 
 WRONG_AMOUNT: Final = "AM09"
@@ -99,7 +100,8 @@ class ReturnReserver:
             amount_minor=amount.minor,
             now_ms=lookup_ms,
         )
-        (outcome,) = await wallet.submit_many([wallet.sign(draft)], timeout_s=RECORD_TIMEOUT_S)
+        marker = await run_signing(wallet.signer, wallet.sign, draft)
+        (outcome,) = await wallet.submit_many([marker], timeout_s=RECORD_TIMEOUT_S)
         if isinstance(outcome, Rejected) and outcome.reason is RejectReason.SAME_ACCOUNT:
             return None
         return Verdict(

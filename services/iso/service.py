@@ -53,7 +53,7 @@ from tallystick.services.iso.config import IsoConfig
 from tallystick.services.iso.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.duplicate_check import DuplicateCheck
 from tallystick.services.iso.file_claims import FileClaims
-from tallystick.services.iso.identity import resolve_identity
+from tallystick.services.iso.identity import open_configured_signer, resolve_identity
 from tallystick.services.iso.inbox import Inbox
 from tallystick.services.iso.inquiries import InquiryHandler
 from tallystick.services.iso.intake import Intake
@@ -86,9 +86,7 @@ from tallystick.services.personal_data.payee_directory import find_accounts
 from tallystick.services.personal_data.vault import Vault, open_vault
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
-from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.network_file import NetworkFile
-from tallystick.wallet.transport.secret_file import read_secret_text
 
 LOCK_FILE: Final = ".hub.lock"
 """The lock file that keeps a second gateway from using the same folder."""
@@ -146,6 +144,7 @@ async def _serve(config: IsoConfig, source: Path, on_ready: Callable[[str], None
     """Run the gateway until it is cancelled or one of its tasks ends."""
     async with open_gateway(config, source) as gateway:
         address = ""
+        await gateway.monitor.check_at_start()
         if config.listen:
             listen = HostPort.parse(config.listen)
             address = str(
@@ -437,7 +436,7 @@ def _read_payee_accounts(
 def _open_wallet(config: IsoConfig, books: BooksConfig) -> Wallet:
     try:
         network = NetworkFile.load(books.network)
-        signer = LocalSigner.from_keystore(config.keystore, read_secret_text(config.password))
+        signer = open_configured_signer(config.keystore, config.password)
         return Wallet(network, signer, config.account or None, TokenFile(config.token))
     except WalletError as error:
         raise OperationalError(str(error)) from None

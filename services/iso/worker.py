@@ -25,6 +25,7 @@ from tallystick.services.iso.payment_status import PENDING, Verdict
 from tallystick.services.iso.responses import GatewayResponses
 from tallystick.services.iso.stored_messages import decrypt_messages
 from tallystick.services.personal_data.vault import Vault
+from tallystick.wallet.errors import SignerUnavailable
 
 BATCH_SIZE: Final = 500
 """Maximum number of messages per batch."""
@@ -83,11 +84,13 @@ class GatewayWorker:
         self._error = ""
         self.credential_error = ""
         """Why the nodes refuse the gateway's token or key; empty if they do not."""
+        self.signer_error = ""
+        """Why the token or key service does not sign; empty if it does."""
 
     @property
     def blocking_error(self) -> str:
         """Why messages cannot be processed now; empty if they can."""
-        return self.credential_error or self._error
+        return self.signer_error or self.credential_error or self._error
 
     def call(self) -> None:
         """Wake the worker because new messages have been stored."""
@@ -149,7 +152,7 @@ class GatewayWorker:
         try:
             await self._dispatch_messages(rows)
             self._error = ""
-        except (OperationalError, Refused, OSError) as error:
+        except (OperationalError, Refused, OSError, SignerUnavailable) as error:
             self._record_error(error)
             await asyncio.sleep(ERROR_PAUSE_S)
         except Exception:  # one message must not keep the others from being answered

@@ -177,6 +177,13 @@ async def run_signing(signer: object, function: Callable[..., T], *args: object)
     return function(*args)
 
 
+async def run_batch_signing(signer: object, function: Callable[..., T], *args: object) -> T:
+    """Like `run_signing`, for many signatures, which need another thread with any signer."""
+    if isinstance(signer, ExternalSigner):
+        return await run_signing(signer, function, *args)
+    return await asyncio.to_thread(function, *args)
+
+
 async def find_signer_problem(signer: object) -> str:
     """Test an external signer with a signature. Return why it failed, or an empty string."""
     if isinstance(signer, ExternalSigner):

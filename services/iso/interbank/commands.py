@@ -12,6 +12,7 @@ from sqlalchemy import Connection, inspect, select
 
 from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
+from tallystick.common.key_source import KeySource
 from tallystick.network.iso20022.message_proof import proof_to_bytes
 from tallystick.network.proofs.payment_details import parse_id
 from tallystick.network.proofs.uetr_ids import ids_for_uetr
@@ -23,6 +24,7 @@ from tallystick.services.books.app.processes import open_books
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.iso.identity import open_configured_signer
 from tallystick.services.iso.interbank.composition import open_descriptor_store
 from tallystick.services.iso.interbank.descriptor_store import DescriptorStore
 from tallystick.services.iso.interbank.gateway_descriptor import (
@@ -41,9 +43,7 @@ from tallystick.services.iso.interbank.tables import HUB_CARDS
 from tallystick.services.iso.store_setup import prepare_store
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.wallet.errors import WalletError
-from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.network_file import NetworkFile
-from tallystick.wallet.transport.secret_file import read_secret_text
 
 FILE_BYTES_MAX: Final = 64 * 1024
 _UETR: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
@@ -55,9 +55,9 @@ class Settings(Protocol):
     @property
     def books(self) -> Path: ...
     @property
-    def keystore(self) -> Path: ...
+    def keystore(self) -> KeySource: ...
     @property
-    def password(self) -> Path: ...
+    def password(self) -> Path | None: ...
     @property
     def card(self) -> Path: ...
     @property
@@ -84,7 +84,7 @@ class GatewayAdmin:
             The descriptor, the path of its file, and the number of signatures that are still
             missing.
         """
-        signer = self._load_signer()
+        signer = open_configured_signer(self.settings.keystore, self.settings.password)
         bank = await self._find_bank_by_key(signer.key)
         if add_to is None:
             card = self._build_descriptor(bank, address, new_keys=new_keys)
@@ -177,13 +177,6 @@ class GatewayAdmin:
             sealing_key,
             signing_key,
         )
-
-    def _load_signer(self) -> LocalSigner:
-        try:
-            password = read_secret_text(self.settings.password)
-            return LocalSigner.from_keystore(self.settings.keystore, password)
-        except WalletError as error:
-            raise OperationalError(str(error)) from None
 
     async def _find_bank_by_key(self, key: bytes) -> int:
         """Return the bank whose root account currently has this key."""
