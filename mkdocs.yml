@@ -78,6 +78,7 @@ nav:
       - guides/review-held-payments.md
       - guides/change-limits.md
       - guides/aml-controls.md
+      - guides/set-up-compliance.md
       - guides/fraud-scoring.md
       - guides/monitoring-rules.md
       - guides/sanctions-screening.md

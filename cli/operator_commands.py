@@ -11,6 +11,7 @@ from tallystick.cli.books.commands import books_app
 from tallystick.cli.bootstrap.commands import network_app
 from tallystick.cli.cases.commands import cases_app
 from tallystick.cli.checkpoint.show import show_checkpoint
+from tallystick.cli.compliance.commands import compliance_app
 from tallystick.cli.doctor.commands import doctor
 from tallystick.cli.edge.commands import edge_app
 from tallystick.cli.fraud.commands import fraud_app
@@ -54,6 +55,7 @@ __all__ = [
     "audit_app",
     "books_app",
     "cases_app",
+    "compliance_app",
     "doctor",
     "edge_app",
     "encrypt",

@@ -90,6 +90,7 @@ def _register_node_commands() -> None:
     app.add_typer(operator_cli.audit_app, name="audit")
     app.add_typer(operator_cli.books_app, name="books")
     app.add_typer(operator_cli.cases_app, name="cases")
+    app.add_typer(operator_cli.compliance_app, name="compliance")
     app.add_typer(operator_cli.fraud_app, name="fraud")
     app.add_typer(operator_cli.ledger_app, name="ledger")
     app.add_typer(operator_cli.liquidity_app, name="liquidity")

@@ -280,7 +280,7 @@ def starter(
     force: Force = False,
     json: Json = False,
 ) -> None:
-    """Write a commented starter policy: e-money tiers with caps, and a threshold report."""
+    """Write a commented starter policy: sanctions screening, e-money tiers and a report."""
     if not is_valid_code(asset.upper()):
         raise typer.BadParameter(f"{asset!r} is not an asset code, such as EUR")
     with report_errors(json):

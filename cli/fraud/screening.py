@@ -153,16 +153,20 @@ def status(
     from tallystick.services.fraud.screening.administration import BankStatus, read_bank_status
     from tallystick.services.fraud.screening.bank_parties import count_unnamed_accounts
     from tallystick.services.fraud.screening.composition import open_screener
+    from tallystick.services.fraud.screening.coverage import read_coverage
 
     async def read_status(
         books: "Books", bank_id: int, settings: "FraudConfig"
-    ) -> "tuple[BankStatus, list[ListVersion], int]":
+    ) -> "tuple[BankStatus, list[ListVersion], int, list[str]]":
         async with open_screener(settings, books) as screener:
             unnamed_count = await books.ask(count_unnamed_accounts, screener.vault, bank_id)
         versions = await books.database.read(list_versions, bank_id, ended=history)
-        return await books.database.read(read_bank_status, bank_id), versions, unnamed_count
+        gaps = (await books.ask(read_coverage, bank_id)).describe_gaps()
+        return await books.database.read(read_bank_status, bank_id), versions, unnamed_count, gaps
 
-    screening_status, versions, unnamed_count = _run_for_bank(config, bank, as_json, read_status)
+    screening_status, versions, unnamed_count, gaps = _run_for_bank(
+        config, bank, as_json, read_status
+    )
     problem, lists = (
         screening_status.describe_problem(unix_ms()),
         list(map(_list_version_to_json, versions)),
@@ -174,11 +178,13 @@ def status(
             "hits": screening_status.hits,
             "unnamed_accounts": unnamed_count,
             "problem": problem or None,
+            "unprotected": gaps,
         },
         *map(_format_list_version, versions),
         problem or "The whole directory has been screened against the lists in force.",
         f"Hits: {', '.join(f'{count:,} {state}' for state, count in screening_status.hits.items())}.",
         f"Accounts that cannot be screened because the directory has no name: {unnamed_count:,}.",
+        *(f"warning: {gap} See `tallystick compliance check`." for gap in gaps),
     )
     raise typer.Exit(int(bool(problem)))
 

@@ -126,11 +126,13 @@ def read_recent_entry_ids(
     )
 
 
-def count_unnamed_accounts(snapshot: ReadSnapshot, vault: Vault, bank: int) -> int:
+def count_unnamed_accounts(
+    snapshot: ReadSnapshot, vault: Vault, bank: int, excluded: Collection[bytes] = ()
+) -> int:
     """Count the bank's accounts that cannot be screened because its directory has no name."""
     accounts = snapshot.tables.accounts.c
     bank_accounts = select(accounts.account).where(
-        accounts.participant == bank, accounts.serial != 0
+        accounts.participant == bank, accounts.serial != 0, accounts.account.not_in(excluded)
     )
     return sum(
         len(marks) - len(payee_directory.find_entries(snapshot.connection, vault, bank, marks))

@@ -21,10 +21,8 @@ from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
 from tallystick.services.fraud.screening.list_import import import_list
 
 
-def replace_embargoes(
-    connection: Connection, bank: int, countries: Iterable[str], now_ms: int
-) -> None:
-    """Put these ISO 3166 codes in force. They may be separated by commas or spaces.
+def parse_countries(countries: Iterable[str]) -> list[str]:
+    """Return these ISO 3166 codes in normal form. They may be separated by commas or spaces.
 
     Raises:
         OperationalError: A code is invalid, or there is none.
@@ -36,8 +34,17 @@ def replace_embargoes(
         )
     if not codes:
         raise OperationalError("no country was given; use two-letter codes, such as KP")
-    entries = tuple(ListEntry(code, "other", code) for code in codes)
-    import_list(connection, bank, EMBARGO_LIST, SanctionsList(entries), now_ms, force=True)
+    return codes
+
+
+def replace_embargoes(
+    connection: Connection, bank: int, countries: Iterable[str], now_ms: int
+) -> bool:
+    """Put these countries in force, as read by `parse_countries`. Return whether they are new."""
+    entries = tuple(ListEntry(code, "other", code) for code in parse_countries(countries))
+    return import_list(connection, bank, EMBARGO_LIST, SanctionsList(entries), now_ms, force=True)[
+        1
+    ]
 
 
 def read_embargoes(connection: Connection, bank: int) -> list[str]:

@@ -51,6 +51,15 @@ READERS: Final[Mapping[str, Callable[[Path], SanctionsList]]] = {
 """The reader of each format."""
 
 
+def check_list_name(name: str) -> None:
+    """Raise `OperationalError` unless a published list can have this name."""
+    if not _NAME.fullmatch(name):
+        raise OperationalError(
+            f"a list's name must be 1 to {LIST_NAME_MAX} lowercase letters, digits, - or _, "
+            "such as eu"
+        )
+
+
 def import_list(
     connection: Connection,
     bank: int,
@@ -66,11 +75,8 @@ def import_list(
         OperationalError: The name is invalid. Or the list is older or much shorter than the one in
             force, and `force` is not set.
     """
-    if name != EMBARGO_LIST and not _NAME.fullmatch(name):
-        raise OperationalError(
-            f"a list's name must be 1 to {LIST_NAME_MAX} lowercase letters, digits, - or _, "
-            "such as eu"
-        )
+    if name != EMBARGO_LIST:
+        check_list_name(name)
     content, digest = encode_entries(sanctions_list.entries)
     sizes = len(sanctions_list.entries), sanctions_list.names
     new_version = ListVersion(

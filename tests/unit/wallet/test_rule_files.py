@@ -168,10 +168,12 @@ def test_omitted_score_settings_keep_their_values(genesis: Genesis) -> None:
 def test_starter_policy_is_valid(genesis: Genesis) -> None:
     limit_sets = build_planner(genesis, STARTER_TEMPLATE.read_text("utf-8")).limit_sets(EMPTY)
     assert [(limit_set.tier, len(limit_set.rows)) for limit_set in limit_sets] == [
-        (0, 2),
-        (1, 2),
-        (2, 3),
+        (0, 3),
+        (1, 3),
+        (2, 4),
+        (3, 1),
     ]
+    assert MEASURES[limit_sets[3].rows[0].measure].name == "screening"
 
 
 def test_every_measure_can_be_described() -> None:

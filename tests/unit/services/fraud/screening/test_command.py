@@ -75,6 +75,7 @@ def test_only_complete_and_current_list_is_imported(screening):
     assert (code, len(status["lists"]), status["unnamed_accounts"]) == (1, 2, 1)
     assert screening("payments") == (0, "No amount is blocked by a hit.\n")
     assert "not screening" in status["problem"]
+    assert status["unprotected"][0].startswith("Nothing stops a payment with a hit in")
     assert (screening("remove", "eu")[0], screening("remove", "eu")[0]) == (0, 1)
     assert "No list is in force" in screening("status")[1]
 

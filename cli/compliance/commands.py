@@ -1,0 +1,176 @@
+"""The `tallystick compliance` commands, which set up one bank's controls and check them."""
+
+from enum import StrEnum
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tallystick.cli.fraud.commands import _require_libraries
+from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config, Json
+from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.options import Holder
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.wallet.errors import WalletError
+
+compliance_app = typer.Typer(
+    no_args_is_help=True, help="Set up a bank's screening and monitoring, and check them."
+)
+compliance_app.callback()(_require_libraries)
+
+
+class IfMissing(StrEnum):
+    """What happens to a payment that could not be screened."""
+
+    HOLD = "hold"
+    REJECT = "reject"
+    REPORT = "report"
+
+
+Officers = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--officer",
+        metavar="NAME=PUBLIC_KEY",
+        help="A compliance officer, with the key that `keys new` printed. Repeatable.",
+    ),
+]
+Lists = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--list",
+        metavar="NAME=PATH",
+        help="A sanctions list to import: ofac-sdn, ofac-consolidated, un, or any other name for "
+        "an OpenSanctions file. Repeatable.",
+    ),
+]
+Embargoes = Annotated[
+    list[str] | None,
+    typer.Option("--embargo", metavar="COUNTRIES", help="Embargoed countries, such as IR,KP."),
+]
+Thresholds = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--threshold",
+        metavar="ASSET=AMOUNT",
+        help="The legal reporting threshold of an asset. The starter monitoring rules use the "
+        "first. Repeatable.",
+    ),
+]
+BooksFile = Annotated[
+    Path | None,
+    typer.Option(
+        "--books", help="Your books.toml. The default is books/books.toml next to network.json."
+    ),
+]
+ServiceToken = Annotated[
+    Path | None,
+    typer.Option(help="File with the fraud service's token. The default is this command's token."),
+]
+Missing = Annotated[
+    IfMissing | None,
+    typer.Option(
+        help="What happens to a payment that could not be screened. New rules hold it; existing "
+        "rules change only if this is given."
+    ),
+]
+
+
+@compliance_app.command("init")
+@expand_option_groups
+def init(
+    *,
+    officers: Officers = None,
+    lists: Lists = None,
+    embargoes: Embargoes = None,
+    thresholds: Thresholds = None,
+    books: BooksFile = None,
+    service_token: ServiceToken = None,
+    listen: Annotated[str, typer.Option(help="HOST:PORT of the service's health checks.")] = "",
+    if_missing: Missing = None,
+    no_model: Annotated[bool, typer.Option("--no-model", help="Train no fraud model.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")] = False,
+    config: Config = DEFAULT_CONFIG,
+    bank: Holder,
+    as_json: Json = False,
+) -> None:
+    """Set up sanctions screening, monitoring and fraud scoring for your bank.
+
+    Sign with the bank's root account. Whatever exists is kept, so run the command again after an
+    interruption or after the network has added an asset.
+    """
+    from tallystick.cli.compliance.bank_setup import BankSetup
+    from tallystick.cli.compliance.setup_options import SetupOptions, parse_pairs
+
+    steps: list[str] = []
+
+    def report(step: str) -> None:
+        steps.append(step)
+        typer.echo(step, err=as_json)
+
+    try:
+        options = SetupOptions(
+            config=config,
+            wallet=bank,
+            officers=parse_pairs("--officer", officers),
+            lists=parse_pairs("--list", lists),
+            embargoes=embargoes or [],
+            thresholds=parse_pairs("--threshold", thresholds),
+            books=books,
+            service_token=service_token,
+            listen=listen,
+            if_missing=if_missing.value if if_missing else "",
+            train_model=not no_model,
+            is_confirmed=yes,
+        )
+        commands = BankSetup(options, report).run()
+    except WalletError as error:
+        fail(as_json, " ".join(filter(None, (f"{error.message.rstrip('.')}.", error.hint))))
+    except (OSError, OperationalError, Refused) as error:
+        fail(as_json, format_error(error))
+    document = {"config": str(config), "steps": steps, "next": commands}
+    print_result(as_json, document, "Next:", *(f"  {command}" for command in commands))
+
+
+@compliance_app.command("check")
+def check(
+    bank: Annotated[
+        str, typer.Option(help="Your bank's name or number. The default is the attester's bank.")
+    ] = "",
+    config: Config = DEFAULT_CONFIG,
+    as_json: Json = False,
+) -> None:
+    """List what is still unprotected, with the remedy for each. Exits with 1 if a listed party
+    could be paid or if payments cannot be screened. Changes nothing.
+    """
+    import asyncio
+
+    from tallystick.cli.compliance.checks import check_bank
+    from tallystick.cli.doctor.findings import Verdict
+
+    if not config.exists():
+        fail(
+            as_json, f"{config} does not exist; run `tallystick compliance init`, or pass --config"
+        )
+    try:
+        findings = asyncio.run(check_bank(config, bank))
+    except (OSError, OperationalError, Refused) as error:
+        fail(as_json, format_error(error))
+    documents = [
+        {
+            "subject": finding.about,
+            "severity": finding.verdict.name.lower(),
+            "message": finding.says,
+            "remedy": finding.do or None,
+        }
+        for finding in findings
+    ]
+    lines = [
+        f"{finding.verdict.name.lower():<8}{finding.about}: {finding.says}"
+        + (f"\n        → {finding.do}" if finding.do else "")
+        for finding in findings
+    ]
+    is_protected = all(finding.verdict is not Verdict.ERROR for finding in findings)
+    print_result(as_json, {"protected": is_protected, "findings": documents}, *lines)
+    raise typer.Exit(int(not is_protected))

@@ -1,0 +1,197 @@
+"""The options of `tallystick compliance init`, and the fraud.toml that they produce."""
+
+import json
+import os
+import re
+import shlex
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import NamedTemporaryFile
+from typing import Final
+
+from tallystick.cli.fraud.support import DEFAULT_CONFIG
+from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.fraud.config import FraudConfig, load_config
+
+KEYSTORE: Final = "attester.json"
+PASSWORD_FILE: Final = "attester.password"  # noqa: S105  # a file name
+ACCOUNTS_FILE: Final = "compliance-accounts.json"
+"""Records the accounts that `init` has opened, by their purpose."""
+
+_TEMPLATE: Final = """\
+# The fraud service of {bank_name}. Paths are relative to this file. Restart it after a change.
+books = {books}
+network = {network}
+token = {token}
+listen = {listen}
+
+# The account that has the bank's attester role.
+account = "{account}"
+keystore = "{keystore}"
+password_file = "{password_file}"
+
+# A payment whose payer is not in the payee directory has no screening result.
+require_payer_name = true
+
+# The legal reporting threshold of each asset.
+[thresholds]
+{thresholds}
+# The keys that sign models and monitoring rules. An author cannot approve their own work. The
+# bank's root key is the author of the first model and of the starter rules.
+[people]
+{people}
+[[monitoring]]
+bank = {bank}
+
+[monitoring.officers]
+{people}"""
+
+
+@dataclass(frozen=True, slots=True)
+class SetupOptions:
+    """The command line of `compliance init`. An empty value means that the option is absent."""
+
+    config: Path
+    wallet: WalletOptions
+    officers: dict[str, str]
+    lists: dict[str, str]
+    embargoes: list[str]
+    thresholds: dict[str, str]
+    books: Path | None
+    service_token: Path | None
+    listen: str
+    if_missing: str
+    train_model: bool
+    is_confirmed: bool
+
+
+def parse_pairs(option: str, values: Iterable[str] | None) -> dict[str, str]:
+    """Parse the NAME=VALUE values of a repeatable option."""
+    pairs: dict[str, str] = {}
+    for text in values or ():
+        name, _, value = (part.strip() for part in text.partition("="))
+        if not name or not value:
+            raise OperationalError(f"{option} {text!r}: expected a name, = and a value")
+        if name in pairs:
+            raise OperationalError(f"{option}: {name!r} is given twice")
+        pairs[name] = value
+    return pairs
+
+
+def format_config_option(config: Path) -> str:
+    """Return the option that a suggested command needs to find this fraud.toml."""
+    return "" if config == DEFAULT_CONFIG else f" --config {shlex.quote(str(config))}"
+
+
+def read_opened_accounts(config: Path) -> dict[str, str]:
+    """Return the accounts that `init` has opened for this fraud.toml, in hex by their purpose."""
+    path = config.with_name(ACCOUNTS_FILE)
+    try:
+        accounts = json.loads(path.read_bytes())
+    except FileNotFoundError:
+        return {}
+    except ValueError:
+        accounts = None
+    if not isinstance(accounts, dict) or not all(
+        re.fullmatch("[0-9a-f]{40}", str(account)) for account in accounts.values()
+    ):
+        raise OperationalError(f"{path} is corrupt; restore it from a backup")
+    return accounts
+
+
+def render_config(
+    options: SetupOptions, bank: int, bank_name: str, root_key: bytes, account: bytes
+) -> str:
+    """Return the text of a new fraud.toml."""
+    wallet = options.wallet
+    if not options.officers:
+        raise OperationalError(
+            "name at least one compliance officer with --officer NAME=PUBLIC_KEY; each officer "
+            "creates their key with `tallystick keys new`"
+        )
+    if bank_name in options.officers:
+        raise OperationalError(f"--officer: {bank_name!r} is the bank's name; use the person's")
+    own_token = wallet.token_file or wallet.folder / "tokens" / f"{wallet.name}.jwt"
+    token = options.service_token or own_token
+    if token.suffix == ".toml" or not token.is_file():
+        raise OperationalError(
+            f"{token} is not a file with a bearer token; pass the fraud service's token with "
+            "--service-token FILE"
+        )
+    paths = {
+        "books": options.books or wallet.folder / "books" / "books.toml",
+        "network": wallet.network / "network.json" if wallet.network.is_dir() else wallet.network,
+        "token": token,
+    }
+    if not paths["books"].is_file():
+        raise OperationalError(
+            f"{paths['books']} does not exist; pass your books.toml with --books"
+        )
+    folder = options.config.parent.resolve()
+    return _TEMPLATE.format(
+        **{
+            name: _quote(os.path.relpath(path.parent.resolve() / path.name, folder))
+            for name, path in paths.items()
+        },
+        bank=bank,
+        bank_name=_quote(bank_name),
+        listen=_quote(options.listen or FraudConfig().listen),
+        account=account.hex(),
+        keystore=KEYSTORE,
+        password_file=PASSWORD_FILE,
+        thresholds=_render_table({code.upper(): text for code, text in options.thresholds.items()}),
+        people=_render_table({bank_name: root_key.hex()} | options.officers),
+    )
+
+
+def parse_config(text: str, path: Path) -> FraudConfig:
+    """Validate the text of a fraud.toml as if it were at `path`, without creating that file."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with NamedTemporaryFile("w", encoding="utf-8", dir=path.parent, suffix=".toml") as draft:
+        draft.write(text)
+        draft.flush()
+        try:
+            return load_config(path.with_name(Path(draft.name).name))
+        except OperationalError as error:
+            raise OperationalError(str(error).replace(Path(draft.name).name, path.name)) from None
+
+
+def check_options_match(options: SetupOptions, config: FraudConfig) -> None:
+    """Raise `OperationalError` if an option contradicts an existing fraud.toml, which is never
+    rewritten.
+    """
+
+    def is_other_file(option: Path | None, setting: Path | None) -> bool:
+        return option is not None and (setting is None or option.resolve() != setting.resolve())
+
+    conflicts = {
+        "--officer": any(
+            config.people.get(name) != key.lower().removeprefix("0x")
+            for name, key in options.officers.items()
+        ),
+        "--threshold": any(
+            config.thresholds.get(code.upper()) != text for code, text in options.thresholds.items()
+        ),
+        "--books": is_other_file(options.books, config.books),
+        "--service-token": is_other_file(options.service_token, config.token),
+        "--listen": options.listen not in ("", config.listen),
+    }
+    if names := [name for name, differs in conflicts.items() if differs]:
+        raise OperationalError(
+            f"{options.config} exists and differs from {', '.join(names)}; edit that file, or "
+            "pass another with --config"
+        )
+    if not config.account:
+        raise OperationalError(
+            f"{options.config} exists, but has no `account`; pass a new file with --config"
+        )
+
+
+def _render_table(values: dict[str, str]) -> str:
+    return "".join(f"{_quote(name)} = {_quote(value)}\n" for name, value in values.items())
+
+
+def _quote(text: str) -> str:
+    return json.dumps(text, ensure_ascii=False)

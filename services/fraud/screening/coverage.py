@@ -1,0 +1,81 @@
+"""Finds the payments of a bank that the ledger's rules do not stop on a sanctions hit."""
+
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from tallystick.contracts.aml.measures.assessments import SCREENING
+from tallystick.contracts.aml.rule_outcome import HOLD, REJECT
+from tallystick.network.proofs.governance_records import ATTESTER
+from tallystick.network.wire.transactions.controls import LimitRow
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.active_limits import list_asset_codes
+from tallystick.services.books.queries.limit_rows import (
+    get_bank_role_holders,
+    list_active_limit_sets,
+)
+from tallystick.services.books.queries.versions import ControlQuery
+
+TIERS: Final = range(4)
+
+
+class Coverage(NamedTuple):
+    """How the ledger enforces one bank's screening. The lists name assets, with their tiers."""
+
+    attester: bytes | None
+    without_rule: list[str]
+    """No rule makes a node ask for a result and reject a hit."""
+    fail_open: list[str]
+    """A hit is rejected, but a payment without a result settles."""
+
+    def describe_gaps(self) -> list[str]:
+        """Return one sentence for each way in which a listed party can be paid."""
+        gaps = []
+        if self.without_rule:
+            gaps.append(
+                f"Nothing stops a payment with a hit in {', '.join(self.without_rule)}: "
+                "no screening rule rejects it."
+            )
+        if self.fail_open:
+            gaps.append(
+                f"A payment that could not be screened settles in {', '.join(self.fail_open)}."
+            )
+        if self.attester is None:
+            gaps.append("The bank has no attester, so its own results do not reach the ledger.")
+        return gaps
+
+
+def is_screening_rule(row: LimitRow) -> bool:
+    """Return whether a row rejects a payment that has a hit."""
+    return row.measure == SCREENING.number and row.action == REJECT
+
+
+def read_coverage(snapshot: ReadSnapshot, bank: int) -> Coverage:
+    """Read the network's and the bank's screening rules for each asset and tier."""
+    viewer = Viewer("screening", participant=bank)
+    rules: dict[tuple[str, int | None], list[LimitRow]] = defaultdict(list)
+    cursor = None
+    while True:
+        page = list_active_limit_sets(snapshot, viewer, ControlQuery(before=cursor))
+        for limit_set in page.lines:
+            rules[limit_set.asset.code, limit_set.tier] += filter(is_screening_rule, limit_set.rows)
+        if (cursor := page.next) is None:
+            break
+    without_rule, fail_open = [], []
+    for asset in list_asset_codes(snapshot):
+        asked = [tier for tier in TIERS if any(row.wait_ms for row in rules[asset, tier])]
+        without_rule += _label_tiers(asset, (tier for tier in TIERS if tier not in asked))
+        fail_open += _label_tiers(
+            asset,
+            (tier for tier in asked if all(row.if_missing < HOLD for row in rules[asset, tier])),
+        )
+    attester = get_bank_role_holders(snapshot, viewer, bank).get(ATTESTER)
+    return Coverage(attester.account if attester else None, without_rule, fail_open)
+
+
+def _label_tiers(asset: str, tiers: Iterable[int]) -> list[str]:
+    numbers = list(map(str, tiers))
+    if len(numbers) == len(TIERS):
+        return [asset]
+    return [f"{asset} (tier {', '.join(numbers)})"] if numbers else []
