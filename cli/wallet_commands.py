@@ -23,7 +23,7 @@ With --json, standard output contains exactly one JSON document. Errors have the
 import typer
 
 from tallystick.cli.account import commands as accounts
-from tallystick.cli.account import history
+from tallystick.cli.account import history, signing_limits
 from tallystick.cli.approval import commands as approvals
 from tallystick.cli.calendar import commands as calendars
 from tallystick.cli.change import commands as governance
@@ -84,5 +84,7 @@ def register_commands(app: typer.Typer) -> None:
     accounts.app.command("badge")(payment_requests.badge)
     accounts.app.command("history")(history.history)
     accounts.app.command("limits")(holds.limits)
+    accounts.app.command("set-signing-limits")(signing_limits.set_signing_limits)
+    accounts.app.command("signing-limits")(signing_limits.show_signing_limits)
     accounts.app.command("statement")(history.statement)
     app.command("watch")(history.watch)

@@ -12,24 +12,26 @@ Accounts cannot be closed. Tier changes are handled in `tallystick.contracts.gov
 from msgspec.structs import replace
 
 from tallystick.contracts import outcomes
-from tallystick.contracts.authorization import may_open_accounts, may_replace_keys
+from tallystick.contracts.authorization import may_replace_keys
 from tallystick.contracts.key_history import record_key_replacement
 from tallystick.contracts.limit_author import after_key_replacement
 from tallystick.contracts.outcomes import Decision, settled
-from tallystick.contracts.roles import get_role_holder, is_governor
+from tallystick.contracts.roles import get_role_holder, is_governor, may_act_for_bank
+from tallystick.contracts.signing_limits import has_signing_limits
 from tallystick.contracts.state import Account, WorkingSet
-from tallystick.network.proofs.governance_records import FREEZE_AUTHORITY, SUCCESSOR
+from tallystick.network.proofs.governance_records import ACCOUNT_OPENER, FREEZE_AUTHORITY, SUCCESSOR
+from tallystick.network.proofs.signing_limits import signing_limits_key
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import OpenAccount, ReplaceKeys
 
 
 def open_account(working: WorkingSet, transaction: OpenAccount, opener: Account) -> Decision:
-    """Open an empty account at the sender's bank.
+    """Open an empty account at the bank whose root account or account opener is the sender.
 
     Returns a settled decision with the new account id, or a rejection with NOT_PERMITTED.
     """
-    if not may_open_accounts(opener):
+    if not may_act_for_bank(working, transaction.account, opener, ACCOUNT_OPENER):
         return outcomes.NOT_PERMITTED
     participant = working.get_participant(opener.participant)
     serial = participant.next_serial
@@ -52,13 +54,19 @@ def replace_keys(working: WorkingSet, transaction: ReplaceKeys, account: Account
     transaction.
 
     Rejects with NOT_PERMITTED if that account (`transaction.holder`) does not exist or the sender
-    (`account`) may not change it.
+    (`account`) may not change it. A root account needs two signatures to change an account with
+    signing limits, or one key could give itself the account. A threshold of 1 removes the limits.
     """
     holder = working.accounts[transaction.holder]
     if holder is None or not may_replace_keys(account, holder):
         return outcomes.NOT_PERMITTED
     if account is not holder and _takes_over_role(working, transaction):
         return outcomes.NOT_PERMITTED
+    if holder.threshold > 1 and has_signing_limits(working, transaction.holder):
+        if len(transaction.witnesses) < 2:
+            return outcomes.NOT_PERMITTED
+        if transaction.threshold == 1:
+            working.delete(signing_limits_key(transaction.holder))
     if working.level.independent_approvals:
         record_key_replacement(working, transaction, holder)
     holder.keys, holder.threshold = transaction.keys, transaction.threshold

@@ -31,9 +31,9 @@ def meets_threshold(account: Account, witnesses: tuple[Witness, ...]) -> bool:
     return len(signers) == threshold and signers.issubset(account.keys)
 
 
-def may_open_accounts(account: Account) -> bool:
-    """Return whether the account can open accounts for its participant. Only root accounts can."""
-    return account.serial == ROOT_SERIAL
+def has_single_signer(account: Account, witnesses: tuple[Witness, ...]) -> bool:
+    """Return whether exactly one key signed, and it is one of the account's."""
+    return len(witnesses) == 1 and witnesses[0].key in account.keys
 
 
 def may_replace_keys(account: Account, holder: Account) -> bool:
@@ -47,6 +47,6 @@ def may_replace_keys(account: Account, holder: Account) -> bool:
     return account.serial in (holder.serial, ROOT_SERIAL)
 
 
-def may_issue(account: Account, asset: Asset) -> bool:
+def is_issuer_root(account: Account, asset: Asset) -> bool:
     """Return whether `account` is the root account of the asset's issuer."""
     return account.serial == ROOT_SERIAL and account.participant == asset.issuer

@@ -7,9 +7,9 @@ commit again under a new id.
 """
 
 from tallystick.contracts import pending
-from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.expiry_index import schedule_expiry, unschedule_expiry
 from tallystick.contracts.pending import Pending
+from tallystick.contracts.signing_limits import is_authorized
 from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.pending_records import (
     DEAL_RECORD,
@@ -45,7 +45,7 @@ def check_commit_and_end_stale_side(
     if first_pending.record.until_ms < working.time_ms:
         pending.expire(working, first_pending)
         return None
-    if not meets_threshold(payer, first_pending.instruction.witnesses):
+    if not is_authorized(working, first_pending.instruction, payer):
         pending.reject(working, first_pending, Cause.CANCELLED, RejectReason.KEYS_REPLACED)
         return None
     if deal.account == instruction.account:

@@ -35,6 +35,7 @@ from tallystick.network.wire.transactions import (
     Restrict,
     Seize,
     SetCalendar,
+    SetSigningLimits,
     Transaction,
     Transfer,
     all_parties,
@@ -145,6 +146,8 @@ def _extra_cost_for_type(transaction: Transaction) -> int:
         return 2 * WORK_PAYMENT_ENDS
     if isinstance(transaction, SetCalendar):
         return 2 * WORK_PAYMENT_ENDS + WORK_RECORD * len(transaction.days)
+    if isinstance(transaction, SetSigningLimits):
+        return WORK_RECORD * (1 + len(transaction.limits))
     if isinstance(transaction, Appoint):
         return WORK_RECORD * (len(transaction.deciders) + len(transaction.two_above))
     return 0

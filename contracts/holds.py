@@ -19,7 +19,6 @@ from tallystick.contracts import outcomes
 from tallystick.contracts.aml.active_limits import Limits
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.evaluation import apply_review_rule
-from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.clearance import deliver_credit, is_debit_stopped
 from tallystick.contracts.expiry_index import schedule_expiry, unschedule_expiry
 from tallystick.contracts.limit_release import describe_usage, release_usage
@@ -28,6 +27,7 @@ from tallystick.contracts.pauses import delete_pause, is_paused
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
 from tallystick.contracts.restrictions import may_recall
 from tallystick.contracts.reviewers import approve_release, may_decide
+from tallystick.contracts.signing_limits import is_authorized
 from tallystick.contracts.state import (
     Account,
     PendingResolution,
@@ -274,7 +274,7 @@ def _find_release_error(
     working: WorkingSet, payment: Payment, payer: Account, digest: bytes
 ) -> RejectReason | None:
     """Return why a released payment cannot settle after all, or None if it can."""
-    if not meets_threshold(payer, payment.witnesses):
+    if not is_authorized(working, payment, payer):
         return RejectReason.KEYS_REPLACED
     if not working.level.controls:
         return None

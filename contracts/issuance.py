@@ -1,8 +1,9 @@
 """The contracts that issue new units of an asset and destroy existing ones.
 
-Only the asset's issuer can do either. The supply cap is below 2**63, so balances cannot overflow.
-No limit row applies to the issuer, but a freeze of its account stops both. An issuance also meets
-the creditor's rows and restrictions.
+Only the issuing bank can do either: its root account or, from level 7, the holder of its `issuer`
+role. The supply cap is below 2**63, so balances cannot overflow. No limit row applies to the
+sender, but a freeze of the sender, its customer or the root account stops both. An issuance also
+meets the creditor's rows and restrictions.
 """
 
 from typing import Final
@@ -12,10 +13,14 @@ from msgspec.structs import replace
 from tallystick.contracts import outcomes
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.profile import STOPS_DEBITS
-from tallystick.contracts.authorization import may_issue
+from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.clearance import is_debit_stopped
 from tallystick.contracts.outcomes import Decision, rejected
-from tallystick.contracts.state import Account, WorkingSet
+from tallystick.contracts.roles import may_act_for_bank
+from tallystick.contracts.state import Account, Asset, WorkingSet
+from tallystick.network.proofs.governance_records import ISSUER
+from tallystick.network.wire.genesis import account_id
+from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Issue, Redeem
 from tallystick.network.wire.transactions.controls import RestrictionFlag
@@ -34,7 +39,7 @@ def issue(working: WorkingSet, transaction: Issue, issuer: Account) -> Decision:
     asset = working.assets[code]
     if asset is None:
         return outcomes.UNKNOWN_ASSET
-    if not may_issue(issuer, asset):
+    if not _may_issue(working, transaction.account, issuer, asset):
         return outcomes.NOT_ISSUER
     if working.accounts[transaction.creditor] is None:
         return outcomes.UNKNOWN_CREDITOR
@@ -42,9 +47,9 @@ def issue(working: WorkingSet, transaction: Issue, issuer: Account) -> Decision:
     if supply_minor > asset.supply_cap_minor:
         return outcomes.SUPPLY_CAP
     if working.level.controls:
-        # A root account has no customer, so these are all of its restrictions.
-        restrictions = working.controls.get_account_state(transaction.account).restrictions
-        if any(restriction.flags & _STOPS_ISSUANCE for restriction in restrictions):
+        if _is_frozen(working, transaction.account, asset.issuer) or _is_root_frozen(
+            working, issuer
+        ):
             return outcomes.DECLINED
         credit = Credit(b"", transaction.creditor, code, amount_minor)
         if not working.controls.admit_credits(
@@ -63,18 +68,20 @@ def redeem(working: WorkingSet, transaction: Redeem, issuer: Account) -> Decisio
     """Destroy units that the issuer holds, and reduce the asset's supply.
 
     Rejects with the first that applies of UNKNOWN_ASSET, NOT_ISSUER, INSUFFICIENT_FUNDS and
-    DECLINED, which means that the freeze authority has restricted the issuer's account.
+    DECLINED, which means that the sender or its bank's root account is restricted.
     """
     code, amount_minor = transaction.asset, transaction.amount_minor
     asset = working.assets[code]
     if asset is None:
         return outcomes.UNKNOWN_ASSET
-    if not may_issue(issuer, asset):
+    if not _may_issue(working, transaction.account, issuer, asset):
         return outcomes.NOT_ISSUER
     spare_minor = issuer.balance(code) - amount_minor
     if spare_minor < 0:
         return rejected(RejectReason.INSUFFICIENT_FUNDS)
     if is_debit_stopped(working, transaction.account, code, spare_minor, reviewed=False):
+        return outcomes.DECLINED
+    if _is_root_frozen(working, issuer):
         return outcomes.DECLINED
 
     working.add_balance(transaction.account, code, -amount_minor)
@@ -84,3 +91,27 @@ def redeem(working: WorkingSet, transaction: Redeem, issuer: Account) -> Decisio
     working.assets[code] = replace(asset, supply_minor=asset.supply_minor - amount_minor)
     working.issued[code] = working.issued.get(code, 0) - amount_minor
     return outcomes.SETTLED
+
+
+def _may_issue(working: WorkingSet, sender_id: bytes, sender: Account, asset: Asset) -> bool:
+    return sender.participant == asset.issuer and may_act_for_bank(
+        working, sender_id, sender, ISSUER
+    )
+
+
+def _is_frozen(working: WorkingSet, sender_id: bytes, bank: int) -> bool:
+    """Return whether a restriction on an account or its customer stops issuance."""
+    state = working.controls.get_account_state(sender_id)
+    restrictions = state.restrictions
+    if state.customer:
+        customer = working.controls.get_customer_state(bank, state.customer)
+        restrictions += customer.restrictions
+    return any(restriction.flags & _STOPS_ISSUANCE for restriction in restrictions)
+
+
+def _is_root_frozen(working: WorkingSet, sender: Account) -> bool:
+    """Return whether the sender is a delegate of a frozen root account, and so stopped as well."""
+    if sender.serial == ROOT_SERIAL:
+        return False
+    root_id = account_id(working.chain, ParticipantId(sender.participant), ROOT_SERIAL)
+    return _is_frozen(working, root_id, sender.participant)

@@ -207,6 +207,7 @@ _LEVEL_7: Final = replace(
         *(kind for kind in _LEVEL_6.kinds if kind[1] != "attest"),
         (11, "attest_or_pause"),
         (24, "replace_seed"),
+        (25, "set_signing_limits"),
     ),
     records=(
         *(record for record in _LEVEL_6.records if record[0] != "netting"),
@@ -215,8 +216,10 @@ _LEVEL_7: Final = replace(
         ("authority-keys", 1),
         ("former-keys", 1),
         ("pause", 1),
+        ("signing-limits", 1),
     ),
     golden="100f660c55cc2e238d7245ad2ccbe6ebce7d7b401d6e1824589b38ae25f3ac32",
+    bank_roles=(*_LEVEL_6.bank_roles, "account-opener", "credential-signer", "issuer"),
     independent_approvals=True,
     binding_orders=True,
     binding_business_day=True,

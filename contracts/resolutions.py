@@ -9,7 +9,6 @@ from typing import Final
 
 from tallystick.contracts import outcomes, pending
 from tallystick.contracts.aml.controls import Credit
-from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.holds import recall_held
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.pauses import is_paused
@@ -18,6 +17,7 @@ from tallystick.contracts.queues.interbank import find_pending_stop_reason
 from tallystick.contracts.restrictions import may_recall
 from tallystick.contracts.reviewers import approve_release, is_same_customer, may_decide
 from tallystick.contracts.seeds import find_approval_key
+from tallystick.contracts.signing_limits import is_authorized
 from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.hold_records import FirstApproval
 from tallystick.network.proofs.pending_records import (
@@ -52,7 +52,7 @@ def resolve_instruction(working: WorkingSet, resolution: Resolve, sender: Accoun
     if record is None or record.digest != resolution.payment:
         is_denial = resolution.action == ResolveAction.DENY
         return recall_held(working, resolution, payer) if is_denial else _NOT_PENDING
-    if not _is_authorized(working, resolution, sender, payer, record):
+    if not _may_resolve(working, resolution, sender, payer, record):
         return _NOT_PENDING
     if not record.state:
         return _reject_already_ended(resolution, record)
@@ -81,7 +81,7 @@ def resolve_instruction(working: WorkingSet, resolution: Resolve, sender: Accoun
     return outcomes.SETTLED
 
 
-def _is_authorized(
+def _may_resolve(
     working: WorkingSet, resolution: Resolve, sender: Account, payer: Account, record: PendingRecord
 ) -> bool:
     if resolution.action in _CAPTURER_ACTIONS:
@@ -178,7 +178,7 @@ def complete_release(working: WorkingSet, pending_payment: Pending) -> None:
     instruction = pending_payment.instruction
     payer = require_present(working.accounts[instruction.account], "a held payment has no payer")
     moved, incoming_credits = instruction.own_amounts, pending.legs_to_credits(instruction.legs)
-    if not meets_threshold(payer, instruction.witnesses):
+    if not is_authorized(working, instruction, payer):
         pending.reject(working, pending_payment, Cause.RELEASED, RejectReason.KEYS_REPLACED)
     elif pending.is_stopped(working, pending_payment, moved) or not working.controls.admit_credits(
         incoming_credits, pending_payment.record.digest

@@ -55,6 +55,13 @@ def is_bank_attester(working: WorkingSet, sender_id: bytes, sender: Account) -> 
     return sender_id == get_bank_role_holder(working, sender.participant, ATTESTER)
 
 
+def may_act_for_bank(working: WorkingSet, account_id: bytes, account: Account, role: str) -> bool:
+    """Return whether an account is its bank's root account, or holds the bank's delegated role."""
+    if account.serial == ROOT_SERIAL:
+        return True
+    return account_id == get_bank_role_holder(working, account.participant, role)
+
+
 def scoped_role_key(bank: int | None, role: str) -> bytes:
     """Return the state key of a bank's role, or of the network's for None."""
     return role_key(role) if bank is None else bank_role_key(bank, role)

@@ -227,7 +227,7 @@ class Asset(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     format: Literal[1]
     exponent: Annotated[int, Meta(ge=0, le=bounds.ASSET_EXPONENT_MAX)]
     issuer: U32
-    """The participant whose root account has the sole right to issue the asset."""
+    """The participant that has the sole right to issue the asset."""
     supply_cap_minor: U63
     supply_minor: U63
 
@@ -425,7 +425,7 @@ class BlockResult:
     next_members: EpochMembers | None = None
     """The next epoch's validator set, if this block ends its epoch."""
     rekeyed: Sequence[bytes] = ()
-    """The ids of accounts that were opened or had their keys replaced."""
+    """The ids of accounts that were opened, or got new keys or signing limits."""
     findings: Sequence[bytes] = ()
     """Each transaction's encoded `ShownFindings` (or empty bytes), if outcomes only commit to
     them.
@@ -536,7 +536,7 @@ class WorkingSet:
         modify.
         """
         self.rekeyed: list[bytes] = []
-        """The ids of accounts that were opened or had their keys replaced."""
+        """The ids of accounts that were opened, or got new keys or signing limits."""
         self.used_ids: dict[bytes, bytes] = {}
         """The digest of the transaction in this block that used each (account ‖ id) key."""
         since_ms = id_reuse_cutoff_ms(block.time_ms, block.parameters)

@@ -68,6 +68,11 @@ from tallystick.contracts.resolutions import resolve_instruction
 from tallystick.contracts.restrictions import apply_restriction, seize_funds
 from tallystick.contracts.reviewers import appoint_reviewers
 from tallystick.contracts.seeds import replace_seed
+from tallystick.contracts.signing_limits import (
+    count_single_signer_debit,
+    is_authorized,
+    set_signing_limits,
+)
 from tallystick.contracts.state import (
     Account,
     BlockInput,
@@ -116,6 +121,7 @@ _CONTRACTS: Final[dict[str, Contract]] = {
     "set_calendar": set_calendar,
     "extend_day": extend_day,
     "replace_seed": replace_seed,
+    "set_signing_limits": set_signing_limits,
 }
 """The contracts, keyed by their names in the protocol level table."""
 
@@ -340,7 +346,8 @@ def _execute_transaction(
     payer = working.accounts[transaction.account]
     if payer is None:
         return outcomes.UNKNOWN_ACCOUNT
-    if not meets_threshold(payer, transaction.witnesses):
+    is_below_threshold = not meets_threshold(payer, transaction.witnesses)
+    if is_below_threshold and not is_authorized(working, transaction, payer):
         return outcomes.WRONG_KEYS
     key, used_ids = checked.key, working.used_ids
     if key in used_ids or key in working.previously_used_ids:
@@ -352,5 +359,26 @@ def _execute_transaction(
             and read_pending_record(working, record_key) is not None
         ):
             return outcomes.ID_TAKEN
+    if is_below_threshold:
+        return _execute_under_signing_limit(working, checked, payer, contracts)
     used_ids[key] = checked.digest
     return contracts[type(transaction)](working, transaction, payer)
+
+
+def _execute_under_signing_limit(
+    working: WorkingSet, checked: CheckedTransaction, payer: Account, contracts: _Contracts
+) -> Decision:
+    """Execute a debit that one key of a multi-signature account signed.
+
+    The 24-hour limit is checked after the id, so that the retry of a payment that used up the limit
+    is reported as a duplicate. A debit over a limit leaves its id unused, because any party can
+    strip a signature from a fully signed payment.
+    """
+    transaction = checked.transaction
+    if not is_authorized(working, transaction, payer, working.time_ms):
+        return outcomes.WRONG_KEYS
+    working.used_ids[checked.key] = checked.digest
+    decision = contracts[type(transaction)](working, transaction, payer)
+    if not decision.reason or decision.status >= _INTERIM:
+        count_single_signer_debit(working, transaction)
+    return decision

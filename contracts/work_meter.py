@@ -20,6 +20,9 @@ CONTROLS_BYTES_PER_UNIT: Final = 64
 QUEUE_BYTES_PER_UNIT: Final = 48
 """The same for a queue, which the block also indexes, summarizes, checks and rewrites."""
 
+SIGNING_LIMITS_BYTES_PER_UNIT: Final = 128
+"""The further bytes of a signing limits record that one unit pays to decode or to rewrite."""
+
 WORK_PROFILE: Final = 4
 """The cost of preparing one account's rules in one asset. Evaluating a rule costs one unit."""
 

@@ -38,6 +38,7 @@ from tallystick.wallet._api.payment_requests import PaymentRequestsMixin
 from tallystick.wallet._api.queries import QueriesMixin
 from tallystick.wallet._api.queues import QueuesMixin
 from tallystick.wallet._api.reserved_funds import ReservedFundsMixin
+from tallystick.wallet._api.signing_limits import SigningLimitsMixin
 from tallystick.wallet._api.submission import SubmissionMixin
 from tallystick.wallet.argument_checks import (
     convert_refusals,
@@ -108,6 +109,7 @@ class Wallet(
     QueriesMixin,
     QueuesMixin,
     ReservedFundsMixin,
+    SigningLimitsMixin,
     SubmissionMixin,
 ):
     """Asynchronous client that sends payments from one account and reads the ledger.

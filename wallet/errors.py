@@ -11,7 +11,7 @@ from functools import wraps
 from typing import ParamSpec, Self, TypeVar
 
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import BY_CODE, RejectReason
+from tallystick.network.wire.reason_codes import BY_CODE, SECOND_SIGNATURE_DETAIL, RejectReason
 from tallystick.wallet.transaction_ref import Reference
 
 P = ParamSpec("P")
@@ -213,13 +213,21 @@ class NotAccepted(WalletError):
             An error with the same reason, hint and reference.
         """
         detail = self.detail.replace("Nothing was accepted.", "This request was not accepted.")
-        clone = NotAccepted(self.reason, detail, hint=self.hint)
+        clone_type = type(self) if isinstance(self, SecondSignatureRequired) else NotAccepted
+        clone = clone_type(self.reason, detail, hint=self.hint)
         clone.reference, clone.transactions_max = self.reference, self.transactions_max
         return clone
 
 
 NotTaken = NotAccepted
 """The earlier name of `NotAccepted`, kept for compatibility."""
+
+
+class SecondSignatureRequired(NotAccepted):
+    """One key of a multi-signature account signed a transaction that needs the full threshold.
+
+    The `reason` is WRONG_KEYS. Collect the other signatures, and send it again with the same id.
+    """
 
 
 class NotSent(NotAccepted, Refused):
@@ -357,6 +365,12 @@ def from_problem(code: str, detail: str, transactions_max: int | None = None) ->
         return NotFound(detail or reason.sentence)
     if reason is RejectReason.BELOW_SNAPSHOT:
         return Archived(detail or reason.sentence)
+    if reason is RejectReason.WRONG_KEYS and detail.startswith(SECOND_SIGNATURE_DETAIL):
+        hint = (
+            "Repeat the command with --approvals FILE and the same id, and have the account's key "
+            "holders sign the file. `tallystick account signing-limits` shows what one key can pay."
+        )
+        return SecondSignatureRequired(reason, detail, hint=hint)
     error = NotAccepted(reason, detail)
     error.transactions_max = transactions_max
     return error

@@ -148,7 +148,12 @@ def describe_transaction_change(
     if isinstance(transaction, kinds.Change | kinds.ChangePolicy):
         yield from describe_change(transaction, terms, NameFormatter(genesis))
     elif isinstance(
-        transaction, kinds.LinkCustomer | kinds.ReplaceSeed | kinds.Restrict | kinds.Seize
+        transaction,
+        kinds.LinkCustomer
+        | kinds.ReplaceSeed
+        | kinds.Restrict
+        | kinds.Seize
+        | kinds.SetSigningLimits,
     ):
         yield from describe_control(transaction, terms)
     elif isinstance(transaction, kinds.ManageQueue | kinds.SetCalendar | kinds.ExtendDay):

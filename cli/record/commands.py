@@ -48,6 +48,7 @@ FIELDS = {
     b"asset": ("exponent", "issuer", "supply_cap_minor", "supply_minor"),
     b"assets": ("added",),
     b"role": ("holder", "after_ms", "since_height", "account", "id"),
+    b"signing-limits": ("signing_limits", "salt"),
     b"tier": ("tier", "since_height", "account", "id"),
     b"members": ("epoch", "governor", "members", "spares", "retired", "checkpoint_keys"),
 }
@@ -59,6 +60,7 @@ ENTRIES = {
     "balances": ("asset", "minor"),
     "sent": ("asset", "by_hour"),
     "members": ("id", "name", "participant", "vote_key", "tls_key_hash"),
+    "signing_limits": ("limit", "by_hour"),
     "spares": ("id", "participant"),
     "retired": ("id", "vote_key", "tls_key_hash"),
 }

@@ -11,17 +11,21 @@ from tallystick.network.wire.transactions import (
     ReplaceSeed,
     Restrict,
     Seize,
+    SetSigningLimits,
 )
 from tallystick.wallet.core.change_description import format_grouped_amount
+from tallystick.wallet.core.signing_limits import describe_signing_limits
 from tallystick.wallet.core.tx_builder import Terms
 
 
 def describe_control(
-    signed: LinkCustomer | ReplaceSeed | Restrict | Seize, terms: Terms
+    signed: LinkCustomer | ReplaceSeed | Restrict | Seize | SetSigningLimits, terms: Terms
 ) -> list[str]:
     """Describe what a transaction asks for. The sentences do not say whether it settled."""
     from tallystick.contracts.aml.explanations import format_restrictions
 
+    if isinstance(signed, SetSigningLimits):
+        return describe_signing_limits(signed, terms)
     if isinstance(signed, ReplaceSeed):
         return [f"Replace the secret seed of account {signed.holder.hex()}."]
     if isinstance(signed, LinkCustomer):

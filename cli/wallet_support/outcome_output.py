@@ -46,6 +46,7 @@ from tallystick.network.wire.transactions import (
     Ruling,
     Seize,
     SetCalendar,
+    SetSigningLimits,
 )
 from tallystick.network.wire.transactions.codec import decode, unknown_kind_number
 from tallystick.wallet.core.account_limits import Bound
@@ -148,7 +149,8 @@ def build_payment_document(
         "uetr": uetr_of(transaction.id),
     }
     if isinstance(
-        transaction, Change | ChangePolicy | LinkCustomer | ReplaceSeed | Restrict | Seize
+        transaction,
+        Change | ChangePolicy | LinkCustomer | ReplaceSeed | Restrict | Seize | SetSigningLimits,
     ):
         if isinstance(transaction, Change | ChangePolicy):
             changes = list(describe_change(transaction, terms, NameFormatter(None)))

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from tallystick.contracts import outcomes
 from tallystick.contracts.attestations import has_two_approvals
-from tallystick.contracts.authorization import may_issue
+from tallystick.contracts.authorization import is_issuer_root
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.reviewers import may_decide
 from tallystick.contracts.roles import is_governor
@@ -34,7 +34,7 @@ def set_calendar(working: WorkingSet, transaction: SetCalendar, sender: Account)
     asset = working.assets[transaction.asset]
     if asset is None:
         return outcomes.UNKNOWN_ASSET
-    if not (may_issue(sender, asset) or is_governor(working, transaction.account)):
+    if not (is_issuer_root(sender, asset) or is_governor(working, transaction.account)):
         return outcomes.NOT_PERMITTED
     current = working.queues.calendar(transaction.asset)
     if transaction.replaces != calendar_digest(current):
@@ -56,7 +56,7 @@ def extend_day(working: WorkingSet, transaction: ExtendDay, sender: Account) -> 
         return outcomes.UNKNOWN_ASSET
     if not _is_operator(working, transaction.account, asset.issuer):
         return outcomes.NOT_PERMITTED
-    can_appoint = may_issue(sender, asset) or is_governor(working, transaction.account)
+    can_appoint = is_issuer_root(sender, asset) or is_governor(working, transaction.account)
     may_cosign = _is_operator(working, transaction.cosigner, asset.issuer)
     if not has_two_approvals(working, transaction, trusts_keys=can_appoint, may_cosign=may_cosign):
         return rejected(RejectReason.ENDORSEMENT_MISSING)

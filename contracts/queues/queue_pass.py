@@ -4,9 +4,9 @@ from msgspec.structs import replace
 
 from tallystick.contracts import pending
 from tallystick.contracts.aml.controls import Credit
-from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.pending import Pending
 from tallystick.contracts.queues.admission import key_fingerprint
+from tallystick.contracts.signing_limits import is_authorized
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.pending_records import pending_key
 from tallystick.network.proofs.queue_records import QueueEntry
@@ -29,7 +29,7 @@ class QueuePass:
             self._outcomes_left -= 1
             pending.expire(self._working, payment)
             return False
-        if not meets_threshold(debtor, payment.instruction.witnesses):
+        if not is_authorized(self._working, payment.instruction, debtor):
             self._reject(payment, Cause.CANCELLED, RejectReason.REVOKED)
             return False
         # This takes as long as an outcome, so it uses the same budget.

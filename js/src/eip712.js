@@ -33,6 +33,7 @@ const TYPES = parseTypeFields({
   SetCalendar: `${COMMON_FIELDS},string asset,BusinessDay[] days,bytes32 replaces`,
   ExtendDay: `${COMMON_FIELDS},string asset,uint32 date,${CLOSING_FIELDS},address cosigner`,
   ReplaceSeed: `${COMMON_FIELDS},address holder,bytes16 seed`,
+  SetSigningLimits: `${COMMON_FIELDS},SigningLimit[] limits`,
   Member: "uint16 id,string name,uint32 participant,bytes32 voteKey,bytes32 tlsKeyHash",
   Spare: "uint16 id,uint32 participant",
   CheckpointKey: "uint16 member,bytes key,bytes possession",
@@ -42,6 +43,7 @@ const TYPES = parseTypeFields({
   NewAsset: "string code,uint32 issuer,uint64 supplyCapMinor",
   NewRole: "string role,address holder,uint64 afterMs,bytes32 replaces",
   TwoAbove: "string asset,uint64 amountMinor",
+  SigningLimit: "string asset,uint64 perPaymentMinor,uint64 perDayMinor",
   LimitSet: "string asset,uint8 tier,address holder,LimitRow[] rows,bytes32 replaces",
   LimitRow:
     "uint8 measure,uint8 period,bool perCustomer,uint64 threshold,uint8 action,uint8 ifMissing,uint16 waitMs,bool visible",
@@ -76,6 +78,7 @@ export const KIND_TYPES = {
   SET_CALENDAR: "SetCalendar",
   EXTEND_DAY: "ExtendDay",
   REPLACE_SEED: "ReplaceSeed",
+  SET_SIGNING_LIMITS: "SetSigningLimits",
 };
 
 /** Returns the 32-byte domain separator, which binds a signature to one network. */

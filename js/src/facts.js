@@ -142,6 +142,13 @@ const DETAIL_ROW_BUILDERS = {
     ["close", formatTimestamp(day.close_ms)],
   ],
   REPLACE_SEED: ({ holder }) => [["new seed for account", toHex(holder)]],
+  SET_SIGNING_LIMITS: ({ limits }, formatMinor) =>
+    limits.length === 0
+      ? [["one key alone can pay", "nothing"]]
+      : limits.map(({ asset, per_payment_minor: perPayment, per_day_minor: perDay }) => [
+          `one key alone can pay in ${asset}`,
+          `${formatMinor(perPayment, asset)} per payment, ${formatMinor(perDay, asset)} in 24 hours`,
+        ]),
   LINK_CUSTOMER: ({ customer, holders }) => [
     ["customer", toHex(customer)],
     ["accounts", holders.map(toHex).join("\n")],

@@ -26,6 +26,8 @@ export function findFieldError(transaction) {
       return findReadinessError(transaction.ready.map((statement) => statement.member));
     case "APPOINT":
       return findAppointmentError(transaction);
+    case "SET_SIGNING_LIMITS":
+      return findSigningLimitsError(transaction.limits);
     case "CHANGE":
       return findChangeError(transaction);
     case "CHANGE_POLICY":
@@ -62,9 +64,17 @@ function findKeysError(keys, threshold) {
   return null;
 }
 
+const compareAssets = (left, right) => (left.asset < right.asset ? -1 : 1);
+
+function findSigningLimitsError(limits) {
+  if (!isStrictlyAscending(limits, compareAssets)) return "limits must be sorted by asset, with no duplicates";
+  return limits.some((limit) => limit.per_payment_minor > limit.per_day_minor)
+    ? "a limit per payment must not exceed the limit per 24 hours"
+    : null;
+}
+
 function findAppointmentError({ deciders, two_above: dualApprovalLimits }) {
   if (!isStrictlyAscending(deciders, compareBytes)) return "deciders must be unique and sorted in ascending order";
-  const compareAssets = (left, right) => (left.asset < right.asset ? -1 : 1);
   return isStrictlyAscending(dualApprovalLimits, compareAssets)
     ? null
     : "two_above must be sorted by asset, with no duplicates";

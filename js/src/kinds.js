@@ -21,6 +21,7 @@ const NEW_ROLE = struct("NewRole", {
   replaces: HASH,
 });
 const WITNESS = struct("Witness", { suite: int(0n, 255n), key: KEY, signature: SIGNATURE });
+const SIGNING_LIMIT = struct("SigningLimit", { asset: ASSET, per_payment_minor: AMOUNT, per_day_minor: AMOUNT });
 const TWO_ABOVE = struct("TwoAbove", { asset: ASSET, amount_minor: SUM });
 const LIMIT_ROW = struct("LimitRow", {
   measure: int(1n, 49n),
@@ -161,6 +162,7 @@ export const TRANSACTION_SCHEMAS = {
     cosigner: bytes(20),
   }),
   REPLACE_SEED: kind(24, "ReplaceSeed", { holder: bytes(20), seed: bytes(16) }),
+  SET_SIGNING_LIMITS: kind(25, "SetSigningLimits", { limits: list(SIGNING_LIMIT, 0, 16) }),
 };
 
 /** Returns the name of the kind with this number, or undefined if this release does not know it. */

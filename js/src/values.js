@@ -15,6 +15,7 @@ const RECORD_FIELDS = {
   rules: ["limits"],
   assets: ["added"],
   role: ["holder", "after_ms", "since_height", "account", "id"],
+  "signing-limits": ["signing_limits", "salt"],
   tier: ["tier", "since_height", "account", "id"],
   members: ["epoch", "governor", "members", "spares", "retired", "checkpoint_keys"],
 };
@@ -26,6 +27,7 @@ const ENTRY_FIELDS = {
   sent: ["asset", "by_hour"],
   limits: ["rule", "version", "from_height", "asset", "tier", "limit_minor", "account", "id"],
   members: ["id", "name", "participant", "vote_key", "tls_key_hash"],
+  signing_limits: ["limit", "by_hour"],
   spares: ["id", "participant"],
   retired: ["id", "vote_key", "tls_key_hash"],
 };
@@ -155,7 +157,7 @@ export function buildFindingRow(finding, formatMinor, label = finding.rule) {
 /** Formats a record's key for display, such as `account/` and hex, `asset/USD` or `rules`. */
 export function formatRecordKey(key) {
   const name = Array.from(key, (byte) => String.fromCharCode(byte)).join("");
-  for (const prefix of ["account/", "tier/"])
+  for (const prefix of ["account/", "tier/", "signing-limits/"])
     if (name.startsWith(prefix)) return `${prefix}${toHex(key.subarray(prefix.length))}`;
   return /^[!-~]+$/.test(name) ? name : toHex(key);
 }

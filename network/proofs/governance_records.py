@@ -80,6 +80,12 @@ the author or a supervisor to notice, even over a holiday.
 """
 ATTESTER: Final = "attester"
 """From level 4: the bank role that attests to scores, screening and monitoring results."""
+ACCOUNT_OPENER: Final = "account-opener"
+"""From level 7: the bank role that opens accounts."""
+ISSUER: Final = "issuer"
+"""From level 7: the bank role that issues and redeems the bank's assets."""
+CREDENTIAL_SIGNER: Final = "credential-signer"
+"""From level 7: the bank role whose keys sign payee credentials. It has no rights on the ledger."""
 SETTLEMENT_ACCOUNT: Final = "settlement-account"
 """From level 4: the bank role of an account that, like the root account, is the bank's own and may
 pay on behalf of many customers.

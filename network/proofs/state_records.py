@@ -25,7 +25,8 @@ from tallystick.network.wire.reason_codes import RejectReason
 FORMAT: Final = "tallystick/record"
 
 _NAME_PATTERN: Final = re.compile(
-    r"(?P<of>account/|tier/)(?P<account>[0-9a-f]{40})|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}|assets|rules|members"
+    r"(?P<of>account/|tier/|signing-limits/)(?P<account>[0-9a-f]{40})"
+    r"|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}|assets|rules|members"
     r"|limits/[A-Z][A-Z0-9]{2,11}|controls-from|incoming-findings|calendar/[A-Z][A-Z0-9]{2,11}"
     r"|authority-keys"
 )
@@ -36,6 +37,12 @@ _BANK_NAME_PATTERN: Final = re.compile(
 
 TIER_KEY: Final = b"tier/"
 """The key prefix of account tier records."""
+
+SIGNING_LIMITS_KEY: Final = b"signing-limits/"
+"""The key prefix of signing limit records."""
+
+PER_ACCOUNT_PREFIXES: Final = ACCOUNT_KEY_PREFIX, TIER_KEY, SIGNING_LIMITS_KEY
+"""The key prefixes of named records that belong to one account. Its id follows the prefix."""
 
 APPOINTED_KEY: Final = b"appointed/"
 """The key prefix of reviewer appointment records."""
@@ -79,7 +86,8 @@ def parse_record_name(name: str) -> bytes:
     `waiting/BANK/DIGEST`, `rules` and `members`, where ID is 40 hex digits. From protocol level 4,
     there are also `limits/CODE`, `bank-limits/BANK/CODE`, `bank-role/BANK/NAME`,
     `customer/BANK/PSEUDONYM` (64 hex digits), `controls-from` and `incoming-findings`. Level 6
-    adds `queue/BANK/CODE` and `calendar/CODE`, and level 7 `authority-keys`.
+    adds `queue/BANK/CODE` and `calendar/CODE`, and level 7 `authority-keys` and
+    `signing-limits/ID`.
     """
     if (key := _parse_bank_record_name(name)) is not None:
         return key
@@ -113,7 +121,7 @@ def find_key_bank(key: bytes) -> int | None:
 
 def format_record_key(key: bytes) -> str:
     """Convert a state key to its record name, or to hex if it has no name."""
-    for account_prefix in (ACCOUNT_KEY_PREFIX, TIER_KEY):
+    for account_prefix in PER_ACCOUNT_PREFIXES:
         if key.startswith(account_prefix):
             return f"{account_prefix.decode()}{key.removeprefix(account_prefix).hex()}"
     if (bank := find_key_bank(key)) is not None:

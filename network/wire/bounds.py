@@ -31,6 +31,9 @@ TIME_MS_MAX = 2**53 - 1
 DECIDERS_MAX = 16
 """The maximum number of reviewers that a bank can appoint in addition to its root account."""
 
+SIGNING_LIMITS_MAX = 16
+"""The maximum number of assets with a signing limit in one account, which bounds its record."""
+
 WAITING_MAX = 1_000
 """The maximum number of held payments that one account can have at a time.
 

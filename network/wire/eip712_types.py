@@ -25,6 +25,7 @@ from tallystick.network.wire.transactions import (
     Restrict,
     Seize,
     SetCalendar,
+    SetSigningLimits,
     Transaction,
     Transfer,
 )
@@ -195,6 +196,7 @@ TYPES: Final[dict[type[Transaction], tuple[Field, ...]]] = {
         ("address", "cosigner"),
     ),
     ReplaceSeed: (*_COMMON, ("address", "holder"), ("bytes16", "seed")),
+    SetSigningLimits: (*_COMMON, ("SigningLimit[]", "limits")),
 }
 """The signed fields of each transaction type: all but `chain` (in the domain) and the
 signatures.
@@ -228,6 +230,7 @@ PARTS: Final[dict[str, tuple[Field, ...]]] = {
         ("bytes32", "replaces"),
     ),
     "TwoAbove": (("string", "asset"), ("uint64", "amountMinor")),
+    "SigningLimit": (("string", "asset"), ("uint64", "perPaymentMinor"), ("uint64", "perDayMinor")),
     "LimitSet": (
         ("string", "asset"),
         ("uint8", "tier"),

@@ -208,8 +208,9 @@ def _iter_attested_rules(
 
 
 def _has_payer_keys(payment: _OutgoingPayment, payer: AccountView) -> bool:
-    """Return whether a payment lists the payer's required signing keys. The slower signature
-    verification is left to the fraud service.
+    """Return whether a payment lists the payer's keys: its threshold, or one for a signing limit.
+
+    The slower signature verification is left to the fraud service.
     """
     keys = {witness.key for witness in payment.witnesses}
-    return len(keys) == payer.threshold and keys.issubset(payer.keys)
+    return len(keys) in (1, payer.threshold) and keys.issubset(payer.keys)

@@ -16,8 +16,7 @@ from tallystick.network.proofs.governance_records import ASSETS_KEY, RULES_KEY
 from tallystick.network.proofs.incoming_findings import INCOMING_HEAD_KEY
 from tallystick.network.proofs.pending_records import PENDING_RECORD, PendingRecord, PendingState
 from tallystick.network.proofs.receipts import Cause, Receipt, Status, redact_for_customer
-from tallystick.network.proofs.state_records import TIER_KEY, find_key_bank
-from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX
+from tallystick.network.proofs.state_records import PER_ACCOUNT_PREFIXES, find_key_bank
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -33,8 +32,7 @@ from tallystick.node.api.ports import AccountView, Ledger
 from tallystick.server.auth.tokens import Principal, Scope
 
 _CUSTOMER_RECORDS: Final = (
-    ACCOUNT_KEY_PREFIX,
-    TIER_KEY,
+    *PER_ACCOUNT_PREFIXES,
     RULES_KEY,
     ASSETS_KEY,
     b"asset/",
@@ -91,7 +89,7 @@ def check_record_access(reader: Ledger, principal: Principal, key: bytes) -> Non
         )
     if key == INCOMING_HEAD_KEY:  # it would show a payer's bank which blocks have findings
         raise Refused(RejectReason.FORBIDDEN, "This record requires the scope read:all.")
-    for prefix in (ACCOUNT_KEY_PREFIX, TIER_KEY):
+    for prefix in PER_ACCOUNT_PREFIXES:
         if key.startswith(prefix):
             account_id = AccountId(key.removeprefix(prefix))
             check_account_access(principal, account_id, reader.account(account_id))

@@ -12,7 +12,14 @@ from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
 
-from benches.crafted_ledger import BANK, HOUR_MS, MEASURED_MS, ROOT_SECRET, CraftedLedger
+from benches.crafted_ledger import (
+    BANK,
+    CUSTOMER_SECRET,
+    HOUR_MS,
+    MEASURED_MS,
+    ROOT_SECRET,
+    CraftedLedger,
+)
 from tallystick.network.proofs.governance_records import AppointmentRecord, setting_digest
 from tallystick.network.wire import bounds
 from tallystick.network.wire import transactions as tx
@@ -262,6 +269,19 @@ def _build_appointments(crafted: CraftedLedger) -> Bodies:
         yield body
 
 
+def _build_signing_limits(crafted: CraftedLedger) -> Bodies:
+    """Yield changes of the longest list of signing limits, each followed by a debit under it."""
+    payer, payee = crafted.accounts[:2]
+    secrets = CUSTOMER_SECRET, CUSTOMER_SECRET + 1
+    keys = tuple(sorted(make_spend_key(secret).public_key.format() for secret in secrets))
+    yield crafted.sign(tx.ReplaceKeys, payer, holder=payer, keys=keys, threshold=2)
+    assets = crafted.assets[: bounds.SIGNING_LIMITS_MAX]
+    limits = tuple(tx.SigningLimit(asset, 2**40, 2**40) for asset in assets)
+    while True:
+        yield crafted.sign(tx.SetSigningLimits, payer, limits=limits, secrets=secrets)
+        yield crafted.sign(tx.Transfer, payer, creditor=payee, asset=assets[0], amount_minor=1)
+
+
 _SPARE: Final = {"member": NodeId(2), "spare": NodeId(101), "vote_key": ZERO, "tls_key_hash": ZERO}
 _NEW_KEYS: Final = {"keys": _TEN_KEYS, "threshold": 1}
 
@@ -303,5 +323,6 @@ BUILDERS: Final[dict[type[tx.Transaction], tuple[Builder, ...]]] = {
     tx.ReplaceSeed: (
         lambda c: _build_for_each_account(c, tx.ReplaceSeed, "holder", seed=b"s" * 16),
     ),
+    tx.SetSigningLimits: (_build_signing_limits,),
 }
 """The builders for each transaction type. `RaiseLevel` is always alone in its block."""

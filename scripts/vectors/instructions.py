@@ -28,6 +28,8 @@ from tallystick.network.wire.transactions import (
     Restrict,
     Seize,
     SetCalendar,
+    SetSigningLimits,
+    SigningLimit,
     Transaction,
 )
 from tallystick.network.wire.transactions.codec import body_id, encode
@@ -100,6 +102,8 @@ class ExampleTransactions:
         self.seed_replacement = self._build_signed(
             ReplaceSeed, 0xBE, holder=bank_a, seed=b"\x5e" * 16
         )
+        limits = (SigningLimit("USD", 100_000, 500_000),)
+        self.signing_limits = self._build_signed(SetSigningLimits, 0xBF, limits=limits)
 
     def _build_payments(self, bank_a: AccountId, bank_b: AccountId, seller: AccountId) -> None:
         shares = Leg(bank_a, seller, "USD", 9_000), Leg(bank_a, bank_b, "USD", 1_000)
@@ -167,6 +171,7 @@ class ExampleTransactions:
             self.redemption,
             *queues,
             self.seed_replacement,
+            self.signing_limits,
         ]
 
 

@@ -13,6 +13,7 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Issue
 from tallystick.testing import RunningNetwork
+from tallystick.wallet.core import approvals
 from tallystick.wallet.core.tx_builder import Terms, build_envelope
 
 Scenario = Callable[[RunningNetwork, BlockingWallet, AccountId], Outcome]
@@ -22,6 +23,19 @@ Scenario = Callable[[RunningNetwork, BlockingWallet, AccountId], Outcome]
 def replace_seeds(_: RunningNetwork, bank: BlockingWallet, customer: AccountId) -> Outcome:
     assert bank.replace_seed(holder=customer)
     return bank.replace_seed()
+
+
+def set_signing_limits(network: RunningNetwork, bank: BlockingWallet, _: AccountId) -> Outcome:
+    signers = LocalSigner.generate(), LocalSigner.generate()
+    keys = tuple(signer.key for signer in signers)
+    account = network.open_account("bank-a", signers[0])
+    assert bank.replace_keys(keys, 2, holder=account)
+    with network.blocking_wallet("bank-a", account, signers[0]) as wallet:
+        change = wallet.plan_signing_limits({"USD": ("1.00", "5.00")})
+        approval = approvals.create_approval(change, wallet.wallet.digester, keys, 2)
+        for signer in signers:
+            approval = approvals.sign(approval, signer)
+        return wallet.send(approvals.build_signed_transaction(approval))
 
 
 def exceed_seizure_limit(
@@ -80,6 +94,7 @@ def pay_behind_urgent_payment(
 
 SCENARIOS: Final[dict[str, Scenario]] = {
     "REPLACE_SEED": replace_seeds,
+    "SET_SIGNING_LIMITS": set_signing_limits,
     "SEIZURE_OVER_LIMIT": exceed_seizure_limit,
     "TOO_MANY_COUNTERS": link_too_many_counters,
     "BLOCKED_BY_QUEUE": pay_behind_urgent_payment,

@@ -286,6 +286,7 @@ def read_spec_types() -> dict[str, tuple[str, list[tuple[str, str]]]]:
         "NewAsset",
         "NewRole",
         "TwoAbove",
+        "SigningLimit",
         "LimitSet",
         "LimitRow",
         "Leg",
@@ -320,6 +321,7 @@ KINDS = {
     22: "SetCalendar",
     23: "ExtendDay",
     24: "ReplaceSeed",
+    25: "SetSigningLimits",
 }
 SPEC_TYPES = read_spec_types()
 TYPES_BY_KIND = {number: SPEC_TYPES[name] for number, name in KINDS.items()}

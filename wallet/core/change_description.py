@@ -11,11 +11,14 @@ from typing import Final, TypeAlias
 
 from tallystick.network.proofs.control_records import StoredLimitSet
 from tallystick.network.proofs.governance_records import (
+    ACCOUNT_OPENER,
     ATTESTER,
     AUTHOR_NOTICE_MS,
     COMPLIANCE,
+    CREDENTIAL_SIGNER,
     FREEZE_AUTHORITY,
     GOVERNOR,
+    ISSUER,
     LIMIT_AUTHOR,
     SCORES_OFF,
     SERVICES,
@@ -58,6 +61,9 @@ ROLE_DUTIES: Final = {
     LIMIT_AUTHOR: "must endorse every change of limits before another account approves it",
     ATTESTER: "attests to the bank's fraud scores, screening and monitoring results",
     SETTLEMENT_ACCOUNT: "pays for many customers, so a screening hit blocks only that payment",
+    ACCOUNT_OPENER: "opens accounts at the bank, in any tier",
+    ISSUER: "issues the bank's assets to any account, and redeems what it holds",
+    CREDENTIAL_SIGNER: "signs the bank's payee credentials, which stay valid only while it does",
     **dict.fromkeys(
         SERVICES.values(), "is the approved service for this type of attestation: {subject}"
     ),

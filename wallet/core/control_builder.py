@@ -11,7 +11,14 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Final, TypeVar, cast
 
-from tallystick.network.proofs.governance_records import ATTESTER, LIMIT_AUTHOR, SETTLEMENT_ACCOUNT
+from tallystick.network.proofs.governance_records import (
+    ACCOUNT_OPENER,
+    ATTESTER,
+    CREDENTIAL_SIGNER,
+    ISSUER,
+    LIMIT_AUTHOR,
+    SETTLEMENT_ACCOUNT,
+)
 from tallystick.network.wire import bounds
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
@@ -37,7 +44,9 @@ T = TypeVar("T", ChangePolicy, LinkCustomer, Restrict, Seize)
 
 CUSTOMER_KEY_BYTES: Final = 32
 
-BANK_ROLES: Final = (ATTESTER, LIMIT_AUTHOR, SETTLEMENT_ACCOUNT)
+DELEGATED_ROLES: Final = (ACCOUNT_OPENER, CREDENTIAL_SIGNER, ISSUER)
+"""The bank roles of protocol level 7, each of which has one of the root account's rights."""
+BANK_ROLES: Final = (ATTESTER, LIMIT_AUTHOR, SETTLEMENT_ACCOUNT, *DELEGATED_ROLES)
 
 NO_FLAGS: Final = RestrictionFlag(0)
 ALL_FLAGS: Final = ~NO_FLAGS

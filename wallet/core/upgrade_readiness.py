@@ -79,6 +79,8 @@ LEVEL_FEATURES: Final[Mapping[int, tuple[str, ...]]] = {
         ),
         "money that a void, an expiry or a partial capture releases stops counting towards limits",
         "one bank's unfunded payments no longer reduce what netting settles for other banks",
+        "a bank can delegate opening accounts, issuing and payee credentials to other accounts",
+        "an account with several keys can let one key pay up to its signing limits",
         "the execution time and the size of every block are limited",
         (
             "each bank must then run `tallystick account replace-seed`; until it has, other banks "

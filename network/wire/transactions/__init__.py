@@ -5,8 +5,8 @@ its signatures (`witnesses`). The sender signs the EIP-712 digest
 (`tallystick.network.wire.eip712`), which covers every field except the signatures; the chain is
 part of the EIP-712 domain. Permissions and balances are checked in `tallystick.contracts`.
 
-The modules `governance`, `controls`, `instructions` and `queues` define further types. Type number
-13 is never assigned, because the published receipt vectors use it as an example of an unknown type.
+The other modules of this package define further types. Type number 13 is never assigned, because
+the published receipt vectors use it as an example of an unknown type.
 """
 
 from enum import IntEnum
@@ -51,6 +51,7 @@ from tallystick.network.wire.transactions.governance import (
 )
 from tallystick.network.wire.transactions.instructions import Instruction, Leg, Redeem, Resolve
 from tallystick.network.wire.transactions.queues import ExtendDay, ManageQueue, SetCalendar
+from tallystick.network.wire.transactions.signing_limits import SetSigningLimits, SigningLimit
 
 __all__ = [
     "KINDS",
@@ -99,7 +100,9 @@ __all__ = [
     "Ruling",
     "Seize",
     "SetCalendar",
+    "SetSigningLimits",
     "SignatureBytes",
+    "SigningLimit",
     "Subject",
     "TimeMs",
     "Transaction",
@@ -113,7 +116,7 @@ __all__ = [
 
 
 class OpenAccount(Envelope, frozen=True, tag=1):
-    """A transaction that opens an account, sent by a participant's root account.
+    """A transaction that opens an account, sent by a bank's root account or its account opener.
 
     The ledger assigns the new account's id.
     """
@@ -394,6 +397,7 @@ Transaction: TypeAlias = (
     | SetCalendar
     | ExtendDay
     | ReplaceSeed
+    | SetSigningLimits
 )
 
 MovesMoney: TypeAlias = Transfer | Issue | Payment
@@ -423,6 +427,7 @@ KINDS: tuple[type[Transaction], ...] = (
     SetCalendar,
     ExtendDay,
     ReplaceSeed,
+    SetSigningLimits,
 )
 
 

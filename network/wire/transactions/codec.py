@@ -67,6 +67,7 @@ ALL_KIND_NAMES: Final = KIND_NAMES | {
     22: "SET_CALENDAR",
     23: "EXTEND_DAY",
     24: "REPLACE_SEED",
+    25: "SET_SIGNING_LIMITS",
 }
 """The name of every transaction type that this release knows, for display and API responses."""
 

@@ -35,12 +35,14 @@ from tallystick.network.wire.transactions import (
     Restrict,
     Seize,
     SetCalendar,
+    SetSigningLimits,
     Transaction,
     Transfer,
 )
 from tallystick.network.wire.transactions.controls import find_controls_error
 from tallystick.network.wire.transactions.instructions import find_instruction_error
 from tallystick.network.wire.transactions.queues import find_queue_transaction_error
+from tallystick.network.wire.transactions.signing_limits import find_signing_limits_error
 
 _AssetTransaction: TypeAlias = Transfer | Payment | Issue | Decide | Resolve | Redeem
 """A constant, so that `isinstance` does not rebuild the union for every payment."""
@@ -161,6 +163,8 @@ def find_field_error(transaction: Transaction) -> str | None:
         return find_queue_transaction_error(transaction)
     if isinstance(transaction, Appoint):
         return _find_appointment_error(transaction)
+    if isinstance(transaction, SetSigningLimits):
+        return find_signing_limits_error(transaction)
     if isinstance(transaction, Attest | ReplaceSeed):
         return None
     return find_member_change_error(transaction)

@@ -29,7 +29,7 @@ from tallystick.network.proofs.pending_records import (
     PENDING,
 )
 from tallystick.network.proofs.state_map import StateMap
-from tallystick.network.proofs.state_records import TIER_KEY
+from tallystick.network.proofs.state_records import SIGNING_LIMITS_KEY, TIER_KEY
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.key_filter import KeyFilter
 
@@ -46,7 +46,7 @@ them for records that do not exist.
 """
 
 _FILTERED: Final = CONTROLS, PENDING
-_COUNTED: Final = CONTROLS, CUSTOMER
+_COUNTED: Final = CONTROLS, CUSTOMER, SIGNING_LIMITS_KEY
 _PER_ITEM: Final = WAITING, ATTESTED, PENDING, APPROVAL, APPROVAL_SEEDS, PAUSE, DEAL, FORMER_KEYS
 _UNCACHED: Final = *_PER_ITEM, DUE, TIER_KEY
 """Key prefixes of records that are not cached, because they can be numerous and each is read only a

@@ -30,6 +30,7 @@ from tallystick.node.core.mempool.pool import (
 )
 from tallystick.node.core.mempool.prechecks import (
     explain_clock_skew,
+    explain_wrong_keys,
     find_existing_outcome,
     find_refusal_reason,
     is_foreign_account,
@@ -208,6 +209,8 @@ class ClientIntake:
             detail = explain_clock_skew(ledger, reason, self.clock, now_ms)
             if reason is RejectReason.TOO_FEW_READY:
                 detail = explain_readiness_error(ledger, verdict.transaction)
+            elif reason is RejectReason.WRONG_KEYS:
+                detail = explain_wrong_keys(ledger, verdict.transaction, self.clock, now_ms)
             return Answer("refused", body_id, reason, detail)
         return PendingTransaction(verdict, bank, self.batches.pool.own, b"")
 

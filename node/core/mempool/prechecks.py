@@ -11,13 +11,15 @@ from functools import partial
 from typing import Final
 
 from tallystick.contracts import find_deadline_error
-from tallystick.contracts.authorization import meets_threshold
+from tallystick.contracts.authorization import has_single_signer, meets_threshold
 from tallystick.contracts.deadlines import earliest_order_time_ms
 from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, decode_level
+from tallystick.contracts.state import Account
 from tallystick.contracts.state_machine import allowed_transaction_types
+from tallystick.network.proofs.signing_limits import find_signing_limit_error, signing_limits_key
 from tallystick.network.wire.ids import NodeId, ParticipantId
-from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Instruction
+from tallystick.network.wire.reason_codes import SECOND_SIGNATURE_DETAIL, RejectReason
+from tallystick.network.wire.transactions import Instruction, Transaction
 from tallystick.node.core.block_time import WallClockTracker, describe_clock_skew
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import CheckedBody
@@ -77,7 +79,11 @@ def find_refusal_reason(
     if account is None:
         return RejectReason.UNKNOWN_ACCOUNT, UNKNOWN_BANK
     if not meets_threshold(account, transaction.witnesses):
-        return RejectReason.WRONG_KEYS, UNKNOWN_BANK
+        # The retry of a payment that used up the 24-hour limit must be reported as a duplicate.
+        is_retry = ledger.state.ids.find_digest(body.key) is not None
+        block_ms = None if is_retry else clock.estimate_block_time(now_ms, ledger.time_ms)
+        if not _may_sign_alone(ledger, account, transaction, block_ms):
+            return RejectReason.WRONG_KEYS, UNKNOWN_BANK
     if type(transaction) not in _BASE_KINDS:
         # Block time lags behind the client's clock, so a transaction that is too early for the next
         # block may be valid in a later one.
@@ -86,6 +92,33 @@ def find_refusal_reason(
         time_ms = max(first_ms, clock.estimate_block_time(now_ms, ledger.time_ms))
         return ledger.block_fault(ledger.link, time_ms, [body]), account.participant
     return None, account.participant
+
+
+def _may_sign_alone(
+    ledger: Ledger, account: Account, transaction: Transaction, time_ms: int | None
+) -> bool:
+    """Return whether one of the account's keys signed a debit within its signing limits."""
+    if not has_single_signer(account, transaction.witnesses):
+        return False
+    limits = ledger.state.record(signing_limits_key(transaction.account))
+    return find_signing_limit_error(limits, transaction, time_ms) is None
+
+
+def explain_wrong_keys(
+    ledger: Ledger, transaction: Transaction, clock: WallClockTracker, now_ms: int
+) -> str:
+    """Return why a valid key needs a second signer, or an empty string for any other wrong keys."""
+    account = ledger.account(transaction.account)
+    if account is None or not has_single_signer(account, transaction.witnesses):
+        return ""
+    error = find_signing_limit_error(
+        ledger.state.record(signing_limits_key(transaction.account)),
+        transaction,
+        clock.estimate_block_time(now_ms, ledger.time_ms),
+    )
+    return (
+        f"{SECOND_SIGNATURE_DETAIL}{error}. This transaction needs {account.threshold} signatures."
+    )
 
 
 def _find_deadline_error(
@@ -124,8 +157,12 @@ def lookup_payer_bank(ledger: Ledger, body: CheckedBody) -> int:
     """Return the payer's bank, or `UNKNOWN_BANK` if the account does not exist or its keys did not
     sign the transaction.
     """
-    account = ledger.account(body.transaction.account)
-    is_authorized = account is not None and meets_threshold(account, body.transaction.witnesses)
+    transaction = body.transaction
+    account = ledger.account(transaction.account)
+    is_authorized = account is not None and (
+        meets_threshold(account, transaction.witnesses)
+        or _may_sign_alone(ledger, account, transaction, None)
+    )
     return account.participant if account and is_authorized else UNKNOWN_BANK
 
 
@@ -140,7 +177,7 @@ def create_mempool(ledger: Ledger, node_id: NodeId) -> Mempool:
 
 def reassign_banks(pool: Mempool, ledger: Ledger, final_layer: Layer) -> None:
     """Recompute which bank a pending payment belongs to, if the newly final block opened the
-    payer's account or changed its keys.
+    payer's account or changed its keys or signing limits.
     """
     if final_layer.changes.rekeyed:
         for pending in pool.list_for_accounts(set(final_layer.changes.rekeyed)):

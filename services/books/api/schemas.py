@@ -43,6 +43,7 @@ KindName: TypeAlias = Literal[
     "set_calendar",
     "extend_day",
     "replace_seed",
+    "set_signing_limits",
     "unknown",
 ]
 

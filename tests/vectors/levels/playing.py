@@ -52,6 +52,7 @@ from tests.vectors.levels import (
     authority,
     budgets,
     controls,
+    delegation,
     instructions,
     pauses,
     queues,
@@ -473,6 +474,7 @@ SCENARIOS = {
         *settlement.SCENARIOS,
         *seeds.SCENARIOS,
         *pauses.SCENARIOS,
+        *delegation.SCENARIOS,
         *budgets.SCENES,
     ),
 }

@@ -45,6 +45,8 @@ from tallystick.network.wire.transactions import (
     Restrict,
     Ruling,
     Seize,
+    SetSigningLimits,
+    SigningLimit,
     Subject,
     Transaction,
     Transfer,
@@ -291,6 +293,10 @@ def extend_day() -> ExtendDay:
     return ExtendDay(*_COMMON, "EUR", 2023_11_14, *_CLOSING_MS, _HOLDER)
 
 
+def set_signing_limits() -> SetSigningLimits:
+    return SetSigningLimits(*_COMMON, (SigningLimit("EUR", 100_000, 500_000),))
+
+
 def replace_seed() -> ReplaceSeed:
     return ReplaceSeed(*_COMMON, _HOLDER, b"\x5e" * 16)
 
@@ -332,6 +338,7 @@ EVERY_KIND: tuple[Transaction, ...] = (
     set_calendar(),
     extend_day(),
     replace_seed(),
+    set_signing_limits(),
 )
 
 

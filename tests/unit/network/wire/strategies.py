@@ -32,6 +32,8 @@ from tallystick.network.wire.transactions import (
     Resolve,
     Restrict,
     Seize,
+    SetSigningLimits,
+    SigningLimit,
     Transaction,
     Transfer,
     TwoAbove,
@@ -314,6 +316,11 @@ CALENDARS: st.SearchStrategy[SetCalendar] = st.builds(
 EXTENSIONS: st.SearchStrategy[ExtendDay] = st.builds(
     ExtendDay, **_COMMON, **_CLOSING, asset=ASSETS, cosigner=ACCOUNTS
 )
+SIGNING_LIMIT_CHANGES: st.SearchStrategy[SetSigningLimits] = st.builds(
+    SetSigningLimits,
+    **_COMMON,
+    limits=st.lists(st.builds(SigningLimit, ASSETS, AMOUNTS, AMOUNTS), max_size=3).map(tuple),
+)
 SEED_REPLACEMENTS: st.SearchStrategy[ReplaceSeed] = st.builds(
     ReplaceSeed, **_COMMON, holder=ACCOUNTS, seed=bytes_of_size(16)
 )
@@ -341,4 +348,5 @@ TRANSACTIONS: st.SearchStrategy[Transaction] = st.one_of(
     CALENDARS,
     EXTENSIONS,
     SEED_REPLACEMENTS,
+    SIGNING_LIMIT_CHANGES,
 )

@@ -1,0 +1,100 @@
+"""The `tallystick account` commands that show and set what one key can pay alone."""
+
+from dataclasses import asdict, replace
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.options import Holder, Json
+from tallystick.cli.wallet_support.output import report_errors, show_json, show_table
+from tallystick.cli.wallet_support.submission import Sending
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.errors import NotSent
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.outcomes import Outcome
+    from tallystick.wallet.core.signing_limits import SigningAllowance
+
+
+@expand_option_groups
+def show_signing_limits(
+    which: Annotated[
+        str,
+        typer.Argument(
+            metavar="[ACCOUNT]", help="Account id (40 hex digits). Defaults to your own account."
+        ),
+    ] = "",
+    *,
+    holder: Holder,
+    json: Json = False,
+) -> None:
+    """Show how much one key of a multi-signature account can pay alone."""
+
+    async def call(wallet: "Wallet") -> "tuple[int, tuple[SigningAllowance, ...]]":
+        return (await wallet.balance()).threshold, await wallet.signing_limits()
+
+    options = replace(holder, account=which or holder.account)
+    with report_errors(json):
+        threshold, allowances = options.run(call, key=not options.account)
+        limits = [
+            {name: str(value) for name, value in asdict(allowance).items()}
+            for allowance in allowances
+        ]
+        if json:
+            show_json({"threshold": threshold, "limits": limits})
+        elif limits:
+            headings = "asset", "per payment", "per 24 hours", "used", "remaining"
+            show_table(headings, [tuple(limit.values()) for limit in limits])
+            typer.echo(f"Everything else needs {threshold} signatures.")
+        elif threshold == 1:
+            typer.echo("No signing limits: one key signs everything for this account.")
+        else:
+            typer.echo(f"No signing limits: every transaction needs {threshold} signatures.")
+
+
+@expand_option_groups
+def set_signing_limits(
+    limits: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[ASSET PER_PAYMENT PER_DAY]...",
+            help="An asset with its limits per payment and per 24 hours, such as `USD 1000 5000`. "
+            "Repeat all three for each asset.",
+        ),
+    ] = None,
+    remove: Annotated[
+        bool, typer.Option("--remove", help="Remove all limits, so that no key can pay alone.")
+    ] = False,
+    *,
+    sender: Sending,
+) -> None:
+    """Let one key of a multi-signature account pay up to a limit.
+
+    The list replaces all of the account's signing limits. The change itself needs the account's
+    full number of signatures, so use --approvals. Requires protocol level 7.
+    """
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        planned = await wallet.plan_signing_limits(
+            _parse_limits(limits or [], remove), id=sender.id
+        )
+        return await wallet.send(wallet.sign(planned), timeout_s=sender.timeout_s)
+
+    sender.send(call)
+
+
+def _parse_limits(words: list[str], remove: bool) -> dict[str, tuple[str, str]]:
+    if len(words) % 3 or bool(words) == remove:
+        raise NotSent(
+            RejectReason.BAD_FIELD,
+            "give either --remove, or three values for each asset: its code, the limit per payment "
+            "and the limit per 24 hours, such as `USD 1000 5000`",
+        )
+    limits = {
+        words[index]: (words[index + 1], words[index + 2]) for index in range(0, len(words), 3)
+    }
+    if len(limits) * 3 < len(words):
+        raise NotSent(RejectReason.BAD_FIELD, "an asset is listed twice; give each asset once")
+    return limits

@@ -1,0 +1,106 @@
+"""Lets one key of a multi-signature account sign debits up to limits that the account has set.
+
+The limits are an exception to the account's threshold, so any transaction type that this module
+does not know needs the full threshold. A transaction that meets the threshold never reads them.
+
+A debit counts when it is accepted, even if it is then held, queued or only authorized. Nothing is
+ever subtracted.
+"""
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from tallystick.contracts import outcomes
+from tallystick.contracts.authorization import has_single_signer, meets_threshold
+from tallystick.contracts.outcomes import Decision
+from tallystick.contracts.state import Account, WorkingSet
+from tallystick.contracts.work_meter import SIGNING_LIMITS_BYTES_PER_UNIT
+from tallystick.network.proofs.signing_limits import (
+    SIGNING_LIMITS,
+    LimitUsage,
+    SigningLimitsRecord,
+    debit_totals,
+    decode_usages,
+    find_signing_limit_error,
+    signing_limits_key,
+)
+from tallystick.network.wire.digest import Tag
+from tallystick.network.wire.errors import require_present
+from tallystick.network.wire.transactions import SetSigningLimits, Transaction
+
+_SALT: Final = Tag(b"tallystick/signing-limits")
+
+
+def set_signing_limits(
+    working: WorkingSet, transaction: SetSigningLimits, sender: Account
+) -> Decision:
+    """Replace the sender's signing limits. An asset that stays listed keeps its 24-hour total.
+
+    Rejects with NOT_PERMITTED if the sender's threshold is 1, because the limits would restrict
+    nothing, or with UNKNOWN_ASSET.
+    """
+    if sender.threshold == 1:
+        return outcomes.NOT_PERMITTED
+    if any(working.assets[limit.asset] is None for limit in transaction.limits):
+        return outcomes.UNKNOWN_ASSET
+    key = signing_limits_key(transaction.account)
+    totals = {
+        asset: usage.hourly_totals
+        for asset, usage in decode_usages(_read_limits(working, transaction.account)).items()
+    }
+    usages = tuple(LimitUsage(limit, totals.get(limit.asset, ())) for limit in transaction.limits)
+    if usages:
+        digest = working.used_ids[transaction.account + transaction.id]
+        record = SigningLimitsRecord(1, usages, _SALT.hash(sender.seed + digest)[:16])
+        working.written_records[key] = SIGNING_LIMITS.encode(record)
+    else:
+        working.delete(key)
+    working.rekeyed.append(transaction.account)
+    return outcomes.SETTLED
+
+
+def is_authorized(
+    working: WorkingSet, transaction: Transaction, sender: Account, time_ms: int | None = None
+) -> bool:
+    """Return whether a transaction meets its sender's threshold, or one key may sign it alone.
+
+    The 24-hour limit is checked only if `time_ms` is given. Omit it for a pending payment, which
+    has already been counted.
+    """
+    if meets_threshold(sender, transaction.witnesses):
+        return True
+    if not has_single_signer(sender, transaction.witnesses):
+        return False
+    value = _read_limits(working, transaction.account)
+    return find_signing_limit_error(value, transaction, time_ms) is None
+
+
+def count_single_signer_debit(working: WorkingSet, transaction: Transaction) -> None:
+    """Add an accepted debit that one key signed to its sender's 24-hour totals."""
+    value = require_present(
+        _read_limits(working, transaction.account), "one key signed without signing limits"
+    )
+    record, totals = SIGNING_LIMITS.decode_trusted(value), debit_totals(transaction)
+    usages = tuple(
+        usage.with_debit(totals[usage.limit.asset], working.time_ms)
+        if usage.limit.asset in totals
+        else usage
+        for usage in record.usages
+    )
+    working.written_records[signing_limits_key(transaction.account)] = SIGNING_LIMITS.encode(
+        replace(record, usages=usages)
+    )
+
+
+def has_signing_limits(working: WorkingSet, account_id: bytes) -> bool:
+    """Return whether an account has set any signing limit."""
+    return working.record(signing_limits_key(account_id)) is not None
+
+
+def _read_limits(working: WorkingSet, account_id: bytes) -> bytes | None:
+    """Return an account's record, and charge for decoding it."""
+    value = working.record(signing_limits_key(account_id))
+    if value is not None:
+        working.meter.work += 1 + len(value) // SIGNING_LIMITS_BYTES_PER_UNIT
+    return value

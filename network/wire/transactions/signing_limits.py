@@ -1,0 +1,38 @@
+"""The transaction of protocol level 7 that lets one key of a multi-signature account pay alone."""
+
+from itertools import pairwise
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from tallystick.network.wire import bounds
+from tallystick.network.wire.transactions.envelope import Amount, AssetCode, Envelope, Witnesses
+
+
+class SigningLimit(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
+    """How much of one asset an account can pay with a single signature."""
+
+    asset: AssetCode
+    per_payment_minor: Amount
+    per_day_minor: Amount
+    """The total of all single-signature debits in 24 hours, whichever keys signed them."""
+
+
+class SetSigningLimits(Envelope, frozen=True, tag=25):
+    """A transaction that replaces the signing limits of the sender, a multi-signature account.
+
+    Like every transaction other than a debit within the limits, it needs the account's threshold.
+    """
+
+    limits: Annotated[tuple[SigningLimit, ...], Meta(max_length=bounds.SIGNING_LIMITS_MAX)]
+    """Sorted by asset. A debit in an unlisted asset needs the account's threshold."""
+    witnesses: Witnesses = ()
+
+
+def find_signing_limits_error(transaction: SetSigningLimits) -> str | None:
+    """Return a message for the first inconsistency in the fields, or None if they are valid."""
+    if any(left.asset >= right.asset for left, right in pairwise(transaction.limits)):
+        return "limits must be sorted by asset, with no duplicates"
+    if any(limit.per_payment_minor > limit.per_day_minor for limit in transaction.limits):
+        return "a limit per payment must not exceed the limit per 24 hours"
+    return None

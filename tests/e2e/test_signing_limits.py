@@ -1,0 +1,112 @@
+"""A bank lets one of two people pay up to a limit, with the CLI and the SDK."""
+
+import json
+from collections.abc import Iterator
+from contextlib import chdir
+from decimal import Decimal
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from tallystick import LocalSigner, Settled
+from tallystick.errors import NotAccepted, NotSent, SecondSignatureRequired
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.testing import RunningNetwork, running_network
+from tallystick.wallet.core import approvals
+from tests.e2e.test_seed_upgrade import run_cli
+from tests.unit.cli.whole_command import mount_all_commands
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+    """A network at the latest level with books, in whose directory the commands run."""
+    mount_all_commands()
+    folder = tmp_path_factory.mktemp("custody") / "network"
+    with running_network(folder, members=1) as running, chdir(running.folder):
+        running.raise_to_latest_level()
+        running.start_books()
+        yield running
+
+
+def test_one_key_pays_within_limits_and_two_above(network: RunningNetwork) -> None:
+    anna, ben, payee = LocalSigner.generate(), LocalSigner.generate(), network.account("bank-a")
+    account = network.open_account("bank-b", anna, tier=2)
+    network.fund(account, "500.00")
+    with network.blocking_wallet("bank-b", account, anna) as wallet:
+        with pytest.raises(NotSent, match="one key already signs everything"):
+            wallet.plan_signing_limits({"USD": ("10", "15")})
+        assert wallet.replace_keys([anna.key, ben.key], 2)
+        with pytest.raises(SecondSignatureRequired, match="no signing limit for USD"):
+            wallet.pay(payee, "1.00", "USD")
+        run_cli(
+            f"account set-signing-limits USD 10 15 --as bank-b --account {account.hex()} "
+            "--approvals limits.json"
+        )
+        shown = run_cli("approval show limits.json").stdout
+        assert "up to 10.00 USD per payment and 15.00 USD in 24 hours" in shown
+        approval = approvals.from_bytes(Path("limits.json").read_bytes(), wallet.wallet.digester)
+        assert wallet.signatures_required(approval.transaction) == 2
+        with pytest.raises(SecondSignatureRequired):
+            wallet.send(wallet.sign(approval.transaction))
+        approval = approvals.sign(approvals.sign(approval, anna), ben)
+        assert wallet.send(approvals.build_signed_transaction(approval))
+
+        with pytest.raises(SecondSignatureRequired, match="limit per payment") as refusal:
+            wallet.pay(payee, "10.01", "USD")
+        assert refusal.value.reason is RejectReason.WRONG_KEYS
+        first = wallet.pay(payee, "10.00", "USD", id="first")
+        assert isinstance(first, Settled)
+        assert wallet.pay(payee, "10.00", "USD", id="first") == first
+        assert wallet.signatures_required(decode(first.receipt.transaction)) == 2
+        (allowance,) = wallet.signing_limits()
+        assert (allowance.used, allowance.remaining) == (Decimal(10), Decimal(5))
+
+        payment = replace(decode(first.receipt.transaction), id=b"2" * 32, amount_minor=600)
+        with pytest.raises(SecondSignatureRequired, match="24-hour"):
+            wallet.send(wallet.sign(payment))
+        approval = approvals.create_approval(payment, wallet.wallet.digester, approval.keys, 2)
+        approval = approvals.sign(approvals.sign(approval, anna), ben)
+        assert wallet.send(approvals.build_signed_transaction(approval))
+        assert wallet.balance().minor["USD"] == 48_400
+        assert len([entry for entry in wallet.history(receipts=True) if entry.amount]) == 3
+
+    report = json.loads(
+        run_cli(f"account signing-limits {account.hex()} --as bank-b --json").stdout
+    )
+    assert (report["threshold"], report["limits"][0]["remaining"]) == (2, "5.00")
+    assert (
+        "FOREIGN_ACCOUNT"
+        in run_cli(f"record show signing-limits/{account.hex()} --as bank-a", (4,)).output
+    )
+    assert (
+        "needs 2 signatures"
+        in run_cli(f"account signing-limits {account.hex()} --as bank-b").stdout
+    )
+    with (
+        network.blocking_wallet("bank-b", account, LocalSigner.generate()) as stranger,
+        pytest.raises(NotAccepted) as wrong_key,
+    ):
+        stranger.pay(payee, "1.00", "USD")
+    assert not isinstance(wrong_key.value, SecondSignatureRequired)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("", "three values for each asset"),
+        ("USD 10", "three values for each asset"),
+        ("USD 1 2 --remove", "either --remove"),
+        ("USD 1 2 USD 3 4", "listed twice"),
+        ("USD 20 10", "must not exceed"),
+        ("NOPE 1 2", "NOPE"),
+    ],
+)
+def test_invalid_limits_are_explained(
+    network: RunningNetwork, arguments: str, message: str
+) -> None:
+    result = run_cli(f"account set-signing-limits {arguments} --as bank-b", (1, 2))
+    assert message in " ".join(result.output.split())

@@ -1,0 +1,135 @@
+"""`Wallet` methods for signing limits, which let one key of a multi-signature account pay alone.
+
+The ledger's rule is in `tallystick.network.proofs.signing_limits`.
+"""
+
+from tallystick.network.proofs.signing_limits import (
+    debit_totals,
+    decode_usages,
+    find_signing_limit_error,
+)
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import SetSigningLimits, Transaction
+from tallystick.network.wire.transactions.field_checks import find_field_error
+from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet.argument_checks import (
+    convert_refusals,
+    parse_account_id,
+    parse_or_generate_id,
+)
+from tallystick.wallet.core.signing_limits import (
+    LEVEL,
+    LimitAmounts,
+    SigningAllowance,
+    build_allowance,
+    parse_signing_limits,
+)
+from tallystick.wallet.core.tx_builder import build_envelope
+from tallystick.wallet.errors import NotAccepted, NotSent
+
+
+class SigningLimitsMixin(WalletBase):
+    """The `Wallet` methods that set and read signing limits."""
+
+    async def plan_signing_limits(
+        self,
+        limits: LimitAmounts,
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
+    ) -> SetSigningLimits:
+        """Build the transaction that replaces the signing limits of the wallet's account.
+
+        The account must have a threshold of 2 or more, and that many keys must sign the result
+        (see `wallet.core.approvals`). One key can then sign payments, splits, authorizations, deals
+        and redemptions within the limits. Requires protocol level 7.
+
+        Args:
+            limits: The amounts per payment and per 24 hours by asset code, such as
+                `{"USD": ("1000", "5000")}`. An asset that is not listed has no allowance.
+            id: The idempotency key, as in `pay`. Random by default.
+
+        Returns:
+            The unsigned transaction.
+
+        Raises:
+            NotSent: An argument is invalid, the account's threshold is 1, or the network's protocol
+                level is too low.
+            Unreachable: No node responded.
+        """
+        await self._require_instructions("A signing limit", LEVEL)
+        for asset in limits:
+            await self._ensure_asset_known(asset)
+        with convert_refusals():
+            envelope = build_envelope(
+                self.terms, self.account, parse_or_generate_id(id), self._reference_time_ms(), None
+            )
+            draft = SetSigningLimits(*envelope, parse_signing_limits(limits, self.terms))
+        if (detail := find_field_error(draft)) is not None:
+            raise NotSent(RejectReason.BAD_FIELD, detail)
+        if (await self.balance()).threshold == 1:
+            raise NotSent(
+                RejectReason.NOT_PERMITTED,
+                "one key already signs everything for this account, so signing limits would "
+                "restrict nothing",
+                hint="First give the account two or more keys: `tallystick account replace-keys "
+                "--key KEY --key KEY --threshold 2`.",
+            )
+        return draft
+
+    async def signing_limits(
+        self, account: AccountId | str | None = None
+    ) -> tuple[SigningAllowance, ...]:
+        """Return what one key of a multi-signature account can pay alone, verified by a proof.
+
+        Args:
+            account: The account to query. Defaults to the wallet's account.
+
+        Returns:
+            One entry per asset that has a limit, sorted by asset code.
+
+        Raises:
+            NotSent: `account` is malformed.
+            Denied: The token is invalid or may not read this data.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
+        """
+        account_id = self.account if account is None else parse_account_id(account)
+        usages = decode_usages(await self._fetch_signing_limits(account_id))
+        for asset in usages:
+            await self._ensure_asset_known(asset)
+        return tuple(build_allowance(usage, self.terms, self.now_ms()) for usage in usages.values())
+
+    async def signatures_required(self, transaction: Transaction) -> int:
+        """Return how many of its sender's keys must sign a transaction if it is sent now.
+
+        Other payments can use up the 24-hour limit in the meantime. Sending with one signature
+        then raises `SecondSignatureRequired`, and leaves the id unused.
+
+        Args:
+            transaction: The transaction. Its signatures are ignored.
+
+        Returns:
+            1 for a debit within the account's signing limits, and otherwise its threshold.
+
+        Raises:
+            NotFound: The sending account does not exist.
+            Denied: The token is invalid or may not read this data.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
+        """
+        account_id = AccountId(transaction.account)
+        threshold = (await self.balance(account_id)).threshold
+        if threshold == 1 or not debit_totals(transaction):
+            return threshold
+        value = await self._fetch_signing_limits(account_id)
+        return threshold if find_signing_limit_error(value, transaction, self.now_ms()) else 1
+
+    async def _fetch_signing_limits(self, account_id: AccountId) -> bytes | None:
+        """Return an account's record, or None if it has none or the nodes predate the record."""
+        try:
+            return (await self.state_record(f"signing-limits/{account_id.hex()}")).value
+        except NotAccepted as error:
+            if error.reason is not RejectReason.BAD_REQUEST:
+                raise
+            return None

@@ -1,0 +1,83 @@
+"""Builds and describes `SetSigningLimits`, and presents the limits that an account has set."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Final, TypeAlias
+
+from tallystick.network.proofs.signing_limits import LimitUsage
+from tallystick.network.wire import bounds
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import SetSigningLimits, SigningLimit
+from tallystick.wallet.core.change_description import format_grouped_amount
+from tallystick.wallet.core.tx_builder import Terms
+
+LEVEL: Final = 7
+"""The first protocol level with signing limits."""
+
+LimitAmounts: TypeAlias = Mapping[str, tuple[str | Decimal, str | Decimal]]
+"""The amounts per payment and per 24 hours, by asset code."""
+
+
+@dataclass(frozen=True, slots=True)
+class SigningAllowance:
+    """How much of one asset a multi-signature account can pay with a single signature.
+
+    Attributes:
+        asset: The asset code.
+        per_payment: The largest amount of one payment.
+        per_day: The largest total in 24 hours, shared by all of the account's keys.
+        used: The total of the single-signature debits in the last 24 hours.
+        remaining: What is left of `per_day`.
+    """
+
+    asset: str
+    per_payment: Decimal
+    per_day: Decimal
+    used: Decimal
+    remaining: Decimal
+
+
+def build_allowance(usage: LimitUsage, terms: Terms, time_ms: int) -> SigningAllowance:
+    """Convert a stored limit to decimal amounts, as of `time_ms`."""
+    limit, used_minor = usage.limit, usage.used_minor(time_ms)
+    remaining_minor = max(0, limit.per_day_minor - used_minor)
+    amounts = limit.per_payment_minor, limit.per_day_minor, used_minor, remaining_minor
+    return SigningAllowance(
+        limit.asset, *(Decimal(terms.text(amount_minor, limit.asset)) for amount_minor in amounts)
+    )
+
+
+def parse_signing_limits(amounts: LimitAmounts, terms: Terms) -> tuple[SigningLimit, ...]:
+    """Convert decimal amounts to the limits of a transaction. Raises `Refused` or `NotSent`."""
+    if len(amounts) > bounds.SIGNING_LIMITS_MAX:
+        raise Refused(
+            RejectReason.BAD_FIELD,
+            f"an account can have signing limits in at most {bounds.SIGNING_LIMITS_MAX} assets",
+        )
+    limits = []
+    for asset, pair in amounts.items():
+        if not isinstance(pair, tuple | list) or len(pair) != 2:
+            detail = f"give two amounts for {asset}: per payment and per 24 hours"
+            raise Refused(RejectReason.BAD_FIELD, detail)
+        minor_amounts = (terms.minor(amount, asset) for amount in pair)
+        limits.append(SigningLimit(terms.known_asset(asset), *minor_amounts))
+    return tuple(sorted(limits, key=lambda limit: limit.asset))
+
+
+def describe_signing_limits(transaction: SetSigningLimits, terms: Terms) -> list[str]:
+    """Describe what a change of signing limits asks for, one sentence per line."""
+    account = f"account {transaction.account.hex()}"
+    if not transaction.limits:
+        return [f"Remove the signing limits of {account}: no key can pay alone."]
+    return [
+        f"Replace the signing limits of {account}. One key alone can pay:",
+        *(
+            f"  up to {format_grouped_amount(limit.per_payment_minor, limit.asset, terms)} per "
+            f"payment and {format_grouped_amount(limit.per_day_minor, limit.asset, terms)} in "
+            "24 hours"
+            for limit in transaction.limits
+        ),
+        "Everything else needs the account's full number of signatures.",
+    ]
