@@ -133,12 +133,14 @@ def combine_assessments(
     return Assessment(score, hit, bank_assessment.monitoring_hold)
 
 
-def is_endorsed(working: WorkingSet, wish: Transaction, endorser: bytes) -> bool:
+def is_endorsed(working: WorkingSet, transaction: Transaction, endorser: bytes) -> bool:
     """Return whether `endorser` has endorsed the transaction and is a second person.
 
     From level 7, replacing the endorser's keys voids its endorsements.
     """
-    record = _find_valid_attestation(working, endorser, working.used_ids[wish.account + wish.id])
+    record = _find_valid_attestation(
+        working, endorser, working.used_ids[transaction.account + transaction.id]
+    )
     if record is None or record.subject != Subject.ENDORSEMENT:
         return False
     account = require_present(
@@ -146,7 +148,7 @@ def is_endorsed(working: WorkingSet, wish: Transaction, endorser: bytes) -> bool
     )
     if has_replaced_keys(working, endorser) and record.basis != keys_digest(account):
         return False
-    return not is_same_person(working, Signer(endorser, account.keys), get_signer(wish))
+    return not is_same_person(working, Signer(endorser, account.keys), get_signer(transaction))
 
 
 def has_two_approvals(

@@ -69,7 +69,7 @@ _MANDATORY_ROLES: Final = (COMPLIANCE, GOVERNOR, SUCCESSOR)
 """The roles that cannot be vacated. From level 4, assigning `NO_ACCOUNT` vacates any other."""
 
 
-def apply_change(working: WorkingSet, wish: Change | ChangePolicy, _: Account) -> Decision:
+def apply_change(working: WorkingSet, change: Change | ChangePolicy, _: Account) -> Decision:
     """Apply a governance change atomically, or reject it.
 
     The rejection reason is the first that applies, in this order:
@@ -81,23 +81,23 @@ def apply_change(working: WorkingSet, wish: Change | ChangePolicy, _: Account) -
     - limits: UNKNOWN_RULE, UNKNOWN_ASSET, STALE, TOO_MANY_LIMITS
     """
     error = (
-        find_authority_error(working, wish)
-        or _find_asset_error(working, wish)
-        or _find_tier_error(working, wish)
-        or _find_role_error(working, wish)
+        find_authority_error(working, change)
+        or _find_asset_error(working, change)
+        or _find_tier_error(working, change)
+        or _find_role_error(working, change)
     )
     if error is not None:
         return rejected(error)
-    limits = _compute_new_limits(working, wish) if wish.limits else ()
+    limits = _compute_new_limits(working, change) if change.limits else ()
     if isinstance(limits, RejectReason):
         return rejected(limits)
-    was_governor = is_governor(working, wish.account)
-    before_role_changes(working, wish, None)
-    _write_change(working, wish)
+    was_governor = is_governor(working, change.account)
+    before_role_changes(working, change, None)
+    _write_change(working, change)
     working.controls.invalidate()
     if limits:
         working.written_records[RULES_KEY] = LIMITS.encode(LimitsRecord(2, limits))
-    if was_governor or is_governor(working, wish.account):
+    if was_governor or is_governor(working, change.account):
         record_governor_activity(working)
     return outcomes.SETTLED
 

@@ -106,7 +106,7 @@ def read_held_record(working: WorkingSet, key: bytes) -> WaitingRecord | None:
     return None if value is None else decode_record(select_waiting_codec(value), value)
 
 
-def decide_held_payment(working: WorkingSet, wish: Decide, sender: Account) -> Decision:
+def decide_held_payment(working: WorkingSet, transaction: Decide, sender: Account) -> Decision:
     """Release, deny or cancel a payment that was held in an earlier block.
 
     From level 4, the payer can also cancel an overdue payment, which expires it immediately.
@@ -117,36 +117,36 @@ def decide_held_payment(working: WorkingSet, wish: Decide, sender: Account) -> D
     whether or not it is held, because the sender could be the payee.
     """
     is_cancellation, is_reviewer = (
-        wish.verdict == Ruling.CANCEL,
-        may_decide(working, wish.account, sender),
+        transaction.verdict == Ruling.CANCEL,
+        may_decide(working, transaction.account, sender),
     )
     if not (is_cancellation or is_reviewer):
         return outcomes.NOT_PERMITTED
-    key = waiting_key(sender.participant, wish.payment)
+    key = waiting_key(sender.participant, transaction.payment)
     record = read_held_record(working, key)
     if record is None or working.state.record(key) is None:
         return outcomes.NOT_WAITING
     payment = decode_held_payment(record)
     is_overdue = payment.valid_until_ms < working.time_ms
     if is_overdue and not (
-        working.level.controls and is_cancellation and wish.account == payment.account
+        working.level.controls and is_cancellation and transaction.account == payment.account
     ):
         return outcomes.NOT_WAITING
-    if is_cancellation and wish.account != payment.account:
+    if is_cancellation and transaction.account != payment.account:
         return outcomes.NOT_PERMITTED if is_reviewer else outcomes.NOT_WAITING
-    if _get_payment_terms(wish) != _get_payment_terms(payment):
+    if _get_payment_terms(transaction) != _get_payment_terms(payment):
         return outcomes.PAYMENT_DIFFERS
-    may_end_paused = is_overdue or wish.verdict == Ruling.DENY
-    if not may_end_paused and is_paused(working, payment.account, wish.payment):
+    may_end_paused = is_overdue or transaction.verdict == Ruling.DENY
+    if not may_end_paused and is_paused(working, payment.account, transaction.payment):
         return outcomes.DECLINED
     if is_cancellation:
         resolve_held_payment(working, key, record, Cause.LAPSED if is_overdue else Cause.CANCELLED)
         return outcomes.SETTLED
-    if wish.verdict == Ruling.DENY:
+    if transaction.verdict == Ruling.DENY:
         resolve_held_payment(working, key, record, Cause.DENIED)
         return outcomes.SETTLED
     amounts = [(payment.asset, payment.amount_minor)]
-    result = approve_release(working, wish, sender, payment, amounts, record.let_go)
+    result = approve_release(working, transaction, sender, payment, amounts, record.let_go)
     if isinstance(result, FirstApproval):
         working.written_records[key] = WAITING_RECORD.encode(replace(record, let_go=(result,)))
     elif result is None:

@@ -164,7 +164,7 @@ _LEVEL_4: Final = replace(
         (17, "seize"),
     ),
     records=(
-        *(each for each in _LEVEL_3.records if each[0] != "waiting"),
+        *(record for record in _LEVEL_3.records if record[0] != "waiting"),
         ("bank-limits", 1),
         ("bank-role", 1),
         ("controls", 1),
@@ -231,8 +231,8 @@ _LEVEL_7: Final = replace(
 )
 
 LEVELS: Final = {
-    each.number: each
-    for each in (
+    level.number: level
+    for level in (
         Level(
             number=1,
             kinds=_FIRST_KINDS,

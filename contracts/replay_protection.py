@@ -64,8 +64,8 @@ Expiring a payment costs 30 times as much as hashing its entry.
 """
 
 _FLAGS: Final = {
-    each.reason: each.flag
-    for each in (outcomes.UNKNOWN_ACCOUNT, outcomes.WRONG_KEYS, outcomes.ID_TAKEN)
+    decision.reason: decision.flag
+    for decision in (outcomes.UNKNOWN_ACCOUNT, outcomes.WRONG_KEYS, outcomes.ID_TAKEN)
 }
 TAKES_NO_ID: Final = frozenset(_FLAGS)
 """The numbers of the rejection reasons that leave the transaction's id unused."""

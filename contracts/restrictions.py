@@ -164,7 +164,7 @@ def may_recall(
     )
 
 
-def seize_funds(working: WorkingSet, wish: Seize, sender: Account) -> Decision:
+def seize_funds(working: WorkingSet, seizure: Seize, sender: Account) -> Decision:
     """Move restricted money to another account, whatever the holder's limits are.
 
     From level 7, a bank's seizure is subject to the network's rows for the creditor.
@@ -173,45 +173,49 @@ def seize_funds(working: WorkingSet, wish: Seize, sender: Account) -> Decision:
     UNKNOWN_ASSET, UNKNOWN_CREDITOR, SAME_ACCOUNT, NO_RESTRICTION, INSUFFICIENT_FUNDS,
     NOT_A_BLOCKED_ACCOUNT, UNDER_ORDER and SEIZURE_OVER_LIMIT.
     """
-    holder = _authorize_target(working, wish, sender)
+    holder = _authorize_target(working, seizure, sender)
     if isinstance(holder, Decision):
         return holder
     trusts_keys, may_cosign = (
-        _has_trusted_keys(working, wish, sender),
-        _may_cosign(working, wish, sender),
+        _has_trusted_keys(working, seizure, sender),
+        _may_cosign(working, seizure, sender),
     )
-    if not has_two_approvals(working, wish, trusts_keys=trusts_keys, may_cosign=may_cosign):
+    if not has_two_approvals(working, seizure, trusts_keys=trusts_keys, may_cosign=may_cosign):
         return rejected(RejectReason.ENDORSEMENT_MISSING)
-    asset, creditor = wish.asset, working.accounts[wish.creditor]
+    asset, creditor = seizure.asset, working.accounts[seizure.creditor]
     if working.assets[asset] is None:
         return outcomes.UNKNOWN_ASSET
     if creditor is None or creditor is holder:
         return outcomes.UNKNOWN_CREDITOR if creditor is None else outcomes.SAME_ACCOUNT
-    profile = working.controls.get_or_create_profile(wish.holder, asset)
+    profile = working.controls.get_or_create_profile(seizure.holder, asset)
     states = filter(None, (profile.own, profile.customer))
-    restricted_state = next((state for state in states if covers_seizure(state, wish)), None)
+    restricted_state = next((state for state in states if covers_seizure(state, seizure)), None)
     if restricted_state is None:
         return rejected(RejectReason.NO_RESTRICTION)
-    spare_minor = holder.balance(asset) - wish.amount_minor
+    spare_minor = holder.balance(asset) - seizure.amount_minor
     if spare_minor < 0:
         return rejected(RejectReason.INSUFFICIENT_FUNDS)
     error = (
-        None if wish.by_authority else _find_bank_seizure_error(working, wish, profile, spare_minor)
+        None
+        if seizure.by_authority
+        else _find_bank_seizure_error(working, seizure, profile, spare_minor)
     )
     if error is not None:
         return rejected(error)
-    if working.level.binding_orders and not wish.by_authority:
-        credit = Credit(wish.holder, wish.creditor, asset, wish.amount_minor)
-        if not working.controls.admit_seized(credit, working.used_ids[wish.account + wish.id]):
+    if working.level.binding_orders and not seizure.by_authority:
+        credit = Credit(seizure.holder, seizure.creditor, asset, seizure.amount_minor)
+        if not working.controls.admit_seized(
+            credit, working.used_ids[seizure.account + seizure.id]
+        ):
             return rejected(RejectReason.SEIZURE_OVER_LIMIT)
-    if (change := plan_seizure_deduction(restricted_state, wish)) is not None:
+    if (change := plan_seizure_deduction(restricted_state, seizure)) is not None:
         restricted_state.replace_restriction(*change)
         working.controls.invalidate()
-    working.add_balance(wish.holder, asset, -wish.amount_minor)
+    working.add_balance(seizure.holder, asset, -seizure.amount_minor)
     # The hourly totals leave this debit out, so statements prove it with these counters.
     holder.began += 1
     holder.ended += 1
-    working.add_balance(wish.creditor, asset, wish.amount_minor)
+    working.add_balance(seizure.creditor, asset, seizure.amount_minor)
     return outcomes.SETTLED
 
 

@@ -106,12 +106,12 @@ def render_page() -> str:
     return "\n".join(parts)
 
 
-def select_tests(wanted: Sequence[str]) -> list[str]:
+def select_tests(patterns: Sequence[str]) -> list[str]:
     """Return the pytest ids of the tests for these controls and their subcontrols. "PCI 8.2" does
     not match PCI 8.20.
     """
     pattern = re.compile(
-        "|".join(f"{re.escape(control.strip())}(?![0-9A-Za-z])" for control in wanted),
+        "|".join(f"{re.escape(control.strip())}(?![0-9A-Za-z])" for control in patterns),
         re.IGNORECASE,
     )
     return list(

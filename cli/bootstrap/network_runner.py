@@ -110,8 +110,8 @@ class NetworkRunner:
         Raises:
             ValueError: The asset is unknown, or the issuance did not settle.
         """
-        issuers = {each.code: each.issuer for each in self.file.genesis.assets}
-        names = {each.id: each.name for each in self.file.genesis.participants}
+        issuers = {asset.code: asset.issuer for asset in self.file.genesis.assets}
+        names = {entry.id: entry.name for entry in self.file.genesis.participants}
 
         async def issue(issuer: str) -> Outcome:
             async with self.wallet(issuer) as mint:
@@ -226,7 +226,7 @@ class NetworkRunner:
             A bearer token that is valid for one day.
         """
         genesis, bound = self.file.genesis, parse_account_id(account).hex()
-        bank = next(each.id for each in genesis.participants if each.name == participant)
+        bank = next(entry.id for entry in genesis.participants if entry.name == participant)
         scopes = frozenset({Scope.SUBMIT, Scope.READ_ACCOUNTS})
         key, expires_s = tokens.load_issuer(self.folder / "tokens"), int(time.time()) + 86_400
         return tokens.issue_token(
@@ -242,7 +242,7 @@ class NetworkRunner:
         Returns:
             The account id.
         """
-        entry = next(each for each in self.file.genesis.participants if each.name == participant)
+        entry = next(bank for bank in self.file.genesis.participants if bank.name == participant)
         return Terms.of(self.file.genesis).root_account(entry.id)
 
     def node(self, name: str) -> ComposedNode:

@@ -79,7 +79,7 @@ _IS_OUTGOING: Final = dict.fromkeys(
     ("out", "outgoing", "sent", "debit", "d", "dr", "dbit"), True
 ) | (dict.fromkeys(("in", "incoming", "received", "credit", "c", "cr", "crdt"), False))
 _PRIORITIES: Final = {"": Priority.NORMAL, "norm": Priority.NORMAL, "urgt": Priority.URGENT} | {
-    each.name.lower(): each for each in Priority
+    priority.name.lower(): priority for priority in Priority
 }
 _NEGATIVE: Final = re.compile(r"[-−](.+)|(.+\d)[-−]|\((.+)\)")
 

@@ -70,7 +70,7 @@ class LimitsReplayResult:
     differences: list[Difference] = field(default_factory=list)
     """The first `DIFFERENCES_LISTED_MAX` payments with a different outcome."""
     minutes: dict[Verdict, Counter[int]] = field(
-        default_factory=lambda: {each: Counter() for each in Verdict}
+        default_factory=lambda: {verdict: Counter() for verdict in Verdict}
     )
     """Number of payments for each verdict, by minute of block time."""
 

@@ -12,7 +12,7 @@ from types import FrameType
 from typing import Final
 
 TERMINATION_SIGNALS: Final = tuple(
-    each for each in signal.Signals if each.name in ("SIGTERM", "SIGHUP")
+    number for number in signal.Signals if number.name in ("SIGTERM", "SIGHUP")
 )
 """Termination signals other than SIGINT that this platform supports.
 

@@ -2,7 +2,7 @@
 
 A set is valid if no debtor ends below zero, each debtor's ordered (urgent and high) payments in it
 are a prefix of their queue, and a normal payment is in it only with all of its debtor's ordered
-ones. `choose` works in three stages:
+ones. `choose_payments` works in three stages:
 
 1. Release from the front of each queue what its debtor can pay alone.
 2. Assume that everything else settles, and drop payments of debtors that are short until all are
@@ -20,7 +20,7 @@ from heapq import heapify, heappop, heappush
 from typing import Final, NamedTuple, TypeAlias
 
 STEPS_PER_PAYMENT: Final = 12
-"""The steps that `choose` needs for each payment to get as far as a local search."""
+"""The steps that `choose_payments` needs for each payment to get as far as a local search."""
 
 SEARCH_PAYMENTS_MAX: Final = 32
 """The most payments for which stage 3 runs."""
@@ -45,7 +45,7 @@ class Obligation(NamedTuple):
 
 
 class NettingResult(NamedTuple):
-    """The result of `choose`."""
+    """The result of `choose_payments`."""
 
     payments: list[int]
     """The positions of the chosen payments, in ascending order."""
@@ -244,9 +244,8 @@ class _LocalSearch:
         net, shortfall = self.net, -self.net[account]
         options = []
         for is_drop, moves in enumerate((self._dropped[account], self._outgoing[account])):
-            order_sign = (
-                -1 if is_drop else 1
-            )  # of equal payments, drop the latest and restore the first
+            # Of equal payments, drop the latest and restore the first.
+            order_sign = -1 if is_drop else 1
             first = max(0, min(bisect_left(moves, (shortfall,)) - width // 2, len(moves) - width))
             options += [
                 (
@@ -277,7 +276,7 @@ class _LocalSearch:
 
 
 class _Solver:
-    """Stages 2 and 3, over the payments at the positions `among`."""
+    """Stages 2 and 3, over the payments at the positions `indexes`."""
 
     def __init__(
         self, funds: list[int], payments: Sequence[Obligation], indexes: list[int], steps_max: int

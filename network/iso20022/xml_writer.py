@@ -114,16 +114,16 @@ def party_or_agent_element(tag: str, entity: Agent | Party | None) -> str:
     return parent_element(tag, agent_element("Agt", entity))
 
 
-def account(tag: str, found: Account | None) -> str:
-    if found is None:
+def account(tag: str, value: Account | None) -> str:
+    if value is None:
         return ""
-    number = text_element("IBAN", found.iban) or parent_element(
-        "Othr", text_element("Id", found.number, 34)
+    number = text_element("IBAN", value.iban) or parent_element(
+        "Othr", text_element("Id", value.number, 34)
     )
-    alias = parent_element("Prxy", text_element("Id", found.alias, 2048))
+    alias = parent_element("Prxy", text_element("Id", value.alias, 2048))
     return (
         parent_element(
-            tag, parent_element("Id", number), text_element("Ccy", found.currency), alias
+            tag, parent_element("Id", number), text_element("Ccy", value.currency), alias
         )
         if number
         else ""

@@ -92,7 +92,7 @@ _OUTCOME_NAME_TABLES: Final[dict[str, NameTable]] = {
     "status": _enum_names(Status),
     "kind": dict(KIND_NAMES),
     "reason": {0: None}
-    | {number: why.code for number, why in BY_NUMBER.items() if number < FIRST_BY_NUMBER},
+    | {number: reason.code for number, reason in BY_NUMBER.items() if number < FIRST_BY_NUMBER},
 }
 _NAME_TABLES: Final[dict[tuple[type, str], NameTable]] = {
     (Certificate, "phase"): _enum_names(Phase),

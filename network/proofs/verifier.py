@@ -235,10 +235,10 @@ class Verifier:
             )
             return "the payment has settled"
 
-        def make_match_step(name: str, other: str, found: str) -> Step:
+        def make_match_step(name: str, other: str, actual: str) -> Step:
             def check_match() -> str:
                 require_proof(not other, other)
-                return f"as expected, {found}"
+                return f"as expected, {actual}"
 
             return name, check_match
 

@@ -87,10 +87,10 @@ class PeerConnection:
             self.close("the peer reads too slowly and its outgoing queue is full")
         self._wake_writer()
 
-    def close(self, why: str) -> None:
+    def close(self, reason: str) -> None:
         """Schedule the connection to close, and stop delivering its frames."""
         if self._close_reason is None:
-            self._close_reason = why
+            self._close_reason = reason
             self._wake_writer()
 
     def _wake_writer(self) -> None:

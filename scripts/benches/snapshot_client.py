@@ -77,11 +77,11 @@ class SnapshotDownloader:
         return response
 
 
-async def main(config: Path, wanted: list[str]) -> None:
+async def main(config: Path, names: list[str]) -> None:
     configure_logging("newcomer", "error")
     peers = CatchUpClient(lambda: create_peer_connections(load_config(config), WallClock()))
     downloader = SnapshotDownloader(peers)
-    download_task = asyncio.create_task(downloader.download_forever(wanted))
+    download_task = asyncio.create_task(downloader.download_forever(names))
     async for _ in read_commands():
         print(json.dumps({"bytes": downloader.bytes_received}), flush=True)
     download_task.cancel()

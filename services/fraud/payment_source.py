@@ -206,14 +206,14 @@ class Payer(NamedTuple):
     """Whether another shard has the account's history, so that its payments cannot be scored."""
 
 
-def fetch_payers(snapshot: ReadSnapshot, wanted: Collection[bytes]) -> dict[bytes, Payer]:
+def fetch_payers(snapshot: ReadSnapshot, account_ids: Collection[bytes]) -> dict[bytes, Payer]:
     """Look up these accounts in the books database, and return the bank and limit tier of each one
     that exists.
     """
     accounts = snapshot.tables.accounts.c
     rows = snapshot.connection.execute(
         select(accounts.account, accounts.participant, accounts.tier).where(
-            accounts.account.in_(wanted), accounts.participant.is_not(None)
+            accounts.account.in_(account_ids), accounts.participant.is_not(None)
         )
     )
     return {

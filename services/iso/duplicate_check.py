@@ -211,9 +211,9 @@ class DuplicateCheck:
         )
 
 
-def unknown_result(why: str) -> EarlierTransaction:
+def unknown_result(reason: str) -> EarlierTransaction:
     """Return the result for an id whose use could not be determined."""
-    return EarlierTransaction(Verdict(PENDING, None, why))
+    return EarlierTransaction(Verdict(PENDING, None, reason))
 
 
 def earlier_from_outcome(outcome: ReceiptOutcome, now_ms: int) -> EarlierTransaction:

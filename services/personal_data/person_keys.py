@@ -119,14 +119,14 @@ class _Owner(NamedTuple):
 
 
 def find_person_ids(
-    connection: Connection, cipher: MarkCipher, each: Sequence[Sequence[str]]
+    connection: Connection, cipher: MarkCipher, mark_sets: Sequence[Sequence[str]]
 ) -> list[bytes | None]:
     """Look up the person for each set of identifiers, such as a name and an IBAN. Return their id,
     or None if the set is not yet fully recorded as one person.
 
     The id is that of the set's primary identifier.
     """
-    unique_sets = [select_unique_marks(marks) for marks in each]
+    unique_sets = [select_unique_marks(marks) for marks in mark_sets]
     owners = _fetch_owners(
         connection, cipher, {mark for own_marks in unique_sets for mark in own_marks}
     )
@@ -136,7 +136,7 @@ def find_person_ids(
         ids.append(owners[own_marks[0]].id if len(groups) == 1 and None not in groups else None)
     names = [
         {(person_id, mark) for mark in marks if person_id is not None and mark not in own_marks}
-        for person_id, marks, own_marks in zip(ids, each, unique_sets, strict=True)
+        for person_id, marks, own_marks in zip(ids, mark_sets, unique_sets, strict=True)
     ]
     missing_names = _find_missing_names(
         connection, cipher, {pair for name_pairs in names for pair in name_pairs}
@@ -148,12 +148,12 @@ def find_person_ids(
 
 
 def register_people(
-    connection: Connection, cipher: MarkCipher, each: Sequence[Sequence[str]]
+    connection: Connection, cipher: MarkCipher, mark_sets: Sequence[Sequence[str]]
 ) -> list[bytes]:
     """Record that each set of identifiers belongs to one person, and return that person's id. Keys
     are created for new identifiers, and existing people are merged as needed.
     """
-    unique_sets = [select_unique_marks(marks) for marks in each]
+    unique_sets = [select_unique_marks(marks) for marks in mark_sets]
     owners = _fetch_owners(
         connection, cipher, {mark for own_marks in unique_sets for mark in own_marks}
     )
@@ -178,7 +178,7 @@ def register_people(
     _flush_rows(connection, person_rows, PEOPLE)
     _flush_rows(connection, mark_rows, MARKS)
     ids = [owners[own_marks[0]].id for own_marks in unique_sets]
-    resolved = zip(ids, each, unique_sets, strict=True)
+    resolved = zip(ids, mark_sets, unique_sets, strict=True)
     names = {
         (person_id, mark)
         for person_id, marks, own_marks in resolved

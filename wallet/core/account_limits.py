@@ -305,8 +305,8 @@ def _compute_asset_limit(
     def to_decimal(minor: int) -> Decimal:
         return Decimal(terms.text(minor, code))
 
-    def limit_amount(found: Limit | None) -> Decimal | None:
-        return None if found is None else to_decimal(found.limit_minor)
+    def limit_amount(limit: Limit | None) -> Decimal | None:
+        return None if limit is None else to_decimal(limit.limit_minor)
 
     return AssetLimit(
         asset=code,

@@ -56,7 +56,7 @@ WAIT_MS: Final = 200
 
 _ACTIONS: Final = {name.lower(): number for number, name in enumerate(DECISIONS)}
 _ALLOW, _REPORT, _HOLD, _REJECT = _ACTIONS.values()
-_PERIODS: Final = {each.name.lower(): each for each in Period}
+_PERIODS: Final = {period.name.lower(): period for period in Period}
 _SCOPES: Final = {"account": False, "customer": True}
 _SWITCH: Final = {"true": True, "false": False, "yes": True, "no": False}
 _SYNONYMS: Final = {
@@ -69,9 +69,9 @@ _SYNONYMS: Final = {
     "daily": "day",
     "weekly": "week",
     "monthly": "month",
-    **{each.noun: each.name.replace("_", " ") for each in MEASURES.values()},
+    **{measure.noun: measure.name.replace("_", " ") for measure in MEASURES.values()},
 }
-_MEASURES: Final = {each.name.replace("_", " "): each for each in MEASURES.values()}
+_MEASURES: Final = {measure.name.replace("_", " "): measure for measure in MEASURES.values()}
 _COUNT: Final = re.compile(r"([0-9]{1,18}|[0-9]{1,3}(?:[,' ’][0-9]{3}){1,5})(?: ?payments?)?")
 _DURATION: Final = re.compile(r"([0-9]{1,6}) ?(ms|s)")
 _BANK_TABLES: Final = ("bank_rule", "bank_role")

@@ -67,7 +67,7 @@ class Meant(Struct, frozen=True):
     @property
     def account(self) -> AccountId | None:
         """The matching account, or None if no account or several accounts match."""
-        accounts = {each.account for each in self.payees}
+        accounts = {payee.account for payee in self.payees}
         return accounts.pop() if len(accounts) == 1 else None
 
 

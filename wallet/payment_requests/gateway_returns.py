@@ -80,7 +80,7 @@ async def _from_other_accounts(
     if not wallet.books.known:
         return ReturnedAmount()
     try:
-        found = await wallet.books.fetch_returned_amount(wallet.account, payment.payment_place)
+        returned = await wallet.books.fetch_returned_amount(wallet.account, payment.payment_place)
     # The token may only submit, or the books service is an older release.
     except (Denied, NotFound):
         return ReturnedAmount()
@@ -88,7 +88,7 @@ async def _from_other_accounts(
         if proven is None:
             raise
         return proven
-    return ReturnedAmount(int(found.settled_minor), int(found.pending_minor))
+    return ReturnedAmount(int(returned.settled_minor), int(returned.pending_minor))
 
 
 async def _fetch_root_account_return(

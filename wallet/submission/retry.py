@@ -110,23 +110,23 @@ class SubmissionTracker:
         """
         return bool(self._refusals)
 
-    def record_refusal(self, key: bytes, why: NotAccepted | Denied) -> WalletError | None:
+    def record_refusal(self, key: bytes, refusal: NotAccepted | Denied) -> WalletError | None:
         """Record that a node has permanently refused the transaction. Return the error to raise
         once f+1 validators have refused it, and None until then.
 
         `key` is the node's TLS key hash.
         """
-        if why.reason is RejectReason.PAST_DEADLINE:
+        if refusal.reason is RejectReason.PAST_DEADLINE:
             self.sent = self.reported_late = True
             return None
-        self._refusals[key] = why
+        self._refusals[key] = refusal
         if self._has_refusal_quorum(
             lambda error: not self.sent or error.reason not in TIME_DEPENDENT_REASONS
         ):
-            return why.about(self.signed.reference)
+            return refusal.about(self.signed.reference)
         if self._has_refusal_quorum(lambda error: isinstance(error, Denied)):
             return self.build_final_error(
-                why.message
+                refusal.message
             )  # These nodes deny access, so they cannot report the outcome.
         return None
 

@@ -87,32 +87,34 @@ class _SheetHandler:
         self._column_styles: list[str] = []
         """The default cell style of each column that is read."""
 
-    def start(self, name: str, said: Mapping[str, str]) -> None:
+    def start(self, name: str, attributes: Mapping[str, str]) -> None:
         if name in _NON_CELL_ELEMENTS or self._ignored_depth:
             self._ignored_depth += 1
         elif name in ("style", "default-style"):
-            self._style = _Style(said.get("parent-style-name", ""))
-            self.styles[said.get("family", ""), said.get("name", "")] = self._style
-        elif name == "text-properties" and "text-line-through-style" in said:
-            self._style.struck = said["text-line-through-style"] != "none"
-        elif name == "table-properties" and said.get("display") == "false":
+            self._style = _Style(attributes.get("parent-style-name", ""))
+            self.styles[attributes.get("family", ""), attributes.get("name", "")] = self._style
+        elif name == "text-properties" and "text-line-through-style" in attributes:
+            self._style.struck = attributes["text-line-through-style"] != "none"
+        elif name == "table-properties" and attributes.get("display") == "false":
             self._style.is_shown = False
         elif name == "table":
-            self.names.append((said.get("name", ""), said.get("style-name", "")))
+            self.names.append((attributes.get("name", ""), attributes.get("style-name", "")))
         elif len(self.names) - 1 != self._sheet_index:
             return
         elif name == "table-column":
             first = len(self._column_styles)
-            count = min(_parse_repeat_count(said, "number-columns-repeated"), COLUMNS_MAX - first)
-            if said.get("visibility") in _HIDDEN:
+            count = min(
+                _parse_repeat_count(attributes, "number-columns-repeated"), COLUMNS_MAX - first
+            )
+            if attributes.get("visibility") in _HIDDEN:
                 self._hidden_columns |= set(range(first, first + count))
-            self._column_styles += [said.get("default-cell-style-name", "")] * count
+            self._column_styles += [attributes.get("default-cell-style-name", "")] * count
         elif name == "table-row":
-            self._row_attributes, self._cells, self._column = said, [], 0
+            self._row_attributes, self._cells, self._column = attributes, [], 0
         elif name in ("table-cell", "covered-table-cell"):
-            self._cell = _Cell(said)
+            self._cell = _Cell(attributes)
         elif self._cell is not None:
-            self._start_cell_content(self._cell, name, said)
+            self._start_cell_content(self._cell, name, attributes)
 
     def _start_cell_content(self, cell: _Cell, name: str, attributes: Mapping[str, str]) -> None:
         if name == "p":

@@ -50,7 +50,7 @@ class XmlHandler(Protocol):
     and attribute names.
     """
 
-    def start(self, name: str, said: Mapping[str, str]) -> None: ...
+    def start(self, name: str, attributes: Mapping[str, str]) -> None: ...
 
     def text(self, text: str) -> None: ...
 
@@ -157,9 +157,9 @@ class _ElementCollector:
         self.completed: list[tuple[str, Mapping[str, str], str]] = []
         self._extension_lists = 0
 
-    def start(self, name: str, said: Mapping[str, str]) -> None:
+    def start(self, name: str, attributes: Mapping[str, str]) -> None:
         self._extension_lists += name == "extLst"
-        self._stack.append((said, []))
+        self._stack.append((attributes, []))
 
     def text(self, text: str) -> None:
         self._stack[-1][1].append(text)

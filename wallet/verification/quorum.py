@@ -27,6 +27,6 @@ class ResponseQuorum:
         """
         return self.count_validators(tls_keys) >= self.needed
 
-    def count_validators(self, said: AbstractSet[bytes]) -> int:
+    def count_validators(self, responders: AbstractSet[bytes]) -> int:
         """Return how many of these TLS keys belong to validators. Observers do not count."""
-        return len(said & self._keys)
+        return len(responders & self._keys)

@@ -14,8 +14,8 @@ from tallystick.contracts.aml.rule_outcome import RuleOutcome
 from tallystick.network.wire.transactions.controls import LimitRow, Period
 
 MEASURES: Final[dict[int, Measure]] = {
-    each.number: each
-    for each in (
+    measure.number: measure
+    for measure in (
         totals.SENT_AMOUNT,
         totals.SENT_COUNT,
         totals.RECEIVED_AMOUNT,

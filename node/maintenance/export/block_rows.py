@@ -40,9 +40,9 @@ from tallystick.node.maintenance.export.tables import DAY_MS, EPOCH, Row, Table
 CERTIFICATE: Final = Codec(Certificate, bytes_max=8_192)
 
 _KINDS: Final = {number: name.lower() for number, name in ALL_KIND_NAMES.items()}
-_STATUSES: Final = {each.value: each.name.lower() for each in Status}
-_CAUSES: Final = {each.value: each.name.lower() for each in Cause}
-_REASONS: Final = {number: each.code for number, each in BY_NUMBER.items() if number}
+_STATUSES: Final = {status.value: status.name.lower() for status in Status}
+_CAUSES: Final = {cause.value: cause.name.lower() for cause in Cause}
+_REASONS: Final = {number: reason.code for number, reason in BY_NUMBER.items() if number}
 _NOT_DETAILS: Final = {*Envelope.__struct_fields__, "witnesses"}
 _FIXED_MEASURES: Final = {
     R01: "sent_amount",

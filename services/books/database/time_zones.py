@@ -12,7 +12,7 @@ _COUNTS: Final = (0, 0, 0, 0, 1, 4)
 """TZif header counts (RFC 9636): no transitions, one local time type and four name characters."""
 UTC: Final = ZoneInfo.from_file(
     BytesIO(
-        b"TZif" + bytes(16) + b"".join(each.to_bytes(4) for each in _COUNTS) + bytes(6) + b"UTC\0"
+        b"TZif" + bytes(16) + b"".join(count.to_bytes(4) for count in _COUNTS) + bytes(6) + b"UTC\0"
     ),
     key="UTC",
 )

@@ -28,11 +28,11 @@ class UnknownStatus(IntEnum):
 EntryStatus: TypeAlias = Status | UnknownStatus
 
 STATUS_NAMES: Final[dict[int, str]] = {
-    each: each.name.lower() for each in (*Status, *UnknownStatus)
+    status: status.name.lower() for status in (*Status, *UnknownStatus)
 }
 """The name of each status in JSON documents."""
 
-_STATUSES: Final = {int(each): each for each in Status}
+_STATUSES: Final = {int(status): status for status in Status}
 _ROW_FIELDS: Final = 8
 """The number of fields in the stored finding of a limit row. Older rules have six."""
 _CAUSES: Final = frozenset(map(int, Cause))

@@ -55,17 +55,19 @@ async def show_accounts_page(page_request: PageRequest) -> web.StreamResponse:
 
 
 def load_accounts_page(
-    snapshot: ReadSnapshot, viewer: Viewer, wanted: AccountQuery
+    snapshot: ReadSnapshot, viewer: Viewer, account_query: AccountQuery
 ) -> AccountsPageData:
     """Load the data for the accounts page. Filtering by an asset that did not exist on that day
     matches no accounts.
     """
     codes = list_asset_codes(snapshot)
-    asset_exists = wanted.asset is None or wanted.asset in codes
+    asset_exists = account_query.asset is None or account_query.asset in codes
     return AccountsPageData(
         codes=codes,
-        positions=list_bank_positions(snapshot, viewer, wanted.bank),
-        accounts=list_accounts_with_balances(snapshot, viewer, wanted) if asset_exists else (),
+        positions=list_bank_positions(snapshot, viewer, account_query.bank),
+        accounts=list_accounts_with_balances(snapshot, viewer, account_query)
+        if asset_exists
+        else (),
     )
 
 

@@ -71,14 +71,17 @@ def read_balances(
 
 
 def history(
-    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, wanted: PaymentQuery
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, payment_query: PaymentQuery
 ) -> Page[Line]:
     """Return one page of an account's history across all its assets, oldest or newest first.
 
     Raises `Refused(FOREIGN_ACCOUNT)` if the viewer may not read the account.
     """
     return _read_entry_page(
-        snapshot, viewer, {account: require_readable_account(snapshot, viewer, account)}, wanted
+        snapshot,
+        viewer,
+        {account: require_readable_account(snapshot, viewer, account)},
+        payment_query,
     )
 
 

@@ -31,8 +31,8 @@ BASELINE_DAYS: Final = 7
 _DAY_MS: Final = 86_400_000
 _DAY_QUARTERS: Final = 96
 _MISSED_DEADLINE_REASONS: Final = frozenset(
-    each.number
-    for each in (
+    reason.number
+    for reason in (
         RejectReason.SETTLE_BY_PASSED,
         RejectReason.NOT_FUNDED,
         RejectReason.UNSETTLED_AT_CLOSE,

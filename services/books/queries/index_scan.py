@@ -93,16 +93,21 @@ def resolve_position_span(
 
 
 def scan_page(
-    snapshot: ReadSnapshot, ranges: Sequence[IndexRange], span: PositionSpan, wanted: PaymentQuery
+    snapshot: ReadSnapshot,
+    ranges: Sequence[IndexRange],
+    span: PositionSpan,
+    payment_query: PaymentQuery,
 ) -> FoundRows:
     """Return one page of matching rows from these index ranges.
 
     If any range is filtered, the scan examines about `SCANNED_ROWS_MAX` rows at most.
     """
-    page = _scan_ranges(snapshot, ranges, span, wanted, wanted.limit + EXTRA_ROWS_DEFAULT)
-    if len(page.rows) < wanted.limit + EXTRA_ROWS_DEFAULT:
+    page = _scan_ranges(
+        snapshot, ranges, span, payment_query, payment_query.limit + EXTRA_ROWS_DEFAULT
+    )
+    if len(page.rows) < payment_query.limit + EXTRA_ROWS_DEFAULT:
         return page
-    return _scan_ranges(snapshot, ranges, span, wanted, wanted.limit + EXTRA_ROWS_MAX)
+    return _scan_ranges(snapshot, ranges, span, payment_query, payment_query.limit + EXTRA_ROWS_MAX)
 
 
 def _scan_ranges(

@@ -76,7 +76,9 @@ _REASONS_NOT_USING_ID: Final = (
 """Rejections that do not consume the idempotency key, which may belong to another payment."""
 
 
-def payments(snapshot: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> Page[KnownPayment]:
+def payments(
+    snapshot: ReadSnapshot, viewer: Viewer, payment_query: PaymentQuery
+) -> Page[KnownPayment]:
     """Return one page of the payments that the viewer may see, oldest or newest first."""
     require_viewer(snapshot, viewer)
 
@@ -96,11 +98,11 @@ def payments(snapshot: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> Pa
         if not viewer.everything and cached.height < find_last_late_opening(snapshot):
             return False
         if (
-            not isinstance(wanted.other, bytes)
-            or find_foreign_bank(snapshot, [wanted.other]) is not None
+            not isinstance(payment_query.other, bytes)
+            or find_foreign_bank(snapshot, [payment_query.other]) is not None
         ):
             return None
-        counterparty = lookup_account_number(snapshot, wanted.other)
+        counterparty = lookup_account_number(snapshot, payment_query.other)
         is_inactive = has_no_activity_since(snapshot, (counterparty,), cached.height)
         return (
             True
@@ -109,14 +111,16 @@ def payments(snapshot: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> Pa
             else None
         )
 
-    page = get_cached_page(snapshot, viewer, PAYMENTS, (), wanted, find_rows, is_cache_valid)
-    if wanted.asset is None or not should_show_rejections(viewer, wanted):
+    page = get_cached_page(snapshot, viewer, PAYMENTS, (), payment_query, find_rows, is_cache_valid)
+    if payment_query.asset is None or not should_show_rejections(viewer, payment_query):
         return page
-    in_asset = (line for line in page.lines if line.asset and line.asset.code == wanted.asset)
+    in_asset = (
+        line for line in page.lines if line.asset and line.asset.code == payment_query.asset
+    )
     return replace(page, lines=tuple(in_asset))
 
 
-def list_entries(snapshot: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> Page[Line]:
+def list_entries(snapshot: ReadSnapshot, viewer: Viewer, payment_query: PaymentQuery) -> Page[Line]:
     """Return one page of the entries of all accounts that the viewer may read.
 
     A payment between two such accounts has one line for each, and both are always on the same page.
@@ -124,13 +128,15 @@ def list_entries(snapshot: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -
     """
     require_viewer(snapshot, viewer)
     if viewer.is_customer:
-        return read_customer_entries(snapshot, viewer, wanted)
-    conditions = None if viewer.sees_nothing else build_filter_conditions(snapshot, viewer, wanted)
+        return read_customer_entries(snapshot, viewer, payment_query)
+    conditions = (
+        None if viewer.sees_nothing else build_filter_conditions(snapshot, viewer, payment_query)
+    )
     ranges = []
     if conditions is not None:
         columns, bank = snapshot.tables.payments.c, viewer.bank or 0
-        if wanted.asset is not None:
-            conditions.append(columns.asset == lookup_asset_number(snapshot, wanted.asset))
+        if payment_query.asset is not None:
+            conditions.append(columns.asset == lookup_asset_number(snapshot, payment_query.asset))
         sees_all = viewer.everything
         payer_conditions = [] if sees_all else [bank_condition(snapshot, columns.payer, bank)]
         payee_conditions = (
@@ -142,7 +148,9 @@ def list_entries(snapshot: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -
             side_range(snapshot, PAYER, (), conditions + payer_conditions),
             side_range(snapshot, PAYEE, (), conditions + payee_conditions),
         ]
-    result = scan_page(snapshot, ranges, resolve_position_span(snapshot, viewer, wanted), wanted)
+    result = scan_page(
+        snapshot, ranges, resolve_position_span(snapshot, viewer, payment_query), payment_query
+    )
     return Page(
         build_lines(snapshot, viewer, result.rows), snapshot.as_of, result.next, result.searched_to
     )

@@ -155,10 +155,10 @@ class NodeSelector:
         log.error("a node returned invalid blocks", node=node.name, why=reason)
         self._back_off(node, INVALID_BLOCKS_BACKOFF_S)
 
-    def behind(self, node: Candidate, why: str) -> None:
+    def behind(self, node: Candidate, reason: str) -> None:
         """Mark a node as lagging, so that other nodes are preferred for a while."""
         if len(self._candidates) > 1:
-            log.debug("a node is lagging", node=node.name, why=why)
+            log.debug("a node is lagging", node=node.name, why=reason)
         node.lagging_until_s = self._clock_s() + LAGGING_PENALTY_S
 
     async def _choose_candidate(self, first_height: int) -> Candidate:

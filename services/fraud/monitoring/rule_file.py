@@ -54,7 +54,7 @@ _FIELDS: Final = (
     "when",
     "action",
 )
-_KINDS: Final = {each.name.lower(): each for each in CustomerKind}
+_KINDS: Final = {kind.name.lower(): kind for kind in CustomerKind}
 _NAME: Final = re.compile(r"\w[\w .-]{0,63}")
 _ASSET: Final = re.compile(r"[A-Z0-9]{1,12}")
 _ACCOUNT: Final = re.compile(r"(?:0x)?([0-9a-f]{40})")

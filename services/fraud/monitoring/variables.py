@@ -302,7 +302,9 @@ VARIABLES: Final[dict[str, Variable]] = {
         lambda seen, _: _elapsed_ms(seen, seen.activity.last_sent_ms),
     ),
     **{
-        name: each for window in _WINDOWS for name, each in _build_window_variables(*window).items()
+        name: variable
+        for window in _WINDOWS
+        for name, variable in _build_window_variables(*window).items()
     },
     "payments_1h": _feature_variable(
         "Payments in 1 hour", Unit.COUNT, "sent_hour", 1, RECENT_PAYMENTS_MAX + 1

@@ -89,14 +89,14 @@ class FraudAlertQuery:
 
 
 def notices(
-    snapshot: ReadSnapshot, viewer: Viewer, wanted: FraudAlertQuery
+    snapshot: ReadSnapshot, viewer: Viewer, alert_query: FraudAlertQuery
 ) -> Page[FraudAlertView]:
     """Return one page of the high-score fraud alerts that the viewer may see."""
-    if not 1 <= wanted.limit <= LIMIT_MAX:
+    if not 1 <= alert_query.limit <= LIMIT_MAX:
         raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {LIMIT_MAX}.")
     if not _can_read_fraud_alerts(snapshot, viewer):
         return Page((), snapshot.as_of, None)
-    position, (first, last) = NOTICES.c.position, _find_position_range(snapshot, wanted)
+    position, (first, last) = NOTICES.c.position, _find_position_range(snapshot, alert_query)
     high_scores = select(NOTICES).where(*_high_score_conditions(viewer)).order_by(position.desc())
     positions_in_range = high_scores.with_only_columns(position).where(
         position.between(first, last)
@@ -106,12 +106,12 @@ def notices(
     )
     first = first if first_unscanned is None else first_unscanned + 1
     statement = high_scores.where(
-        position.between(first, last), _reviewed_condition(viewer, wanted)
+        position.between(first, last), _reviewed_condition(viewer, alert_query)
     )
-    rows = snapshot.connection.execute(statement.limit(wanted.limit + 1)).all()
-    alerts = tuple(_iter_alert_views(snapshot, viewer, rows[: wanted.limit]))
-    if len(rows) > wanted.limit:
-        return Page(alerts, snapshot.as_of, decode_position(rows[wanted.limit - 1].position))
+    rows = snapshot.connection.execute(statement.limit(alert_query.limit + 1)).all()
+    alerts = tuple(_iter_alert_views(snapshot, viewer, rows[: alert_query.limit]))
+    if len(rows) > alert_query.limit:
+        return Page(alerts, snapshot.as_of, decode_position(rows[alert_query.limit - 1].position))
     scan_cursor = None if first_unscanned is None else decode_position(first)
     return Page(alerts, snapshot.as_of, scan_cursor, scan_cursor)
 

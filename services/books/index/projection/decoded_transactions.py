@@ -135,10 +135,10 @@ _FIRST_ROW_RULE: Final = 100 * Source.NETWORK
 _NON_QUANTITY_RULES: Final = frozenset(
     {R28, RESTRICTION_RULE}
     | {
-        100 * source + each.number
+        100 * source + measure.number
         for source in Source
-        for each in MEASURES.values()
-        if each.attested
+        for measure in MEASURES.values()
+        if measure.attested
     }
 )
 _encode = msgspec.msgpack.Encoder().encode

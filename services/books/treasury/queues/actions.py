@@ -48,10 +48,10 @@ ACTIONS: Final[Mapping[str, _QueueActionOption]] = {
     "end": _QueueActionOption("Move to the end of its priority", QueueAction.MOVE_TO_END),
     "cancel": _QueueActionOption("Cancel payment", None),
     **{
-        each.name.lower(): _QueueActionOption(
-            f"Set priority to {each.name.lower()}", QueueAction.SET_PRIORITY, each
+        priority.name.lower(): _QueueActionOption(
+            f"Set priority to {priority.name.lower()}", QueueAction.SET_PRIORITY, priority
         )
-        for each in Priority
+        for priority in Priority
     },
 }
 
