@@ -24,9 +24,9 @@ from tallystick.node.api.app import make_app
 from tallystick.node.api.assessment_rules import LedgerAssessmentRules
 from tallystick.node.api.credential_expiry import iter_node_expiries
 from tallystick.node.api.dependencies import ApiDependencies, Network
-from tallystick.node.api.fraud_client import create_scored_submitter
 from tallystick.node.api.metrics import NodeRequestMetrics
 from tallystick.node.api.routes import ROUTES
+from tallystick.node.api.scored_submitter import ScoredSubmitter
 from tallystick.node.api.state_metrics import (
     register_disk_metrics,
     register_peer_metrics,
@@ -157,10 +157,11 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> ComposedNode
             NodeSigners(signer, checkpoint_key_signer),
         )
         driver.leadership.readiness = ReadinessSigner(signer, replica.ledger, config.data)
-        rules = LedgerAssessmentRules(lambda: driver.reader, shared.network.digest)
-        scoring_submitter = create_scored_submitter(
-            config.score_service,
+        # The driver's reader would start a delayed write for every submission.
+        rules = LedgerAssessmentRules(lambda: replica.reader, shared.network.digest)
+        scoring_submitter = ScoredSubmitter(
             driver,
+            config.score_service,
             rules,
             clock,
             shared.telemetry.registry,
@@ -169,7 +170,9 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> ComposedNode
         parts = ApiDependencies(
             network=shared.network,
             node=driver,
-            submitter=scoring_submitter or driver,
+            submitter=scoring_submitter,
+            assessor=scoring_submitter,
+            node_id=node_id,
             leading=driver.leadership,
             arrivals=driver.final_blocks,
             ledger_rows=partial(store.export, BACKED_UP, WIRE_CHUNK_BYTES),
@@ -181,7 +184,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> ComposedNode
             *build_rekeying_components(config, store),
             *build_pruning_components(config, replica.ledger, store, driver),
             build_removal_watcher(config, replica.ledger, shared.links),
-            *((Component("scores", _noop, scoring_submitter.close),) if scoring_submitter else ()),
+            Component("scores", _noop, scoring_submitter.close),
         )
         return shared.assemble_node(
             driver, listener, cleanup.pop_all(), extra_components, driver.wait_halted

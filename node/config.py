@@ -183,12 +183,12 @@ class NodeConfig:
     means that each counts locally.
     """
     score_service: str = ""
-    """`http://HOST:PORT` of the bank's fraud service, which scores, screens and monitors
-    payments before they are ordered, if a rule or limit row needs that. Empty disables it.
+    """`http://HOST:PORT` of a fraud service that does not connect to this node by itself. The node
+    sends it the payments of any bank whose own service is not connected. Usually empty.
     """
     screening_service: str = ""
-    """`http://HOST:PORT` of the network's screening service. From protocol level 7, only its result
-    satisfies the network's screening rules. Leave it empty if `score_service` is that service.
+    """`http://HOST:PORT` of the network's screening service, if it does not connect to this node by
+    itself and is not `score_service`. Usually empty.
     """
     metrics_open_on_loopback: bool = False
     """If True, /metrics needs no token on loopback, for a scraper on the same machine."""

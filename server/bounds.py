@@ -156,3 +156,6 @@ OUTDATED_CLIENT_AGE_MS_MAX = 7 * 86_400_000
 
 CLIENT_SUBJECT_LENGTH_MAX = 128
 """Maximum characters recorded of an outdated client's subject, which limits the memory used."""
+
+PAYEE_CREDENTIAL_LENGTH_MAX = 2_048
+"""Maximum characters of a payee credential in a submission. It encodes at most 1,024 bytes."""

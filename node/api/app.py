@@ -9,6 +9,7 @@ from aiohttp import web
 
 from tallystick.node.api import (
     address_lookup,
+    assessment_exchange,
     backup,
     block_feed,
     checkpoints,
@@ -29,6 +30,7 @@ from tallystick.server.http.route import Route
 HANDLERS: Final[Mapping[str, Handler]] = MappingProxyType(
     {
         "submit": submission.submit_transactions,
+        "assessments": assessment_exchange.exchange_assessments,
         "receipt": ledger_reads.get_receipt,
         "used_ids": ledger_reads.find_used_ids,
         "absence": ledger_reads.get_absence_proof,

@@ -2,16 +2,17 @@
 result, how long to wait for it, and which accounts may attest to it.
 
 Rule R28 reaches only a `Payment`. From protocol level 4, limit rows with an attested measure reach
-every kind of payment. `tallystick.node.api.fraud_client` requests the attestations.
+every kind of payment. `scored_submitter` obtains the attestations.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, TypeAlias
+from functools import cache
+from typing import Final, NamedTuple, TypeAlias
 
 from tallystick.contracts.aml.active_limits import active_rules
 from tallystick.contracts.aml.measures import Source
-from tallystick.contracts.aml.measures.assessments import SCREENING
+from tallystick.contracts.aml.measures.assessments import FRAUD_SCORE, SCREENING
 from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.contracts.aml.rule_sets import Rule, build_policy
 from tallystick.contracts.protocol_levels import LEVEL_KEY, decode_level
@@ -30,9 +31,18 @@ from tallystick.network.proofs.governance_records import (
     ScoreRule,
     role_key,
 )
+from tallystick.network.proofs.hold_records import attested_key
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.network.wire.transactions import NO_ACCOUNT, Instruction, Payment, Subject, Transfer
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    Attest,
+    Instruction,
+    Payment,
+    Subject,
+    Transaction,
+    Transfer,
+)
 from tallystick.network.wire.transactions.codec import (
     NUMBER_BY_KIND,
     TRANSACTION,
@@ -52,8 +62,28 @@ _SCORER_ROLE_KEY: Final = role_key(SERVICES[Subject.SCORE])
 _SCREENER_ROLE_KEY: Final = role_key(SERVICES[Subject.SCREENING])
 
 
+class AssessmentNeed(NamedTuple):
+    """What must be attested about one payment before it is ordered, and by whom."""
+
+    digest: bytes
+    wait_ms: int
+    is_required: bool = False
+    """Whether the payment is held or rejected without an assessment."""
+    services: frozenset[bytes] = frozenset()
+    """The accounts of the services whose attestation counts and is not on the ledger yet."""
+    screeners: frozenset[bytes] = frozenset()
+    """The accounts whose screening result counts."""
+    network_screener: bytes | None = None
+    """The network's screening service, if a bank's result cannot replace its own."""
+
+    @property
+    def is_strict(self) -> bool:
+        """Whether the node refuses the payment while a running service is too busy to assess it."""
+        return self.is_required or bool(self.screeners)
+
+
 class LedgerAssessmentRules:
-    """Implements `fraud_client.AssessmentRules`. Rule R28's settings are cached until the next
+    """Reads the ledger's rules on assessments. Rule R28's settings are cached until the next
     block.
     """
 
@@ -64,103 +94,83 @@ class LedgerAssessmentRules:
         self._cached_height = 0  # genesis requires no scores
         self._cached_score_rules: dict[tuple[str, int], ScoreRule] = {}
 
-    def wanted(self, bodies: Sequence[bytes], bank: ParticipantId | None) -> dict[bytes, int]:
-        """Return the payments that need an attestation, each with the time to wait for it in ms.
+    def find_needs(
+        self, bodies: Sequence[bytes], bank: ParticipantId | None
+    ) -> dict[bytes, AssessmentNeed]:
+        """Return the payments that need an attestation. `bank` is None for a client of any bank.
 
         Payments that the node would not order are skipped, because every score request affects the
         score of the payer's next payment. Nothing is decoded unless a rule or row may apply.
         """
-        reader, wait_ms_by_payment = self._reader(), dict[bytes, int]()
+        reader, needs = self._reader(), dict[bytes, AssessmentNeed]()
         score_rules, has_rows = self._get_score_rules(reader), reader.may_need_assessments
         if not (score_rules or has_rows):
-            return wait_ms_by_payment
-        for raw, payment in _decode_payments(
-            bodies, _ASSESSED_KINDS if has_rows else _SCORED_KINDS
-        ):
+            return needs
+        get_holder = cache(self._get_role_holder)
+        is_binding = decode_level(reader.record(LEVEL_KEY)).binding_orders
+        kinds = _ASSESSED_KINDS if has_rows else _SCORED_KINDS
+        for raw, payment in _decode_payments(bodies, kinds):
             payer = reader.account(payment.account)
             if payer is None or bank not in (None, payer.participant):
                 continue
-            waits_ms = [rule.row.wait_ms for rule in _iter_attested_rules(reader, payment, payer)]
-            if isinstance(payment, Payment) and (
-                rule := score_rules.get((payment.asset, payer.tier))
-            ):
-                waits_ms.append(rule.within_ms)
-            if (
-                any(waits_ms)
-                and _has_payer_keys(payment, payer)
-                and self._can_still_be_ordered(payment, reader)
-            ):
-                wait_ms_by_payment[raw] = max(waits_ms)
-        return wait_ms_by_payment
-
-    def find_assessment_required(self, payments: Sequence[bytes]) -> tuple[int, ...]:
-        """Return the indexes of the payments that are held or rejected without an assessment."""
-        reader, required_payments = self._reader(), set[bytes]()
-        score_rules = self._get_score_rules(reader)
-        for raw, payment in _decode_payments(payments, _ASSESSED_KINDS):
-            if (payer := reader.account(payment.account)) is None:
+            rules = list(_iter_attested_rules(reader, payment, payer))
+            score_rule = None
+            if isinstance(payment, Payment):
+                score_rule = score_rules.get((payment.asset, payer.tier))
+            waits_ms = [rule.row.wait_ms for rule in rules]
+            wait_ms = max([score_rule.within_ms if score_rule else 0, *waits_ms])
+            if not (wait_ms and _has_payer_keys(payment, payer)):
                 continue
-            rule = (
-                score_rules.get((payment.asset, payer.tier))
-                if isinstance(payment, Payment)
-                else None
+            digest = self._digest(payment)
+            if not _can_still_be_ordered(payment, digest, reader):
+                continue
+            is_required = any(rule.row.if_missing >= HOLD for rule in rules)
+            is_required |= bool(score_rule and score_rule.none_waits)
+            services, screeners, network_screener = _select_services(
+                rules, score_rule is not None, payer.participant, get_holder, is_binding
             )
-            rows = (
-                attested_rule.row for attested_rule in _iter_attested_rules(reader, payment, payer)
+            # The ledger keeps a service's first attestation, so a retry need not ask again.
+            remaining = frozenset(
+                service for service in services if not reader.record(attested_key(service, digest))
             )
-            if (rule and rule.none_waits) or any(row.if_missing >= HOLD for row in rows):
-                required_payments.add(raw)
-        return tuple(index for index, raw in enumerate(payments) if raw in required_payments)
-
-    def get_screener_account(self) -> bytes | None:
-        """Return the network's screening service if a bank's result cannot replace its own."""
-        is_binding = decode_level(self._reader().record(LEVEL_KEY)).binding_orders
-        return self._get_role_holder(_SCREENER_ROLE_KEY) if is_binding else None
-
-    def select_for_screening(self, payments: Sequence[bytes]) -> list[bytes]:
-        """Return the payments to which one of the network's screening rules applies."""
-        reader, screened = self._reader(), list[bytes]()
-        for raw, payment in _decode_payments(payments, _ASSESSED_KINDS):
-            payer = reader.account(payment.account)
-            rules = () if payer is None else _iter_attested_rules(reader, payment, payer)
-            if any(rule.measure is SCREENING and rule.source is Source.NETWORK for rule in rules):
-                screened.append(raw)
-        return screened
+            if remaining or not services:
+                needs[raw] = AssessmentNeed(
+                    digest, wait_ms, is_required, remaining, screeners, network_screener
+                )
+        return needs
 
     def assesses(self) -> bool:
         """Return whether the ledger accepts assessments, which it does from protocol level 4."""
         return self._reader().record(CONTROLS_FROM_KEY) is not None
 
-    def speaker(self) -> bytes | None:
-        """Return the account that holds the network's `score` role, or None if there is none."""
-        return self._get_role_holder(_SCORER_ROLE_KEY)
+    def find_attestation_error(self, transaction: Transaction) -> str:
+        """Return why the ledger would not accept a service's transaction, or an empty string."""
+        subject = transaction.subject if isinstance(transaction, Attest) else None
+        no_role = f"the service's account {transaction.account.hex()} does not have the role"
+        if subject == Subject.SCORE:
+            is_scorer = transaction.account == self._get_role_holder(_SCORER_ROLE_KEY)
+            return "" if is_scorer else f"{no_role} `score`"
+        if subject == Subject.ASSESSMENT and self.assesses():
+            account = transaction.account
+            has_role = self.is_bank_attester(account) or self.is_network_service(account)
+            return "" if has_role else f"{no_role} `attester`, `score` or `screening`"
+        return "the service returned a transaction that is not a score or an assessment"
 
-    def can_assess(self, account: bytes) -> bool:
-        """Return whether an account is its bank's attester or one of the network's services."""
+    def is_bank_attester(self, account: bytes) -> bool:
+        """Return whether an account has its bank's `attester` role."""
         record = self._reader().account(account)
-        role_keys = (
-            ()
-            if record is None
-            else (bank_role_key(record.participant, ATTESTER), _SCORER_ROLE_KEY, _SCREENER_ROLE_KEY)
+        return record is not None and account == self._get_role_holder(
+            bank_role_key(record.participant, ATTESTER)
         )
-        return any(self._get_role_holder(key) == account for key in role_keys)
+
+    def is_network_service(self, account: bytes) -> bool:
+        """Return whether an account has the network's `score` or `screening` role."""
+        return account in map(self._get_role_holder, (_SCORER_ROLE_KEY, _SCREENER_ROLE_KEY))
 
     def _get_role_holder(self, key: bytes) -> bytes | None:
         value = self._reader().record(key)
         holder = NO_ACCOUNT if value is None else ROLE.decode(value).holder
         return None if holder == NO_ACCOUNT else holder
-
-    def _can_still_be_ordered(self, payment: _OutgoingPayment, reader: Ledger) -> bool:
-        """Return whether a payment can still be included in a block: it has not expired and is not
-        already on the ledger.
-
-        A different payment with the same id does not count, because an old id may have become free
-        again.
-        """
-        if payment.valid_until_ms < reader.time_ms:
-            return False
-        existing = reader.locate(payment.account, payment.id)
-        return existing is None or existing.digest != self._digest(payment)
 
     def _get_score_rules(self, reader: Ledger) -> Mapping[tuple[str, int], ScoreRule]:
         """Return rule R28's settings, for each asset and tier that has the rule."""
@@ -171,6 +181,48 @@ class LedgerAssessmentRules:
                 key: rules.score.rule for key, rules in active.items() if rules.score
             }
         return self._cached_score_rules
+
+
+def _select_services(
+    rules: Sequence[Rule],
+    has_score_rule: bool,
+    bank: int,
+    get_holder: Callable[[bytes], bytes | None],
+    is_binding: bool,
+) -> tuple[frozenset[bytes], frozenset[bytes], bytes | None]:
+    """Return the services that a payment's rules rely on, those of them that screen it, and the
+    network's screening service if one of the network's rules needs it.
+
+    A bank's attester serves its own rules. The network's services also serve a bank that has none.
+    With `is_binding`, a bank's result does not replace that of the network's screening service.
+    """
+    attester = get_holder(bank_role_key(bank, ATTESTER)) if rules else None
+    scorer = get_holder(_SCORER_ROLE_KEY) if has_score_rule else None
+    screeners: set[bytes | None] = set()
+    network_screener = None
+    for rule in rules:
+        is_network_rule = rule.source is Source.NETWORK
+        if rule.measure is FRAUD_SCORE and (is_network_rule or attester is None):
+            scorer = get_holder(_SCORER_ROLE_KEY)
+        elif rule.measure is SCREENING:
+            screeners.add(attester or get_holder(_SCREENER_ROLE_KEY))
+            if is_network_rule and is_binding:
+                network_screener = get_holder(_SCREENER_ROLE_KEY)
+    screeners.add(network_screener)
+    services = frozenset(filter(None, (attester, scorer, *screeners)))
+    return services, frozenset(filter(None, screeners)), network_screener
+
+
+def _can_still_be_ordered(payment: _OutgoingPayment, digest: bytes, reader: Ledger) -> bool:
+    """Return whether a payment has not expired and is not on the ledger yet.
+
+    A different payment with the same id does not count, because an old id may have become free
+    again.
+    """
+    if payment.valid_until_ms < reader.time_ms:
+        return False
+    existing = reader.locate(payment.account, payment.id)
+    return existing is None or existing.digest != digest
 
 
 def _decode_payments(

@@ -25,6 +25,7 @@ from tallystick.node.api.ports import (
     Submitter,
     ValidatorOperations,
 )
+from tallystick.node.api.scored_submitter import ScoredSubmitter
 from tallystick.server.http.access_control import AccessControl
 from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.ratelimit.quotas import Quotas
@@ -122,6 +123,9 @@ class ApiDependencies:
     ready_lag_ms: int = 10_000
     """Maximum age of the latest block for the node to count as caught up."""
     version: str = "0"
+    assessor: ScoredSubmitter | None = None
+    """A validator's `submitter`, which also holds the queues of the fraud services."""
+    node_id: int = 0
 
 
 PARTS = web.AppKey("parts", ApiDependencies)

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
+from tallystick.node.api.assessment_exchange import ASSESSMENTS_ROUTE
 from tallystick.node.api.route_terms import (
     ALL_READERS,
     ANYBODY_KNOWN,
@@ -87,6 +88,7 @@ ROUTES: tuple[Route, ...] = (
         msgpack_request="msgpack [wait 1..3, timeout_ms, [transaction bytes, ...]]",
         msgpack_response="msgpack [[state 0..4, body id, reason number, height, index], ...], [bundle, ...]",
     ),
+    ASSESSMENTS_ROUTE,
     Route(
         "receipt",
         "GET",

@@ -36,6 +36,13 @@ class TransactionsRequest(_Model):
     timeout_ms: Annotated[int, Field(ge=0, le=bounds.TIMEOUT_MS_MAX, strict=True)] = (
         bounds.TIMEOUT_MS_DEFAULT
     )
+    payee_credentials: Annotated[
+        list[Annotated[str, StringConstraints(max_length=bounds.PAYEE_CREDENTIAL_LENGTH_MAX)]],
+        Field(max_length=bounds.REQUEST_TRANSACTIONS_MAX),
+    ] = []
+    """For each transaction in turn, its payee's credential as text, or an empty string. The node
+    passes it to the service that screens the payment, and never stores it.
+    """
 
 
 class Holder(_Model):

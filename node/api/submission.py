@@ -6,7 +6,7 @@ principal's participant and refuses other banks' accounts with FOREIGN_ACCOUNT.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Final, TypeVar
 
 import msgspec
@@ -26,6 +26,7 @@ from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS, ApiDependencie
 from tallystick.node.api.duplicate_lookup import TEMPORARY_REASONS, resolve_duplicates
 from tallystick.node.api.outcome_summary import summarize_outcome
 from tallystick.node.api.schemas import TransactionsRequest
+from tallystick.node.api.scored_submitter import NO_CREDENTIALS
 from tallystick.node.api.submission_log import (
     Tally,
     count_results,
@@ -142,8 +143,9 @@ async def _handle_json_submission(
     submission = parse_json_body(body, TransactionsRequest)
     raws = [bytes.fromhex(text.removeprefix("0x")) for text in submission.transactions]
     throttle, wait = request.app[CPU_THROTTLE], _WAIT_BY_NAME[submission.wait]
+    credentials = dict(zip(raws, submission.payee_credentials, strict=False))
     answers, counts = await _submit_and_count(
-        parts, throttle, principal, raws, wait, submission.timeout_ms
+        parts, throttle, principal, raws, wait, submission.timeout_ms, payee_credentials=credentials
     )
     if refusal := build_overload_response(answers):
         return refusal
@@ -251,6 +253,7 @@ async def _submit_and_count(
     wait: Wait,
     timeout_ms: int,
     allow_partial: bool = False,
+    payee_credentials: Mapping[bytes, str] = NO_CREDENTIALS,
 ) -> tuple[tuple[Answer, ...], Tally]:
     """Submit transactions, update the metrics, and return one result per transaction and their
     counts.
@@ -262,7 +265,7 @@ async def _submit_and_count(
     refusal: Refused | None = None
     try:
         answers = await _submit_within_quota(
-            parts, principal, raws, wait, timeout_ms, allow_partial
+            parts, principal, raws, wait, timeout_ms, allow_partial, payee_credentials
         )
     except Refused as error:
         if error.reason not in TEMPORARY_REASONS:
@@ -294,6 +297,7 @@ async def _submit_within_quota(
     wait: Wait,
     timeout_ms: int,
     allow_partial: bool,
+    payee_credentials: Mapping[bytes, str],
 ) -> tuple[Answer, ...]:
     """Apply the caller's rate limits, submit the transactions to the node and return their results.
 
@@ -310,7 +314,11 @@ async def _submit_within_quota(
     else:
         quotas.consume_transactions(principal_name, bank, len(raws))
     with quotas.waiting.reserve(principal_name, 1):
-        answers = await submitter.submit(raws, wait, bank, timeout_ms / 1000)
+        timeout_s = timeout_ms / 1000
+        if payee_credentials and parts.assessor is not None:
+            answers = await parts.assessor.submit(raws, wait, bank, timeout_s, payee_credentials)
+        else:
+            answers = await submitter.submit(raws, wait, bank, timeout_s)
     invariant(
         len(answers) == len(raws),
         "the number of results differs from the number of transactions submitted",

@@ -96,6 +96,9 @@ def _build_operation(route: Route, description: ApiDescription) -> dict[str, Any
             },
         }
         operation["requestBody"] = {"required": True, "content": content}
+    elif route.msgpack_request:
+        schema = {"type": "string", "format": "binary", "description": route.msgpack_request}
+        operation["requestBody"] = {"required": True, "content": {_MSGPACK: {"schema": schema}}}
     return operation
 
 

@@ -20,6 +20,7 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, TxDigest
+from tallystick.network.wire.score_request import KEY_PROOF_SUBJECT
 from tallystick.network.wire.transactions import Attest, Subject
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.network.wire.transactions.controls import Assessment
@@ -146,6 +147,16 @@ class ScoreAttester:
         draft = self._build_attestation(results.digest, Subject.ASSESSMENT, value, basis, now_ms)
         draft = replace(draft, valid_until_ms=results.valid_until_ms)
         return self._sign_and_cache(results.payer, draft, now_ms, scored, results)
+
+    def sign_key_proof(self, validator_id: int | None, until_ms: int) -> bytes:
+        """Return an `Exchange.key_proof` for one validator, or for any if its id is unknown."""
+        draft = replace(
+            self._build_attestation(TxDigest(ZERO), Subject.SCORE, 0, ZERO, until_ms),
+            subject=KEY_PROOF_SUBJECT,
+            value=0 if validator_id is None else validator_id + 1,
+            valid_until_ms=until_ms,
+        )
+        return encode(sign_transaction(draft, self._digester.digest(draft), self._signer))
 
     def _build_attestation(
         self, payment: TxDigest, subject: Subject, value: int, basis: bytes, now_ms: int

@@ -33,13 +33,25 @@ class FraudServiceStatus(Collector):
     rule_errors: int = 0
     """Number of banks whose latest decision on monitoring rules could not be applied."""
 
+    is_connecting: bool = False
+    """Whether the service is going to connect to the validators, but has not begun."""
+    validators: dict[str, bool | None] = field(default_factory=dict)
+    """Whether each validator serves payments to this service. None during the first attempt."""
+
+    @property
+    def connected_validators(self) -> int:
+        """The number of validators that serve payments to this service."""
+        return sum(map(bool, self.validators.values()))
+
     @property
     def not_ready_reasons(self) -> list[str]:
         """The reasons why the service is not ready."""
+        is_connecting = self.is_connecting or None in self.validators.values()
         return [
             reason
             for reason in (
                 "" if self.is_caught_up else "still catching up with the ledger",
+                "connecting to the validators" if self.is_caught_up and is_connecting else "",
                 self.waits,
             )
             if reason
@@ -99,4 +111,14 @@ class FraudServiceStatus(Collector):
             ("rule_alerts", self.rule_alerts, "Alerts raised by monitoring rules."),
         ):
             yield CounterMetricFamily(f"tallystick_fraud_{name}", description, value)
+        yield GaugeMetricFamily(
+            "tallystick_fraud_validators_connected",
+            "Validators from which the service receives payments to assess.",
+            self.connected_validators,
+        )
+        yield GaugeMetricFamily(
+            "tallystick_fraud_validators_disconnected",
+            "Validators in network.json that the service cannot reach, or that refuse it.",
+            len(self.validators) - self.connected_validators,
+        )
         yield from self.screening.collect()

@@ -9,7 +9,7 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.score_request import PATH, Question
 from tallystick.server.http.health_server import HealthServer
 from tallystick.services.fraud.health import FraudServiceStatus
-from tallystick.services.fraud.score_requests import ScoreRequestHandler
+from tallystick.services.fraud.score_requests import WAIT_SHARE, ScoreRequestHandler
 
 REQUEST_BYTES_MAX: Final = 2**20
 _REQUEST_DECODER: Final = msgspec.msgpack.Decoder(Question)
@@ -29,10 +29,12 @@ class FraudHttpServer(HealthServer):
         self._status, self._score_handler = status, score_handler
 
     def check_readiness(self) -> tuple[list[str], dict[str, object]]:
-        """Return the reasons why the service is not ready, if any, and the block height that it has
-        processed.
+        """Return the reasons why the service is not ready, if any, the block height that it has
+        processed, and its connections.
         """
-        return self._status.not_ready_reasons, {"height": self._status.height}
+        status = self._status
+        validators = {"connected": status.connected_validators, "total": len(status.validators)}
+        return status.not_ready_reasons, {"height": status.height, "validators": validators}
 
     def app(self) -> web.Application:
         """Return the aiohttp application, with the scoring route added."""
@@ -58,6 +60,8 @@ class FraudHttpServer(HealthServer):
                 score_request.now_ms,
                 score_request.assess,
                 score_request.required,
+                WAIT_SHARE * score_request.wait_ms / 1_000,
+                score_request.payee_credentials,
             )
         except (msgspec.DecodeError, Refused) as error:
             return web.json_response({"error": str(error)}, status=400)

@@ -1,7 +1,7 @@
 """Scores, screens and monitors payments for nodes before the payments are ordered.
 
 A payment's time is the requesting node's time, or the ledger time if that is later. The local wall
-clock is never read. The HTTP endpoint is in `services.fraud.http`.
+clock is never read. Requests come from `validator_polling` and from `http`.
 """
 
 import time
@@ -35,11 +35,12 @@ from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.screener import Screener, ScreeningResult
 
 TIME_BUDGET_S: Final = 0.035
-"""Time budget for one request, because nodes wait at most 50 ms. Payments not scored by then get no
-score.
-"""
-SCORING_BATCH_SIZE: Final = 20
-"""Number of payments scored between two deadline checks."""
+"""Time budget for a request that does not state its wait. Earlier releases wait at least 50 ms."""
+WAIT_SHARE: Final = 0.8
+"""The part of a node's wait that is spent on its request. The response needs the rest."""
+SLICE_SIZE_MIN: Final = 20
+SLICE_SIZE_MAX: Final = 100
+"""Bounds on the number of payments between two deadline checks. They share their database reads."""
 PAYERS_MAX: Final = 500_000
 """Maximum number of payers whose bank and tier are cached."""
 
@@ -92,14 +93,18 @@ class ScoreRequestHandler:
         now_ms: int,
         assess: bool = False,
         required: Collection[int] = (),
+        budget_s: float = 0,
+        payee_credentials: Mapping[int, str] | None = None,
     ) -> list[bytes]:
         """Return signed attestations for as many of these payments as the time budget allows.
 
         With `assess`, each is an assessment, and otherwise a score. Payments whose payer is not yet
         in the books database are skipped. So are payments with an invalid signature, which would
-        otherwise affect the scores of the payer's later payments. `required` is as in `Question`.
+        otherwise affect the scores of the payer's later payments. `required` and
+        `payee_credentials` are as in `Question`.
         """
-        deadline_s = time.monotonic() + TIME_BUDGET_S
+        budget_s = budget_s or TIME_BUDGET_S
+        deadline_s, slice_size = time.monotonic() + budget_s, choose_slice_size(budget_s)
         payments: list[tuple[bytes, _Outgoing]] = [
             (raw, transaction)
             for raw, transaction in zip(
@@ -118,10 +123,10 @@ class ScoreRequestHandler:
         required_raws = {
             raw_transactions[index] for index in required if 0 <= index < len(raw_transactions)
         }
-        for start in range(0, len(payments), SCORING_BATCH_SIZE):
+        for start in range(0, len(payments), slice_size):
             verified = [
                 (checked, payment)
-                for raw, payment in payments[start : start + SCORING_BATCH_SIZE]
+                for raw, payment in payments[start : start + slice_size]
                 if payment.account in account_info
                 and not account_info[payment.account].is_foreign
                 and isinstance(checked := self._checker.check(raw), CheckedBody)
@@ -259,6 +264,11 @@ class ScoreRequestHandler:
             payee_tier=payee.tier,
         )
         return self._scorer.settings.current.apply(observed)
+
+
+def choose_slice_size(budget_s: float) -> int:
+    """Return how many payments to handle between two deadline checks, at about 1 ms each."""
+    return int(max(SLICE_SIZE_MIN, min(SLICE_SIZE_MAX, budget_s * 500)))
 
 
 def _collect_accounts(payment: _Outgoing, with_counterparties: bool) -> set[bytes]:

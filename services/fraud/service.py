@@ -48,6 +48,8 @@ from tallystick.services.fraud.screening.rescreening import BackgroundScreening
 from tallystick.services.fraud.screening.screener import Screener
 from tallystick.services.fraud.settings_source import SettingsSource
 from tallystick.services.fraud.stream_scorer import ScoringStream
+from tallystick.services.fraud.validator_access import ValidatorAccess
+from tallystick.services.fraud.validator_polling import ValidatorPolling
 from tallystick.wallet.core.approvals import Signer
 
 THREAD_SWITCH_INTERVAL_S: Final = 0.001
@@ -121,7 +123,8 @@ async def _resume_service(
     settings = SettingsSource(config, books, results)
     scorer.settings = settings.log
     monitor = start_monitor(config, books.genesis)
-    handler = None
+    handler = attester = None
+    access = ValidatorAccess(config, books.genesis)
     if signer is not None:
         attester = ScoreAttester(books.genesis, AccountId(bytes.fromhex(config.account)), signer)
         handler = ScoreRequestHandler(books, scorer, attester, monitor, screener)
@@ -132,6 +135,11 @@ async def _resume_service(
     if screener is not None:
         await screener.reload_lists()
         stream.progress.screening = screener.status
+    polling = None
+    if config.connect and handler is not None and attester is not None:
+        polling = ValidatorPolling(access, handler, attester, stream.progress)
+    if config.network is not None or config.token is not None:
+        await access.reload()  # A mistake in these settings stops the service at once.
     server = FraudHttpServer(stream.progress, handler, config.listen)
     try:
         await server.start()
@@ -141,6 +149,8 @@ async def _resume_service(
             tasks.create_task(stream.run())
             tasks.create_task(settings.watch_customers_file())
             tasks.create_task(_poll_approvals(config, approvals, stream))
+            if polling is not None:
+                tasks.create_task(polling.run())
             if screener is not None:
                 tasks.create_task(BackgroundScreening(screener).run())
     except asyncio.CancelledError:
@@ -155,6 +165,7 @@ async def _resume_service(
         raise
     finally:
         await server.stop()
+        await access.close()
 
 
 def _initialize_database(connection: Connection, genesis: Genesis) -> int:

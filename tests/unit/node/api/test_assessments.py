@@ -22,17 +22,18 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.codec import body_id, decode, encode
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
-from tallystick.node.api import assessment_rules
+from tallystick.node.api import assessment_queue, assessment_rules
 from tallystick.node.api.assessment_rules import LedgerAssessmentRules
 from tallystick.node.api.dependencies import Network
-from tallystick.node.api.fraud_client import BATCH_MAX, ScoredSubmitter
+from tallystick.node.api.fraud_client import BATCH_MAX
+from tallystick.node.api.scored_submitter import ScoredSubmitter
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.ledger_actions import NO_CHANGE
 from tests.unit.contracts.test_scores import ScoringHarness
-from tests.unit.node.api.test_fraud_client import SCORE, FakeNode
+from tests.unit.node.api.test_fraud_client import SCORE, FakeNode, find_waits
 from tests.unit.node.api.test_fraud_client import make_scoring_rules as scoring_rules_of
 from tests.unit.node.core.controlled import SHOP, ControlsNetwork
 from tests.unit.node.core.waiting import BANK, KEY
@@ -51,6 +52,20 @@ def make_transfer(harness: ControlsNetwork, asset: str = "USD") -> bytes:
     return harness.build_signed(BANK, Transfer, KEY, asset=asset, **fields)
 
 
+def make_assessment(harness: ControlsNetwork, payment: bytes, bank: int = BANK) -> bytes:
+    """Return an assessment by a bank's root account. Only a fake node accepts its signature."""
+    transaction = decode(payment)
+    return encode(
+        replace(
+            SCORE,
+            account=harness.root(bank),
+            id=Network(harness.genesis).digest(transaction),
+            subject=int(Subject.ASSESSMENT),
+            valid_until_ms=transaction.valid_until_ms,
+        )
+    )
+
+
 def test_every_payment_type_waits_for_longest_row(monkeypatch: pytest.MonkeyPatch) -> None:
     harness = ControlsNetwork()
     fields = {
@@ -64,15 +79,17 @@ def test_every_payment_type_waits_for_longest_row(monkeypatch: pytest.MonkeyPatc
     harness.set_rows(LimitRow(1, 2, False, 500, 3))
     with monkeypatch.context() as patched:  # without an attested row, nothing is decoded
         patched.delattr(assessment_rules, "_decode_payments")
-        assert rules.wanted(bodies, BANK) == {}
+        assert find_waits(rules, bodies, BANK) == {}
     harness.set_rows(SCORING)
-    assert rules.wanted([*bodies, make_transfer(harness, "EUR")], BANK) == dict.fromkeys(bodies, 30)
+    assert find_waits(rules, [*bodies, make_transfer(harness, "EUR")], BANK) == dict.fromkeys(
+        bodies, 30
+    )
     assert Ledger(
         harness.genesis, MemoryStore(read_stored_rows(harness))
     ).state.records.may_need_assessments
     harness.set_policy((LimitSet("USD", 2, NO_ACCOUNT, (SCREENING,), ZERO),))
-    assert rules.wanted(bodies, BANK) == dict.fromkeys(bodies, 2_000)
-    assert rules.wanted(bodies, SHOP) == {}
+    assert find_waits(rules, bodies, BANK) == dict.fromkeys(bodies, 2_000)
+    assert find_waits(rules, bodies, SHOP) == {}
 
 
 def test_assessment_is_required_if_its_absence_blocks_payment() -> None:
@@ -83,30 +100,30 @@ def test_assessment_is_required_if_its_absence_blocks_payment() -> None:
     )
     for if_missing, required in enumerate([(), (), (1, 2), (1, 2)]):
         harness.set_rows(SCORING, replace(SCREENING, if_missing=if_missing))
-        assert rules.find_assessment_required(bodies) == required
+        needs = rules.find_needs(bodies, BANK)
+        assert [raw for raw in needs if needs[raw].is_required] == [
+            bodies[index] for index in required
+        ]
 
 
 @pytest.mark.parametrize("none_waits", [True, False])
 def test_assessment_is_required_if_unscored_payment_is_held(none_waits: bool) -> None:
     scoring = ScoringHarness(ScoreRule(7_000, none_waits=none_waits))
-    assert (
-        scoring_rules_of(scoring).find_assessment_required([encode(scoring.payment())])
-        == (0,) * none_waits
-    )
+    (need,) = scoring_rules_of(scoring).find_needs([encode(scoring.payment())], None).values()
+    assert need.is_required is none_waits
 
 
 async def test_large_submission_is_assessed_in_batches() -> None:
     harness, node, app = ControlsNetwork(), FakeNode(), web.Application()
     harness.set_rows(SCREENING)
-    attestation = encode(
-        replace(SCORE, account=harness.root(BANK), subject=int(Subject.ASSESSMENT))
-    )
     queries = []
 
     async def assess(request: web.Request) -> web.Response:
         query = msgspec.msgpack.decode(await request.read(), type=Question)
         queries.append((query.assess, query.required))
-        return web.Response(body=msgspec.msgpack.encode([attestation] * len(query.payments)))
+        return web.Response(
+            body=msgspec.msgpack.encode([make_assessment(harness, raw) for raw in query.payments])
+        )
 
     app.router.add_post(PATH, assess)
     bodies = [make_transfer(harness) for _ in range(BATCH_MAX + 1)]
@@ -119,7 +136,12 @@ async def test_large_submission_is_assessed_in_batches() -> None:
         await submitter.submit(bodies, Wait.FINAL, BANK, 1.0)
         await submitter.close()
     assert queries[1:] == [(True, tuple(range(BATCH_MAX))), (True, (0,))]
-    assert node.submissions[1:] == [([attestation] * len(bodies), None), (bodies, BANK)]
+    attestations = [make_assessment(harness, raw) for raw in bodies]
+    assert node.submissions[1:] == [
+        (attestations[:-1], None),
+        (attestations[-1:], None),
+        (bodies, BANK),
+    ]
 
 
 async def test_payment_is_not_ordered_after_assessment_is_refused() -> None:
@@ -133,10 +155,7 @@ async def test_payment_is_not_ordered_after_assessment_is_refused() -> None:
         harness.instruction(valid_until_ms=far_ms),
         make_transfer(harness, "EUR"),
     ]
-    draft = replace(SCORE, account=harness.root(BANK), subject=int(Subject.ASSESSMENT))
-    attestations = [
-        encode(replace(draft, valid_until_ms=decode(raw).valid_until_ms)) for raw in bodies[:2]
-    ]
+    attestations = [make_assessment(harness, raw) for raw in bodies[:2]]
 
     class DeadlineBoundaryNode(FakeNode):
         async def submit(self, raws: Sequence[bytes], *rest) -> tuple[Answer, ...]:
@@ -175,8 +194,9 @@ async def test_payment_is_not_ordered_after_assessment_is_refused() -> None:
     [(6, True, [BANK], 0), (7, False, [BANK], 1), (7, True, [BANK, SHOP], 0)],
 )
 async def test_network_screening_rule_queries_network_service(
-    level: int, is_configured: bool, attesters: list[int], missing: int
+    level: int, is_configured: bool, attesters: list[int], missing: int, monkeypatch
 ) -> None:
+    monkeypatch.setattr(assessment_queue, "CONNECT_GRACE_S", 0)
     harness, node, app = ControlsNetwork(), FakeNode(), web.Application()
     for number in range(6, level + 1):
         harness.submit_and_wait(
@@ -191,8 +211,7 @@ async def test_network_screening_rule_queries_network_service(
     ).reason
 
     async def assess(request: web.Request) -> web.Response:
-        account = harness.root(int(request.match_info["bank"]))
-        attestation = encode(replace(SCORE, account=account, subject=int(Subject.ASSESSMENT)))
+        attestation = make_assessment(harness, payment, int(request.match_info["bank"]))
         return web.Response(body=msgspec.msgpack.encode([attestation]))
 
     app.router.add_post("/{bank}" + PATH, assess)

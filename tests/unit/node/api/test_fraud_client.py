@@ -15,15 +15,21 @@ from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
 from structlog.testing import capture_logs
 
-from tallystick.network.proofs.governance_records import SCORES_OFF, ScoreRule
+from tallystick.network.proofs.governance_records import (
+    ROLE,
+    SCORES_OFF,
+    RoleRecord,
+    ScoreRule,
+    role_key,
+)
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.score_request import PATH, Question
 from tallystick.network.wire.transactions import Attest, Payment, Subject, Witness
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.node.api import fraud_client
-from tallystick.node.api.assessment_rules import LedgerAssessmentRules
-from tallystick.node.api.fraud_client import ScoredSubmitter
+from tallystick.node.api.assessment_rules import AssessmentNeed, LedgerAssessmentRules
+from tallystick.node.api.scored_submitter import REMAINING_TIMEOUT_MIN_S, ScoredSubmitter
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tests.unit.contracts.ledger import make_checked
@@ -47,13 +53,18 @@ def make_payment(asset: str = "USD") -> bytes:
     return encode(Payment(**ENVELOPE, **fields, request=bytes(32), **SIGNED))
 
 
-def make_fake_rules(within_ms: int) -> SimpleNamespace:
-    """Return fake rules under which the USD test payment requires a score."""
-    return SimpleNamespace(
-        wanted=lambda bodies, _: {body: within_ms for body in bodies if body == make_payment()},
-        speaker=lambda: SCORE.account,
-        assesses=lambda: False,
-    )
+def make_fake_rules(within_ms: int, is_wanted=lambda body: body == make_payment()):
+    """Return rules under which the USD test payment requires a score from the account of SCORE."""
+    role = ROLE.encode(RoleRecord(1, SCORE.account, 0, 1, SCORE.account, SCORE.id))
+    reader = SimpleNamespace(record=lambda key: role if key == role_key("score") else None)
+    rules = LedgerAssessmentRules(lambda: reader, lambda _: SCORE.id)
+    need = AssessmentNeed(SCORE.id, within_ms, services=frozenset([SCORE.account]))
+    rules.find_needs = lambda bodies, _: dict.fromkeys(filter(is_wanted, bodies), need)
+    return rules
+
+
+def find_waits(rules: LedgerAssessmentRules, bodies: Sequence[bytes], bank: int | None):
+    return {raw: need.wait_ms for raw, need in rules.find_needs(bodies, bank).items()}
 
 
 class FakeNode:
@@ -115,7 +126,7 @@ async def test_attestation_is_ordered_before_payment() -> None:
     submissions = await submit_with_service(serve_scores, make_payment(), node=(node := FakeNode()))
     assert submissions == [([STATEMENT], None), ((make_payment(),), 2)]
     assert (node.score_count("scored"), node.score_count("missing")) == (1, 0)
-    assert fraud_client.REMAINING_TIMEOUT_MIN_S <= node.timeout_s < 1.0  # the client waits for both
+    assert REMAINING_TIMEOUT_MIN_S <= node.timeout_s < 1.0  # the client waits for both
 
 
 async def test_concurrent_payments_are_batched_despite_cancellation() -> None:
@@ -129,11 +140,7 @@ async def test_concurrent_payments_are_batched_despite_cancellation() -> None:
 
     node, app = FakeNode(), web.Application()
     app.router.add_post(PATH, record_batch)
-    score_all_rules = SimpleNamespace(
-        wanted=lambda bodies, _: dict.fromkeys(bodies, 60_000),
-        speaker=lambda: SCORE.account,
-        assesses=lambda: False,
-    )
+    score_all_rules = make_fake_rules(60_000, is_wanted=bool)
     async with TestServer(app) as server:
         submitter = ScoredSubmitter(
             node, str(server.make_url("/")), score_all_rules, lambda: 77, node.registry
@@ -147,7 +154,7 @@ async def test_concurrent_payments_are_batched_despite_cancellation() -> None:
         await asyncio.gather(*others)
         await submitter.submit([b"later"], Wait.FINAL, 2, 1.0)
         await submitter.close()
-    assert sorted(batch_sizes) == [1, 2, fraud_client.BATCH_MAX]
+    assert sorted(batch_sizes) == [1, 1, fraud_client.BATCH_MAX]  # without the cancelled one
     assert sorted(batch[0] for batch, bank in node.submissions if bank) == sorted(
         [*bodies[1:], b"later"]
     )
@@ -191,11 +198,11 @@ def test_score_wait_follows_payer_rule() -> None:
     others = map(encode, (other_asset, other_tier, ledger.pays(alice, bob, 5, "alice")))
     bodies = scored, *others, make_payment(), b"", b"\x9c\x09", b"x"
     score_rules = make_scoring_rules(scoring)
-    assert score_rules.wanted(bodies, None) == {scored: 20}
-    assert score_rules.speaker() == scoring.accounts["service"]
+    assert find_waits(score_rules, bodies, None) == {scored: 20}
+    assert score_rules.find_needs(bodies, None)[scored].services == {scoring.accounts["service"]}
     for limit in (ScoreRule(7_000, within_ms=0).limit, SCORES_OFF):
         scoring.set_score_rule(limit)
-        assert score_rules.wanted(bodies, None) == {}
+        assert find_waits(score_rules, bodies, None) == {}
 
 
 def test_unorderable_payment_is_not_scored() -> None:
@@ -210,10 +217,10 @@ def test_unorderable_payment_is_not_scored() -> None:
     bodies = [
         *map(encode, (valid, repeat, late, replace(valid, **SIGNED), replace(valid, witnesses=())))
     ]
-    assert list(score_rules.wanted(bodies, bank)) == bodies[:1]
-    assert score_rules.wanted(bodies, bank + 1) == {}
-    assert score_rules.wanted(
-        [encode(replace(repeat, amount_minor=6))], bank
+    assert list(find_waits(score_rules, bodies, bank)) == bodies[:1]
+    assert find_waits(score_rules, bodies, bank + 1) == {}
+    assert find_waits(
+        score_rules, [encode(replace(repeat, amount_minor=6))], bank
     )  # ids can be reused later
 
 
@@ -297,7 +304,9 @@ async def test_unordered_score_is_counted_missing_and_logged(
             2,
         )
     assert (node.score_count("scored"), node.score_count("missing")) == (0, 1)
-    assert [why in line["why"] for line in lines if line["event"] == "no scores"] == [True]
+    reasons = [line["why"] for line in lines if line["event"] == "no scores"]
+    assert [why in reason for reason in reasons] == [True, False]
+    assert reasons[1] == "the service is not connected to this node"
 
 
 async def test_unexpected_client_error_does_not_block_payment(monkeypatch) -> None:

@@ -16,7 +16,8 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.score_request import PATH, Question
 from tallystick.network.wire.transactions import NewTier, Subject
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.node.api.fraud_client import ScoredSubmitter
+from tallystick.node.api.assessment_rules import AssessmentNeed
+from tallystick.node.api.scored_submitter import ScoredSubmitter
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tallystick.services.books.database.connections import open_database
@@ -55,8 +56,10 @@ async def test_node_scores_over_http_and_holds_unscored_payment(bank):
 
     outcomes = []
     rules = SimpleNamespace(
-        wanted=lambda bodies, _: dict.fromkeys(bodies, 60_000),
-        speaker=lambda: bank.attester.account,
+        find_needs=lambda bodies, _: {
+            raw: AssessmentNeed(bank.town.purse.digest(decode(raw)), 60_000) for raw in bodies
+        },
+        find_attestation_error=lambda _: "",
         assesses=lambda: False,
     )
     await bank.start()

@@ -1,0 +1,106 @@
+"""Handles POST /v1/assessments, through which a fraud service fetches payments from this node and
+returns their attestations.
+
+The token must be able to read the payments. The caller must also prove that it holds the key of an
+account with a service's role. Any of a bank's applications could otherwise take its payments out of
+the queue and leave them unscreened.
+"""
+
+from typing import Final
+
+import msgspec
+from aiohttp import web
+
+from tallystick.network.wire.errors import Refused, require_present
+from tallystick.network.wire.keys import verify_spend
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.score_request import EXCHANGE_PATH, KEY_PROOF_SUBJECT, Exchange
+from tallystick.network.wire.transactions import Attest
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.node.api.dependencies import PARTS, ApiDependencies
+from tallystick.node.api.route_terms import READERS
+from tallystick.node.api.submission import MSGPACK, read_body
+from tallystick.server import bounds
+from tallystick.server.auth.tokens import Principal, Scope
+from tallystick.server.http.middleware import PRINCIPAL
+from tallystick.server.http.route import Route
+
+BATCH_MAX: Final = 500
+"""Maximum payments per exchange, which is one chunk of a wallet's bulk submission."""
+
+ASSESSMENTS_ROUTE: Final = Route(
+    "assessments",
+    "POST",
+    EXCHANGE_PATH,
+    READERS,
+    "For a fraud service: deliver the attestations of one batch of payments, and wait for the next "
+    "batch. The response has status 204 if no payment arrives.",
+    None,
+    kinds=(MSGPACK,),
+    refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_READY),
+    served_by_observer=False,
+    is_streaming=True,
+    msgpack_request="msgpack {key_proof, reply: {batch, attestations, processed}, poll_ms}",
+    msgpack_response="msgpack {batch, now_ms, payments, assess, required, wait_ms, payee_credentials}",
+)
+
+_decode_exchange = msgspec.msgpack.Decoder(Exchange).decode
+
+
+async def exchange_assessments(request: web.Request) -> web.Response:
+    """Accept a service's reply, and respond with the next batch of its payments."""
+    parts, principal = request.app[PARTS], request[PRINCIPAL]
+    with parts.quotas.in_flight.reserve(principal.name, 1):
+        size = min(request.content_length or bounds.BODY_BYTES_MAX, bounds.BODY_BYTES_MAX)
+        with parts.quotas.request_bytes.reserve(principal.name, size):
+            try:
+                exchange = _decode_exchange(await read_body(request))
+            except (msgspec.DecodeError, RecursionError) as error:
+                raise Refused(RejectReason.BAD_REQUEST, str(error)) from None
+        service = _authenticate_service(parts, principal, exchange.key_proof)
+        assessor = require_present(parts.assessor, "the assessments route has no assessor")
+        queue = assessor.get_queue(service)
+        if (reply := exchange.reply) is not None:
+            queue.complete_batch(reply.batch, reply.attestations, reply.processed)
+        queue.renew_lease()
+        await queue.wait_for_payments(exchange.poll_ms / 1_000)
+    if request.transport is None or request.transport.is_closing():
+        return web.Response(status=204)  # The service has gone, so its payments stay queued.
+    queue.renew_lease()
+    if (question := assessor.take_batch(queue, BATCH_MAX)) is None:
+        return web.Response(status=204)
+    return web.Response(body=msgspec.msgpack.encode(question), content_type=MSGPACK)
+
+
+def _authenticate_service(parts: ApiDependencies, principal: Principal, key_proof: bytes) -> bytes:
+    """Return the account of the service that signed `key_proof`, or raise `Refused`."""
+    proof = decode(key_proof)
+    if not isinstance(proof, Attest) or proof.subject != KEY_PROOF_SUBJECT:
+        raise Refused(RejectReason.BAD_REQUEST, "`key_proof` is not a proof of a service's key.")
+    if proof.value not in (0, parts.node_id + 1):
+        detail = "The key proof is for another validator. Check `node` in network.json."
+        raise Refused(RejectReason.FORBIDDEN, detail)
+    if proof.valid_until_ms < parts.now_ms():
+        raise Refused(
+            RejectReason.FORBIDDEN, "The key proof has expired. Check the service's clock."
+        )
+    account, digest = parts.node.reader.account(proof.account), parts.network.digest(proof)
+    if account is None or not any(
+        witness.key in account.keys and verify_spend(witness.key, digest, witness.signature)
+        for witness in proof.witnesses[:1]
+    ):
+        detail = f"The service's key is not a key of the account {proof.account.hex()}."
+        raise Refused(RejectReason.FORBIDDEN, detail)
+    rules = require_present(parts.assessor, "the assessments route has no assessor").rules
+    reads_all = Scope.READ_ALL in principal.scopes
+    if rules.is_network_service(proof.account):
+        if not reads_all:
+            detail = "A service of the network receives all banks' payments, and needs `read:all`."
+            raise Refused(RejectReason.FORBIDDEN, detail)
+    elif not (reads_all or principal.participant == account.participant):
+        detail = "The token belongs to another bank than the service's account."
+        raise Refused(RejectReason.FORBIDDEN, detail)
+    elif not rules.is_bank_attester(proof.account):
+        detail = f"The account {proof.account.hex()} does not have its bank's `attester` role."
+        raise Refused(RejectReason.FORBIDDEN, detail)
+    return proof.account

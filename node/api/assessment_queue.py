@@ -1,0 +1,228 @@
+"""The payments that wait at this node for one fraud service.
+
+Submissions add payments, and the service takes them in batches, so batches grow with the load. A
+batch's attestations are ordered together. The queue does not know how the service is reached:
+`assessment_exchange` serves a connected service, and `fraud_client` calls one by its URL.
+"""
+
+import asyncio
+import math
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from secrets import randbits
+from typing import Final, NamedTuple, TypeAlias
+
+from tallystick.network.wire.score_request import Question
+from tallystick.node.api.assessment_rules import AssessmentNeed
+from tallystick.node.core.effects import Answer
+
+QUEUED_PAYMENTS_MAX: Final = 20_000
+"""Maximum payments that wait for one service: about ten seconds of its work."""
+BATCH_BYTES_MAX: Final = 512 * 1024
+"""Size of a batch's payments at which no further payment is added. A service reads up to 1 MiB."""
+BATCHES_OUT_MAX: Final = 64
+"""Maximum unanswered batches. Each instance of a service has one, and the oldest is dropped."""
+CONNECT_GRACE_S: Final = 2.0
+"""How long a service has to connect after this node first needs it, as after a restart."""
+IDLE_LEASE_S: Final = 4.0
+"""How long a service counts as running after its latest poll began or ended."""
+BUSY_LEASE_S: Final = 10.0
+"""How long a service counts as running after it took a batch."""
+
+
+class QueuedPayment(NamedTuple):
+    """An encoded payment, with the text of the payee credential that came with it, if any."""
+
+    raw: bytes
+    need: AssessmentNeed
+    payee_credential: str = ""
+
+
+class Attested(NamedTuple):
+    """A service's attestation of one payment, and the node's result for that attestation."""
+
+    service: bytes
+    answer: Answer
+
+
+class QueueResult(NamedTuple):
+    """What a service did about some payments. It has no result for those in neither field."""
+
+    attested: dict[bytes, Attested]
+    """By encoded payment."""
+    unanswered: list[bytes]
+    """The encoded payments that a running service did not get to."""
+
+
+Ordering: TypeAlias = Callable[[Sequence[bytes], set[bytes]], Awaitable[Mapping[bytes, Attested]]]
+"""Orders those attestations that are about the given digests, and returns them by digest."""
+
+
+@dataclass(slots=True, eq=False)
+class _Submission:
+    """The payments of one request to the node."""
+
+    unanswered: dict[bytes, QueuedPayment]
+    taken_s: float = -math.inf
+    is_waiting: bool = True
+    answered: asyncio.Event = field(default_factory=asyncio.Event)
+    orderings: list[asyncio.Future[Mapping[bytes, Attested]]] = field(default_factory=list)
+
+
+_Entry: TypeAlias = tuple[QueuedPayment, _Submission]
+
+
+class AssessmentQueue:
+    """One service's queue. Use it from one event loop."""
+
+    def __init__(
+        self,
+        order: Ordering,
+        observe_wait: Callable[[float], None],
+        clock_s: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._order, self._observe_wait, self._clock_s = order, observe_wait, clock_s
+        self._entries: deque[_Entry] = deque()
+        self._batches: dict[int, tuple[float, list[_Entry]]] = {}
+        self._arrival = asyncio.Event()
+        self._orderings: set[asyncio.Future[Mapping[bytes, Attested]]] = set()
+        self._running_until_s = clock_s() + CONNECT_GRACE_S
+        self._has_connected = False
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the service has been in contact recently."""
+        return self._has_connected and self._clock_s() < self._running_until_s
+
+    def renew_lease(self, seconds: float = IDLE_LEASE_S) -> None:
+        """Record that the service is running, and presume so for at least this long."""
+        self._running_until_s = max(self._running_until_s, self._clock_s() + seconds)
+        self._has_connected = True
+
+    async def assess(self, payments: Sequence[QueuedPayment], queue_s: float) -> QueueResult:
+        """Wait until the service has assessed the payments and their attestations are ordered.
+
+        The payments wait for `queue_s`, and each batch then still has its rule's whole `wait`. The
+        call returns early if the service stops running.
+        """
+        if self._clock_s() >= self._running_until_s:
+            return QueueResult({}, [])
+        submission = _Submission({payment.raw: payment for payment in payments})
+        if len(self._entries) + len(payments) <= QUEUED_PAYMENTS_MAX:
+            self._entries.extend((payment, submission) for payment in payments)
+            self._arrival.set()
+            try:
+                wait_s = max(payment.need.wait_ms for payment in payments) / 1_000
+                await self._wait_for_service(submission, self._clock_s() + queue_s, wait_s)
+            finally:
+                submission.is_waiting = False
+                if submission.unanswered:
+                    self._entries = deque(entry for entry in self._entries if entry[1].is_waiting)
+        is_running = self._clock_s() < self._running_until_s
+        result = QueueResult({}, list(submission.unanswered) if is_running else [])
+        by_digest: dict[bytes, Attested] = {}
+        for ordering in list(submission.orderings):
+            by_digest.update(await asyncio.shield(ordering))
+        for raw, need, _ in payments:
+            if need.digest in by_digest:
+                result.attested[raw] = by_digest[need.digest]
+        return result
+
+    async def wait_for_payments(self, timeout_s: float | None) -> None:
+        """Return once a payment is queued, or after `timeout_s`."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while not self._entries:
+                    self._arrival.clear()
+                    await self._arrival.wait()
+
+    def take_batch(self, payments_max: int, now_ms: int, assess: bool) -> Question | None:
+        """Remove the oldest payments and return them as a request, or None if there are none."""
+        entries: list[_Entry] = []
+        size, taken_s = 0, self._clock_s()
+        while self._entries and len(entries) < payments_max and size < BATCH_BYTES_MAX:
+            payment, submission = entry = self._entries.popleft()
+            submission.taken_s = taken_s
+            size += len(payment.raw) + len(payment.payee_credential)
+            entries.append(entry)
+        if not entries:
+            return None
+        if len(self._batches) >= BATCHES_OUT_MAX:
+            del self._batches[next(iter(self._batches))]
+        # A random number, so that a reply from before a restart matches no batch.
+        batch = randbits(63)
+        self._batches[batch] = taken_s, entries
+        self.renew_lease(BUSY_LEASE_S)
+        payments = [payment for payment, _ in entries]
+        return Question(
+            now_ms,
+            [payment.raw for payment in payments],
+            assess,
+            tuple(index for index, payment in enumerate(payments) if payment.need.is_required),
+            max(payment.need.wait_ms for payment in payments),
+            {
+                index: payment.payee_credential
+                for index, payment in enumerate(payments)
+                if payment.payee_credential
+            },
+            batch,
+        )
+
+    def complete_batch(self, batch: int, attestations: Sequence[bytes], processed: int) -> None:
+        """Order the attestations of a batch's first `processed` payments, and requeue the others.
+
+        A late attestation is still ordered if its payment was refused, so that the retry finds it.
+        """
+        if batch not in self._batches:
+            return
+        taken_s, entries = self._batches.pop(batch)
+        self._observe_wait(self._clock_s() - taken_s)
+        if self._running_until_s < math.inf:
+            self._running_until_s = self._clock_s() + IDLE_LEASE_S
+        if deferred := [entry for entry in entries[processed:] if entry[1].is_waiting]:
+            self._entries.extendleft(reversed(deferred))
+            self._arrival.set()
+        digests = {
+            payment.need.digest
+            for payment, submission in entries[:processed]
+            if submission.is_waiting or payment.need.is_strict
+        }
+        ordering = asyncio.ensure_future(self._order(attestations[:processed], digests))
+        self._orderings.add(ordering)
+        ordering.add_done_callback(self._orderings.discard)
+        for payment, submission in entries[:processed]:
+            submission.unanswered.pop(payment.raw, None)
+            if ordering not in submission.orderings[-1:]:
+                submission.orderings.append(ordering)
+            if not submission.unanswered:
+                submission.answered.set()
+
+    def give_up(self) -> None:
+        """End the wait of every queued payment without a result, because the service has failed."""
+        while self._entries:
+            payment, submission = self._entries.popleft()
+            submission.unanswered.pop(payment.raw, None)
+            if not submission.unanswered:
+                submission.answered.set()
+
+    async def close(self) -> None:
+        """Wait for the attestations that are being ordered."""
+        await asyncio.gather(*self._orderings)
+
+    async def _wait_for_service(
+        self, submission: _Submission, until_s: float, wait_s: float
+    ) -> None:
+        while submission.unanswered:
+            batch_until_s = min(submission.taken_s, until_s) + wait_s
+            deadline_s = min(max(until_s, batch_until_s), self._running_until_s)
+            if (remaining_s := deadline_s - self._clock_s()) <= 0:
+                return
+            with suppress(TimeoutError):
+                async with asyncio.timeout(remaining_s):
+                    await submission.answered.wait()

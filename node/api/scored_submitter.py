@@ -1,0 +1,283 @@
+"""Has payments scored, screened and monitored before the node submits them to consensus.
+
+Each payment goes to the services that `assessment_rules` selects. Their signed attestations are
+ordered first. If a service is down, the payment proceeds without one, and rule R28 or its limit
+rows decide the outcome. If a running service is only too busy, a payment that is screened or that
+requires its assessment is refused with OVERLOADED instead, and the client sends it again.
+"""
+
+import asyncio
+import time
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from types import MappingProxyType
+from typing import Final, TypeAlias
+
+import structlog
+from msgspec.structs import replace
+from prometheus_client import CollectorRegistry, Counter, Histogram
+
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.score_request import Question
+from tallystick.network.wire.transactions.codec import TRANSACTION, body_id, body_ids
+from tallystick.node.api.assessment_queue import AssessmentQueue, Attested, QueuedPayment
+from tallystick.node.api.assessment_rules import AssessmentNeed, LedgerAssessmentRules
+from tallystick.node.api.fraud_client import FraudServiceClient
+from tallystick.node.api.ports import Submitter
+from tallystick.node.core.effects import Answer
+from tallystick.node.core.events import Wait
+
+ORDERING_TIMEOUT_S: Final = 2.0
+"""Maximum wait for a batch of attestations to become final, which usually takes one block."""
+QUEUE_S_MAX: Final = 10.0
+"""Maximum time that a payment waits for a busy service, if its client's timeout is longer."""
+REMAINING_TIMEOUT_MIN_S: Final = 0.5
+"""Minimum part of the client's timeout that is left for the payment after its assessment."""
+NO_CREDENTIALS: Final[Mapping[bytes, str]] = MappingProxyType({})
+_WAIT_BUCKETS_S: Final = (
+    *(0.001, 0.002, 0.003, 0.005, 0.0075, 0.01, 0.015, 0.02, 0.03, 0.04, 0.05),
+    *(0.1, 0.2, 0.5, 1.0, 2.0),
+)
+_BUSY_REASONS: Final = (
+    None,
+    RejectReason.OVERLOADED,
+    RejectReason.QUOTA_SPENT,
+    RejectReason.NOT_READY,
+)
+"""The reasons of an attestation that is not final only because the network is busy."""
+
+_Assignments: TypeAlias = defaultdict[AssessmentQueue, list[QueuedPayment]]
+
+log = structlog.get_logger("scores")
+
+
+class _Progress:
+    """The assessment of one submission's payments. All keys are encoded payments."""
+
+    def __init__(self, needs: Mapping[bytes, AssessmentNeed], queue_s: float) -> None:
+        self.needs, self._queue_s = needs, queue_s
+        self.attesters: defaultdict[bytes, set[bytes]] = defaultdict(set)
+        """The services whose attestations became final."""
+        self.refusals: dict[bytes, Answer] = {}
+
+    async def collect_attestations(self, assignments: _Assignments) -> None:
+        """Wait for all of these queues at the same time."""
+        groups: defaultdict[tuple[AssessmentQueue, float], list[QueuedPayment]] = defaultdict(list)
+        for queue, payments in assignments.items():
+            for payment in payments:
+                queue_s = self._queue_s if payment.need.is_strict else 0
+                groups[queue, max(queue_s, payment.need.wait_ms / 1_000)].append(payment)
+        results = await asyncio.gather(
+            *(queue.assess(payments, queue_s) for (queue, queue_s), payments in groups.items())
+        )
+        for attested, unanswered in results:
+            for raw, (service, answer) in attested.items():
+                if answer.state == "final":
+                    self.attesters[raw].add(service)
+                elif answer.reason is RejectReason.TOO_FAR_DEADLINE:
+                    # The deadline can come within range a moment later. A payer who timed the
+                    # submission would otherwise have the payment ordered without its assessment.
+                    self.refusals[raw] = replace(answer, body_id=body_id(raw))
+                elif answer.reason in _BUSY_REASONS:
+                    unanswered.append(raw)
+            for raw in unanswered:
+                if self.needs[raw].is_strict:
+                    self.refusals[raw] = Answer("refused", body_id(raw), RejectReason.OVERLOADED)
+
+
+class ScoredSubmitter:
+    """Wraps the node's transaction submitter, and holds the queue of each fraud service."""
+
+    def __init__(
+        self,
+        node: Submitter,
+        service_url: str,
+        rules: LedgerAssessmentRules,
+        now_ms: Callable[[], int],
+        registry: CollectorRegistry,
+        screening_service: str = "",
+    ) -> None:
+        """Create the submitter. `service_url` and `screening_service` are the URLs of services that
+        do not connect by themselves, such as http://127.0.0.1:7692. Either can be empty.
+        """
+        self.rules = rules
+        self._node, self._now_ms = node, now_ms
+        counter = Counter(
+            "tallystick_scores",
+            "Payments that required a fraud score, by result.",
+            ["result"],
+            registry=registry,
+        )
+        self._scored, self._missing = counter.labels("scored"), counter.labels("missing")
+        self._wait_histogram = Histogram(
+            "tallystick_score_wait_seconds",
+            "Seconds that the node waited for the fraud service.",
+            buckets=_WAIT_BUCKETS_S,
+            registry=registry,
+        )
+        self._failures: dict[str, str] = {}
+        self._queues: dict[bytes, AssessmentQueue] = {}
+        self._score_client, self._screening_client = (
+            self._create_client(url) if url else None for url in (service_url, screening_service)
+        )
+
+    @property
+    def has_capacity(self) -> bool:
+        """See `ports.Submitter`."""
+        return self._node.has_capacity
+
+    async def submit(
+        self,
+        bodies: Sequence[bytes],
+        wait: Wait,
+        participant: ParticipantId | None,
+        timeout_s: float,
+        payee_credentials: Mapping[bytes, str] = NO_CREDENTIALS,
+    ) -> tuple[Answer, ...]:
+        """Have the payments assessed, then submit all transactions like `ports.Submitter`.
+
+        `payee_credentials` are by encoded payment. Only a service that screens the payment gets
+        them.
+        """
+        if not (needs := self.rules.find_needs(bodies, participant)):
+            return await self._node.submit(bodies, wait, participant, timeout_s)
+        started_s, progress = time.monotonic(), _Progress(needs, min(timeout_s, QUEUE_S_MAX))
+        await progress.collect_attestations(self._assign_to_urls(needs, payee_credentials))
+        await progress.collect_attestations(self._assign_to_services(progress, payee_credentials))
+        self._count_results(progress)
+        timeout_s = max(
+            timeout_s - (time.monotonic() - started_s), min(timeout_s, REMAINING_TIMEOUT_MIN_S)
+        )
+        if not (refusals := progress.refusals):
+            return await self._node.submit(bodies, wait, participant, timeout_s)
+        remaining = [raw for raw in bodies if raw not in refusals]
+        answers = iter(
+            await self._node.submit(remaining, wait, participant, timeout_s) if remaining else ()
+        )
+        return tuple(refusals[raw] if raw in refusals else next(answers) for raw in bodies)
+
+    def get_queue(self, service: bytes) -> AssessmentQueue:
+        """Return the queue of the service with this account, which must have a role."""
+        if service not in self._queues:
+            self._queues[service] = self._create_queue(service.hex())
+        return self._queues[service]
+
+    def take_batch(self, queue: AssessmentQueue, payments_max: int) -> Question | None:
+        """Return a queue's next batch, with this node's time and protocol level."""
+        return queue.take_batch(payments_max, self._now_ms(), self.rules.assesses())
+
+    async def close(self) -> None:
+        """Stop calling services, and wait for the attestations that are being ordered."""
+        for client in filter(None, (self._score_client, self._screening_client)):
+            await client.close()
+        for queue in list(self._queues.values()):
+            await queue.close()
+
+    def _assign_to_urls(
+        self, needs: Mapping[bytes, AssessmentNeed], credentials: Mapping[bytes, str]
+    ) -> _Assignments:
+        """Assign payments to the configured URLs, unless all of their services are connected."""
+        assignments: _Assignments = defaultdict(list)
+        if not (self._score_client or self._screening_client):
+            return assignments
+        connected = {service for service, queue in self._queues.items() if queue.is_connected}
+        for raw, need in needs.items():
+            absent, clients = set(need.services - connected), []
+            if self._screening_client and need.network_screener in absent:
+                absent -= {need.network_screener}
+                clients.append(self._screening_client)
+            if self._score_client and (absent or not need.services):
+                clients.append(self._score_client)
+            credential = credentials.get(raw, "") if need.screeners else ""
+            for client in clients:
+                client.start()
+                assignments[client.queue].append(QueuedPayment(raw, need, credential))
+        return assignments
+
+    def _assign_to_services(
+        self, progress: _Progress, credentials: Mapping[bytes, str]
+    ) -> _Assignments:
+        """Assign payments to the services that have not attested them yet."""
+        assignments: _Assignments = defaultdict(list)
+        for raw, need in progress.needs.items():
+            if raw in progress.refusals:
+                continue
+            for service in need.services - progress.attesters[raw]:
+                queue = self.get_queue(service)
+                if need.is_strict or queue.is_connected:
+                    credential = credentials.get(raw, "") if service in need.screeners else ""
+                    assignments[queue].append(QueuedPayment(raw, need, credential))
+        return assignments
+
+    def _count_results(self, progress: _Progress) -> None:
+        """Count the payments that proceed, and log each service that is absent."""
+        scored = missing = 0
+        absent: set[bytes] = set()
+        for raw, need in progress.needs.items():
+            if raw in progress.refusals or not (need.services or self._score_client):
+                continue
+            attesters = progress.attesters[raw]
+            if attesters and attesters >= need.services:
+                scored += 1
+            else:
+                missing += 1
+                absent |= need.services - attesters
+        self._scored.inc(scored)
+        self._missing.inc(missing)
+        for service in absent:
+            if not self.get_queue(service).is_connected:
+                self._report_failure(service.hex(), "the service is not connected to this node")
+
+    def _create_queue(self, service_name: str) -> AssessmentQueue:
+        order = partial(self._order_attestations, service_name)
+        return AssessmentQueue(order, self._wait_histogram.observe)
+
+    def _create_client(self, url: str) -> FraudServiceClient:
+        report_failure = partial(self._report_failure, url)
+        return FraudServiceClient(url, self._create_queue(url), self.take_batch, report_failure)
+
+    async def _order_attestations(
+        self, service_name: str, attestations: Sequence[bytes], digests: set[bytes]
+    ) -> dict[bytes, Attested]:
+        """Implement `assessment_queue.Ordering`. An invalid attestation voids its whole batch."""
+        try:
+            decoded = {raw: TRANSACTION.decode(raw) for raw in attestations}
+        except Refused as error:
+            self._report_failure(service_name, f"the service returned invalid data: {error}")
+            return {}
+        # These bypass the per-bank submission check, so accept only authorized attestations.
+        for transaction in decoded.values():
+            if failure := self.rules.find_attestation_error(transaction):
+                self._report_failure(service_name, failure)
+                return {}
+        if not (raws := [raw for raw, attestation in decoded.items() if attestation.id in digests]):
+            return {}
+        try:
+            answers = await self._node.submit(raws, Wait.FINAL, None, ORDERING_TIMEOUT_S)
+        except (Refused, OperationalError):
+            answers = tuple(
+                Answer("refused", id_, RejectReason.OVERLOADED) for id_ in body_ids(raws)
+            )
+        self._report_failure(service_name, _describe_ordering_failure(answers))
+        return {
+            decoded[raw].id: Attested(decoded[raw].account, answer)
+            for raw, answer in zip(raws, answers, strict=True)
+        }
+
+    def _report_failure(self, service_name: str, failure: str) -> None:
+        """Log a service's failure unless it is the same as its last. An empty one is a success."""
+        if failure and failure != self._failures.get(service_name):
+            log.warning("no scores", service=service_name, why=failure)
+        self._failures[service_name] = failure
+
+
+def _describe_ordering_failure(answers: Sequence[Answer]) -> str:
+    for answer in answers:
+        if answer.reason:
+            return f"a signed score was refused: {answer.reason.code}"
+        if answer.state != "final":
+            return f"a signed score was not ordered within {ORDERING_TIMEOUT_S:g} s"
+    return ""

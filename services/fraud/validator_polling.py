@@ -1,0 +1,173 @@
+"""Fetches the payments that await an assessment from every validator, and returns the attestations.
+
+Each validator has one long poll, which also delivers the results of the previous batch. A validator
+that fails affects no other. The node's side is `node.api.assessment_exchange`.
+"""
+
+import asyncio
+import math
+import time
+from collections.abc import Callable
+from http import HTTPStatus
+from typing import Final
+
+import msgspec
+import structlog
+
+from tallystick.common.clock import unix_ms
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.score_request import EXCHANGE_PATH, BatchReply, Exchange, Question
+from tallystick.services.fraud.attestations import ScoreAttester
+from tallystick.services.fraud.health import FraudServiceStatus
+from tallystick.services.fraud.score_requests import (
+    WAIT_SHARE,
+    ScoreRequestHandler,
+    choose_slice_size,
+)
+from tallystick.services.fraud.validator_access import ValidatorAccess
+from tallystick.wallet.transport.endpoints import Endpoint, Silent
+from tallystick.wallet.transport.responses import problem_of
+
+POLL_MS: Final = 1_000
+"""Duration of a long poll. A node that shuts down waits this long for running requests."""
+RESPONSE_TIMEOUT_S: Final = 4.0
+RECONNECT_DELAY_S: Final = 0.5
+"""Delay after a failure. It is shorter than the time that a restarted node waits for a service."""
+RELOAD_INTERVAL_S: Final = 5.0
+"""How often network.json and the token file are read again."""
+BATCH_BUDGET_S_MAX: Final = 1.0
+"""Time after which the rest of a batch is returned to the node, so that the first results are
+ordered meanwhile.
+"""
+KEY_PROOF_VALIDITY_MS: Final = 600_000
+"""How long a key proof is valid. It is renewed at half of this time."""
+
+_decode_question: Final = msgspec.msgpack.Decoder(Question).decode
+
+log = structlog.get_logger("fraud")
+
+
+class ValidatorPolling:
+    """Serves all validators with one request handler."""
+
+    def __init__(
+        self,
+        access: ValidatorAccess,
+        handler: ScoreRequestHandler,
+        attester: ScoreAttester,
+        status: FraudServiceStatus,
+        clock_ms: Callable[[], int] = unix_ms,
+    ) -> None:
+        self._access, self._handler, self._attester = access, handler, attester
+        self._status, self._clock_ms = status, clock_ms
+        self._errors: dict[str, str] = {}
+        self._key_proofs: dict[int | None, tuple[int, bytes]] = {}
+        """By validator id: the time of signing, and the proof."""
+        status.is_connecting = True
+
+    async def run(self) -> None:
+        """Serve the validators until cancelled, starting once the service has caught up."""
+        while not self._status.is_caught_up:  # noqa: ASYNC110  # the status has no event
+            await asyncio.sleep(0.05)
+        await self._reload_files()
+        while True:
+            validators = self._access.validators
+            self._status.validators = dict.fromkeys(validator.name for validator in validators)
+            self._status.is_connecting = False
+            async with asyncio.TaskGroup() as group:
+                tasks = [group.create_task(self._serve(validator)) for validator in validators]
+                await asyncio.sleep(RELOAD_INTERVAL_S)
+                while not await self._reload_files():  # noqa: ASYNC110  # files have no event
+                    await asyncio.sleep(RELOAD_INTERVAL_S)
+                for task in tasks:
+                    task.cancel()
+
+    async def assess_batch(self, question: Question) -> BatchReply:
+        """Assess a batch in slices, until its time is used up.
+
+        A slice is always finished. A payment therefore never lacks a result because others came
+        before it: the node offers the rest again.
+        """
+        budget_s = min(BATCH_BUDGET_S_MAX, WAIT_SHARE * question.wait_ms / 1_000)
+        deadline_s, slice_size = time.monotonic() + budget_s, choose_slice_size(budget_s)
+        attestations: list[bytes] = []
+        processed = 0
+        while processed < len(question.payments):
+            start, processed = processed, min(processed + slice_size, len(question.payments))
+            try:
+                attestations += await self._handler.scores(
+                    question.payments[start:processed],
+                    question.now_ms,
+                    question.assess,
+                    [index - start for index in question.required],
+                    math.inf,
+                    {index - start: text for index, text in question.payee_credentials.items()},
+                )
+                self._log_error("assessing payments", "")
+            except (OperationalError, Refused) as error:
+                self._log_error("assessing payments", str(error))
+            if time.monotonic() > deadline_s:
+                break
+        self._status.answered += len(attestations)
+        return BatchReply(question.batch, attestations, processed)
+
+    async def _serve(self, validator: Endpoint) -> None:
+        reply = None
+        while True:
+            is_connected = self._status.validators[validator.name]
+            try:
+                question = await self._exchange(validator, reply, POLL_MS if is_connected else 0)
+            except (Silent, OperationalError) as error:
+                self._status.validators[validator.name] = False
+                self._log_error(validator.name, str(error))
+                await asyncio.sleep(RECONNECT_DELAY_S)
+                continue
+            self._status.validators[validator.name] = True
+            self._log_error(validator.name, "")
+            reply = None if question is None else await self.assess_batch(question)
+
+    async def _exchange(
+        self, validator: Endpoint, reply: BatchReply | None, poll_ms: int
+    ) -> Question | None:
+        exchange = Exchange(self._get_key_proof(validator.entry.node), reply, poll_ms)
+        response = await self._access.endpoints.call(
+            validator,
+            "POST",
+            EXCHANGE_PATH,
+            body=msgspec.msgpack.encode(exchange),
+            content_type="application/msgpack",
+            timeout_s=poll_ms / 1_000 + RESPONSE_TIMEOUT_S,
+        )
+        if response.status == HTTPStatus.NO_CONTENT:
+            return None
+        if response.status == HTTPStatus.NOT_FOUND:
+            raise OperationalError("the node needs an upgrade, or `score_service` in its node.toml")
+        if response.status != HTTPStatus.OK:
+            raise OperationalError(problem_of(response).message)
+        try:
+            return _decode_question(response.body)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            raise OperationalError(f"the response is malformed: {error}") from None
+
+    def _get_key_proof(self, validator_id: int | None) -> bytes:
+        now_ms = self._clock_ms()
+        signed_ms, proof = self._key_proofs.get(validator_id, (0, b""))
+        if not proof or abs(now_ms - signed_ms) > KEY_PROOF_VALIDITY_MS // 2:
+            proof = self._attester.sign_key_proof(validator_id, now_ms + KEY_PROOF_VALIDITY_MS)
+            self._key_proofs[validator_id] = now_ms, proof
+        return proof
+
+    async def _reload_files(self) -> bool:
+        try:
+            has_changed = await self._access.reload()
+        except OperationalError as error:
+            self._log_error("reading network.json and the token", str(error))
+            return False
+        self._log_error("reading network.json and the token", "")
+        return has_changed
+
+    def _log_error(self, subject: str, error: str) -> None:
+        """Log an error unless it is the same as the subject's last. An empty one is a success."""
+        if error and error != self._errors.get(subject):
+            log.warning("payments are not assessed", at=subject, why=error)
+        self._errors[subject] = error

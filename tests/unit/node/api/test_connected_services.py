@@ -1,0 +1,205 @@
+"""A fraud service that connects to a node gets its own bank's payments, and a busy one delays them
+instead of having them declined.
+"""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.score_request import KEY_PROOF_SUBJECT
+from tallystick.network.wire.transactions import Attest, NewRole, Subject
+from tallystick.network.wire.transactions.controls import Assessment
+from tallystick.node.api import assessment_queue
+from tallystick.node.api.assessment_exchange import _authenticate_service
+from tallystick.node.api.dependencies import Network
+from tallystick.node.api.scored_submitter import ScoredSubmitter
+from tallystick.node.core.effects import Answer
+from tallystick.node.core.events import Wait
+from tallystick.server.auth.tokens import Principal, Scope
+from tests.unit.node.api.test_assessments import (
+    SCORING,
+    SCREENING,
+    make_assessment,
+    make_rules,
+    make_transfer,
+)
+from tests.unit.node.api.test_fraud_client import FakeNode
+from tests.unit.node.core.controlled import SHOP, ControlsNetwork
+from tests.unit.node.core.waiting import BANK
+
+NODE_ID = 2
+
+
+@pytest.fixture(scope="module")
+def harness() -> ControlsNetwork:
+    network = ControlsNetwork()
+    network.set_policy(roles=(NewRole("attester", network.root(BANK), 0, ZERO),))
+    return network
+
+
+@pytest.fixture
+def node(harness):
+    """A node to which the attester of BANK is connected."""
+    harness.set_rows(SCREENING)
+    ordering = FakeNode()
+    submitter = ScoredSubmitter(ordering, "", make_rules(harness), lambda: 0, ordering.registry)
+    queue = submitter.get_queue(harness.root(BANK))
+    queue.renew_lease(3_600)
+
+    async def take_batch(payments_max: int = 100):
+        await queue.wait_for_payments(None)
+        return submitter.take_batch(queue, payments_max)
+
+    def start(payments, timeout_s: float = 60, **options) -> asyncio.Task:
+        return asyncio.create_task(
+            submitter.submit(payments, Wait.FINAL, BANK, timeout_s, **options)
+        )
+
+    return SimpleNamespace(
+        ordering=ordering, submitter=submitter, queue=queue, take_batch=take_batch, start=start
+    )
+
+
+async def test_concurrent_submissions_share_batch_and_ordering(harness, node):
+    payments = [make_transfer(harness) for _ in range(3)]
+    tasks = [
+        node.start(payments[:2]),
+        node.start(payments[2:], payee_credentials={payments[2]: "B"}),
+    ]
+    while len(node.queue) < 3:
+        await asyncio.sleep(0)
+    assert not len(node.submitter.get_queue(harness.root(SHOP)))
+    question = await node.take_batch()
+    assert (question.payments, question.payee_credentials) == (payments, {2: "B"})
+    assert (question.wait_ms, question.required) == (SCREENING.wait_ms, (0, 1, 2))
+    attestations = [make_assessment(harness, raw) for raw in payments]
+    node.queue.complete_batch(question.batch, attestations, 3)
+    await asyncio.gather(*tasks)
+    assert node.ordering.submissions[0] == (attestations, None)
+    assert sorted(raws for raws, _ in node.ordering.submissions[1:]) == sorted(
+        [payments[:2], payments[2:]]
+    )
+
+
+async def test_unprocessed_payments_are_offered_again(harness, node):
+    payments = [make_transfer(harness) for _ in range(2)]
+    task = node.start(payments)
+    for index, payment in enumerate(payments):
+        question = await node.take_batch()
+        assert question.payments == payments[index:]
+        node.queue.complete_batch(question.batch, [make_assessment(harness, payment)], 1)
+    await task
+    assert node.ordering.score_count("scored") == 2
+
+
+async def test_busy_service_causes_overload_and_late_result_is_ordered(harness, node):
+    harness.set_rows(replace(SCREENING, wait_ms=1, if_missing=0))
+    taken, queued, unscreened = (make_transfer(harness, asset) for asset in ("USD", "USD", "EUR"))
+    task = node.start([taken, queued, unscreened], timeout_s=0.05)
+    question = await node.take_batch(1)
+    assert [answer.reason for answer in await task] == [RejectReason.OVERLOADED] * 2 + [None]
+    assert not len(node.queue)
+    node.queue.complete_batch(question.batch, [make_assessment(harness, taken)], 1)
+    await node.submitter.close()
+    assert node.ordering.submissions == [
+        ([unscreened], BANK),
+        ([make_assessment(harness, taken)], None),
+    ]
+
+
+async def test_full_queue_causes_overload(harness, node, monkeypatch):
+    monkeypatch.setattr(assessment_queue, "QUEUED_PAYMENTS_MAX", 1)
+    answers = await node.start([make_transfer(harness), make_transfer(harness)])
+    assert {answer.reason for answer in answers} == {RejectReason.OVERLOADED}
+    assert node.ordering.submissions == []
+
+
+@pytest.mark.parametrize(
+    "answer", [Answer("received", b""), Answer("refused", b"", RejectReason.OVERLOADED)]
+)
+async def test_unordered_assessment_causes_overload(harness, node, answer):
+    node.ordering.answer, payment = answer, make_transfer(harness)
+    task = node.start([payment])
+    node.queue.complete_batch(
+        (await node.take_batch()).batch, [make_assessment(harness, payment)], 1
+    )
+    assert (await task)[0].reason is RejectReason.OVERLOADED
+
+
+async def test_optional_score_never_causes_overload(harness, node):
+    harness.set_rows(replace(SCORING, wait_ms=1))
+    assert (await node.start([make_transfer(harness)]))[0].state == "final"
+
+
+async def test_payment_proceeds_without_result_if_service_is_down(harness, monkeypatch):
+    monkeypatch.setattr(assessment_queue, "CONNECT_GRACE_S", 0.001)
+    harness.set_rows(SCREENING)
+    ordering, payment = FakeNode(), make_transfer(harness)
+    submitter = ScoredSubmitter(ordering, "", make_rules(harness), lambda: 0, ordering.registry)
+    await submitter.submit([payment], Wait.FINAL, BANK, 60)
+    assert (ordering.submissions, ordering.score_count("missing")) == ([([payment], BANK)], 1)
+
+
+async def test_attestation_of_payment_outside_batch_is_dropped(harness, node):
+    payment, other = make_transfer(harness), make_transfer(harness)
+    task = node.start([payment])
+    node.queue.complete_batch((await node.take_batch()).batch, [make_assessment(harness, other)], 1)
+    await task
+    assert node.ordering.submissions == [([payment], BANK)]
+
+
+def test_payment_with_ordered_assessment_is_not_assessed_again(harness):
+    harness.set_rows(SCREENING)
+    payment, rules = make_transfer(harness), make_rules(harness)
+    fields = {
+        "subject": int(Subject.ASSESSMENT),
+        "value": Assessment(0, False).value,
+        "basis": ZERO,
+    }
+    digest = rules.find_needs([payment], BANK)[payment].digest
+    assert not harness.outcome(harness.build_signed(BANK, Attest, BANK, id=digest, **fields)).reason
+    assert rules.find_needs([payment], BANK) == {}
+
+
+def authenticate(harness, bank=BANK, key=BANK, token_bank=BANK, scope=Scope.READ_OWN, **changes):
+    fields = {"subject": KEY_PROOF_SUBJECT, "value": NODE_ID + 1, "basis": ZERO} | changes
+    parts = SimpleNamespace(
+        node_id=NODE_ID,
+        now_ms=lambda: harness.now_ms,
+        node=harness,
+        network=Network(harness.genesis),
+        assessor=SimpleNamespace(rules=make_rules(harness)),
+    )
+    principal = Principal("service", frozenset([scope]), token_bank)
+    return _authenticate_service(
+        parts, principal, harness.build_signed(bank, Attest, key, **fields)
+    )
+
+
+def test_attester_connects_with_own_token_or_read_all(harness):
+    assert authenticate(harness) == harness.root(BANK)
+    assert authenticate(harness, token_bank=None, scope=Scope.READ_ALL, value=0) == harness.root(
+        BANK
+    )
+
+
+@pytest.mark.parametrize(
+    ("changes", "message"),
+    [
+        ({"token_bank": SHOP}, "another bank"),
+        ({"key": SHOP}, "not a key of the account"),
+        ({"bank": SHOP, "key": SHOP, "token_bank": SHOP}, "needs `read:all`"),
+        ({"bank": 0, "key": 0, "token_bank": 0}, "`attester` role"),
+        ({"value": NODE_ID + 2}, "another validator"),
+        ({"valid_until_ms": 1}, "expired"),
+        ({"subject": int(Subject.ASSESSMENT)}, "not a proof"),
+    ],
+)
+def test_connection_needs_role_key_and_token(harness, changes, message):
+    with pytest.raises(Refused, match=message):
+        authenticate(harness, **changes)
