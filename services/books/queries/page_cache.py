@@ -138,13 +138,11 @@ def get_cached_page(
     result must not be used.
     """
 
-    def build_page(
-        found_rows: FoundRows, *parts: tuple[Sequence[AnyRow], ResolvedNames]
-    ) -> Page[T]:
+    def build_page(scan: FoundRows, *parts: tuple[Sequence[AnyRow], ResolvedNames]) -> Page[T]:
         lines = [
             line for rows, names in parts for line in listing.show(snapshot, viewer, rows, names)
         ]
-        return Page(tuple(lines), snapshot.as_of, found_rows.next, found_rows.searched_to)
+        return Page(tuple(lines), snapshot.as_of, scan.next, scan.searched_to)
 
     cache = snapshot.memory
     filters_by_bank = isinstance(query.other, int) or query.payer_bank is not None
