@@ -25,7 +25,7 @@ from tallystick.network.proofs.governance_records import ATTESTER, SERVICES
 from tallystick.network.proofs.hold_records import ATTESTED_RECORD, AttestedRecord, attested_key
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.transactions import Attest, ExtendDay, Seize, Subject, Transaction
-from tallystick.network.wire.transactions.controls import NOT_ASSESSED, Assessment
+from tallystick.network.wire.transactions.controls import NOT_ASSESSED, POSSIBLE_MATCH, Assessment
 
 
 def attest(working: WorkingSet, transaction: Attest, sender: Account) -> Decision:
@@ -131,6 +131,19 @@ def combine_assessments(
     ):
         hit = bank_assessment.screening_hit
     return Assessment(score, hit, bank_assessment.monitoring_hold)
+
+
+def is_possible_match(working: WorkingSet, bank: int, digest: bytes, for_network: bool) -> bool:
+    """Return whether a payment's screening hit is one that `bank` may still clear.
+
+    The bank cannot clear a hit of the network's service, nor supply a result that it omitted.
+    """
+    record = _find_valid_attestation(working, get_bank_role_holder(working, bank, ATTESTER), digest)
+    if record is None or not record.value & POSSIBLE_MATCH:
+        return False
+    screener = get_role_holder(working, SERVICES[Subject.SCREENING])
+    network_hit = _get_service_assessment(working, screener, digest).screening_hit
+    return not (for_network and screener) if network_hit is None else not network_hit
 
 
 def is_endorsed(working: WorkingSet, transaction: Transaction, endorser: bytes) -> bool:

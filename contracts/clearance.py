@@ -14,25 +14,46 @@ precedes all of these, so a payer cannot tell the two sides apart by sending mor
 """
 
 from collections.abc import Sequence
+from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from tallystick.contracts.aml.active_limits import NO_LIMITS
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.evaluation import apply_review_rule
-from tallystick.contracts.aml.measures import RESTRICTION_RULE
+from tallystick.contracts.aml.measures import RESTRICTION_RULE, Source
 from tallystick.contracts.aml.measures.definition import Attempt
-from tallystick.contracts.aml.profile import STOPS_DEBITS, Profile, RowFinding
+from tallystick.contracts.aml.profile import MISSING, STOPS_DEBITS, Profile, RowFinding
 from tallystick.contracts.aml.rolling_window import Window
 from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REJECT
+from tallystick.contracts.attestations import is_possible_match
 from tallystick.contracts.fraud_score import apply_fraud_score
+from tallystick.contracts.outcomes import Decision
+from tallystick.contracts.pauses import pause_new_hold
 from tallystick.contracts.restrictions import block_screening_hit
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.aml_findings import Unit
-from tallystick.network.proofs.receipts import Finding
+from tallystick.network.proofs.receipts import Finding, Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Payment, Transfer
 from tallystick.network.wire.transactions.controls import RestrictionFlag
+
+_OUTCOME: Final = 2
+_OBSERVED: Final = 5
+"""Indexes in a `RowFinding`."""
+
+
+class PossibleMatch(Struct, gc=False):
+    """An unconfirmed screening hit on a payment that can wait, in one asset."""
+
+    findings: list[RowFinding]
+    """The findings of the screening rows. They say REJECT unless the payment is held."""
+    profile: Profile
+    attempt: Attempt
+    free_minor: int
+    is_only_obstacle: bool
+    """Whether the payment would otherwise settle."""
 
 
 class Clearance(Struct, gc=False):
@@ -45,6 +66,8 @@ class Clearance(Struct, gc=False):
     funded: bool = True
     action: int = ALLOW
     """HOLD if the payment needs manual review, and REJECT if a confidential control stops it."""
+    possible_match: PossibleMatch | None = None
+    """If set, the caller must pass its decision to `apply_possible_matches`."""
 
     def get_reject_reason(self, may_hold: bool) -> RejectReason | None:
         """Return the reason to reject the payment, or None if it can proceed or be held."""
@@ -65,7 +88,8 @@ def check_debit(
 ) -> Clearance:
     """Run the payer's checks on what a payment debits in one asset, without counting it.
 
-    A screening hit blocks the amount on the payer's account.
+    A screening hit blocks the amount on the payer's account, unless it is a possible match that
+    holds the payment.
     """
     profile = working.controls.profiles[payment.account, asset]
     amount_minor, window = attempt.amount_minor, debtor.window(asset)
@@ -84,12 +108,17 @@ def check_debit(
     action = HOLD if needs_review else ALLOW
     clearance = Clearance(findings, (), None if needs_review else reason, spare_minor >= 0, action)
     if profile is not None:
-        _apply_profile(working, clearance, profile, attempt, spare_minor)
+        _apply_profile(working, clearance, profile, attempt, spare_minor, may_hold)
     return clearance
 
 
 def _apply_profile(
-    working: WorkingSet, clearance: Clearance, profile: Profile, attempt: Attempt, spare_minor: int
+    working: WorkingSet,
+    clearance: Clearance,
+    profile: Profile,
+    attempt: Attempt,
+    spare_minor: int,
+    may_hold: bool,
 ) -> None:
     verdict = profile.evaluate_rules(profile.rules.outgoing, attempt)
     if profile.flags:
@@ -101,12 +130,69 @@ def _apply_profile(
     clearance.row_findings = verdict.findings
     if not verdict.action:
         return
-    clearance.action = max(clearance.action, verdict.action)
     if verdict.visible and clearance.refusal is None:
         clearance.refusal = RejectReason.LIMIT_EXCEEDED
     if verdict.blocks_amount:
         free_minor = spare_minor + attempt.amount_minor - profile.blocked_minor
-        block_screening_hit(working, profile, attempt, free_minor)
+        can_hold = may_hold and working.level.pauses
+        if can_hold and (
+            hits := _find_possible_matches(working, profile, attempt, verdict.findings)
+        ):
+            others = [finding[_OUTCOME] for finding in verdict.findings if finding not in hits]
+            is_only_obstacle = max([clearance.action, *others]) < HOLD
+            clearance.possible_match = PossibleMatch(
+                hits, profile, attempt, free_minor, is_only_obstacle
+            )
+            verdict.action = max([HOLD, *others])
+        else:
+            block_screening_hit(working, profile, attempt, free_minor)
+    clearance.action = max(clearance.action, verdict.action)
+
+
+def _find_possible_matches(
+    working: WorkingSet, profile: Profile, attempt: Attempt, findings: Sequence[RowFinding]
+) -> list[RowFinding]:
+    """Return the findings that reject a screening hit, or none if the bank cannot clear the hit."""
+    hits = [
+        (rule, finding)
+        for rule, finding in zip(profile.rules.outgoing, findings, strict=False)
+        if rule.measure.blocks_amount
+        and finding[_OUTCOME] == REJECT
+        and finding[_OBSERVED] != MISSING
+    ]
+    for_network = any(rule.source is Source.NETWORK for rule, _ in hits)
+    if not is_possible_match(working, profile.bank, attempt.digest, for_network):
+        return []
+    return [finding for _, finding in hits]
+
+
+def apply_possible_matches(
+    working: WorkingSet, clearances: Sequence[Clearance], decision: Decision
+) -> Decision:
+    """Pause a payment that is held for a possible match, and return its decision.
+
+    If the payment was rejected for another reason, its amount is blocked as for any hit.
+    """
+    matches = [clearance.possible_match for clearance in clearances if clearance.possible_match]
+    if not matches:
+        return decision
+    if decision.status != Status.HELD:
+        for match in matches:
+            block_screening_hit(working, match.profile, match.attempt, match.free_minor)
+        return decision
+    releases = all(
+        clearance.possible_match.is_only_obstacle
+        if clearance.possible_match
+        else clearance.action < HOLD
+        for clearance in clearances
+    )
+    pause_new_hold(working, matches[0].profile.name, matches[0].attempt.digest, releases=releases)
+    hits = {finding for match in matches for finding in match.findings}
+    row_findings = [
+        (*finding[:_OUTCOME], HOLD, *finding[_OUTCOME + 1 :]) if finding in hits else finding
+        for finding in decision.row_findings
+    ]
+    return replace(decision, row_findings=row_findings)
 
 
 def debit_immediately(

@@ -13,7 +13,13 @@ from msgspec.structs import replace
 from tallystick.contracts import deals, outcomes, pending
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.rule_outcome import HOLD
-from tallystick.contracts.clearance import Clearance, check_debit, debit_immediately, deliver_credit
+from tallystick.contracts.clearance import (
+    Clearance,
+    apply_possible_matches,
+    check_debit,
+    debit_immediately,
+    deliver_credit,
+)
 from tallystick.contracts.deadlines import is_past_settle_by
 from tallystick.contracts.outcomes import Decision, interim, rejected
 from tallystick.contracts.queues import admission, interbank
@@ -46,12 +52,11 @@ def execute_instruction(working: WorkingSet, instruction: Instruction, debtor: A
         build_attempts(working, instruction),
         bool(instruction.options & InstructionOption.MAY_HOLD),
     )
-    clearance = _combine_clearances(
-        [
-            check_debit(working, instruction, debtor, *asset_attempt, may_hold)
-            for asset_attempt in attempts.items()
-        ]
-    )
+    clearances = [
+        check_debit(working, instruction, debtor, *asset_attempt, may_hold)
+        for asset_attempt in attempts.items()
+    ]
+    clearance = _combine_clearances(clearances)
     queue_reason = None
     if instruction.options & InstructionOption.MAY_QUEUE.value and clearance.refusal is None:
         queue_reason = admission.find_queue_reason(working, instruction, debtor, clearance.funded)
@@ -68,7 +73,8 @@ def execute_instruction(working: WorkingSet, instruction: Instruction, debtor: A
         decision = _apply_cleared_instruction(
             working, instruction, debtor, attempts, clearance.action
         )
-    return replace(decision, findings=clearance.findings, row_findings=clearance.row_findings)
+    decision = replace(decision, findings=clearance.findings, row_findings=clearance.row_findings)
+    return apply_possible_matches(working, clearances, decision)
 
 
 def _find_party_error(working: WorkingSet, instruction: Instruction) -> RejectReason | None:

@@ -17,7 +17,12 @@ from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.profile import RowFinding
 from tallystick.contracts.aml.rolling_window import Window
 from tallystick.contracts.aml.rule_outcome import HOLD
-from tallystick.contracts.clearance import check_debit, debit_immediately, deliver_credit
+from tallystick.contracts.clearance import (
+    apply_possible_matches,
+    check_debit,
+    debit_immediately,
+    deliver_credit,
+)
 from tallystick.contracts.deadlines import is_past_settle_by
 from tallystick.contracts.fraud_score import apply_fraud_score
 from tallystick.contracts.holds import hold_for_review, hold_payment
@@ -127,7 +132,7 @@ def _pay_under_controls(
         decision = outcomes.SETTLED
     else:
         decision = outcomes.DECLINED
-    return Decision(
+    decision = Decision(
         decision.status,
         decision.reason,
         clearance.findings,
@@ -135,3 +140,4 @@ def _pay_under_controls(
         decision.flag,
         clearance.row_findings,
     )
+    return apply_possible_matches(working, (clearance,), decision)

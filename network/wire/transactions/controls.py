@@ -203,6 +203,10 @@ class Assessment(NamedTuple):
 
 
 NOT_ASSESSED: Final = Assessment()
+POSSIBLE_MATCH: Final = 1 << 48
+"""A flag in an assessment's value: no reviewer has confirmed its screening hit. From level 7, a
+payment that can wait is then held instead of rejected. Earlier levels ignore the flag.
+"""
 
 
 def find_controls_error(transaction: ChangePolicy | LinkCustomer | Restrict | Seize) -> str | None:

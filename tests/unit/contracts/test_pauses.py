@@ -2,6 +2,10 @@
 
 import pytest
 
+from tallystick.network.wire.transactions import Subject
+from tallystick.network.wire.transactions.controls import POSSIBLE_MATCH, Assessment
+from tests.ledger_actions import limit_row
+from tests.vectors.levels.controls import HELD
 from tests.vectors.levels.instructions import AUTHORIZED, CAPTURE
 from tests.vectors.levels.pauses import FREEZE, PAUSE, SCENARIOS
 from tests.vectors.levels.scenario import Scenario
@@ -20,3 +24,31 @@ def test_attester_cannot_pause_or_freeze_before_level_7():
         (s.restrict(s.attester, s.alice, FREEZE, reference=b"h" * 32), "NOT_PERMITTED"),
         s.resolve(s.bob, authorization, CAPTURE),
     )
+
+
+@pytest.mark.parametrize(
+    ("level", "network_hit", "is_funded", "label"),
+    [
+        (6, False, True, "DECLINED"),
+        (7, False, True, HELD),
+        (7, False, False, "INSUFFICIENT_FUNDS"),
+        (7, True, True, "DECLINED"),
+        (7, None, True, "DECLINED"),
+    ],
+)
+def test_possible_match_is_either_held_or_blocked(level, network_hit, is_funded, label):
+    s = Scenario(level)
+    s.expect(
+        s.assign_role(s.governor, "screening", s.authority),
+        s.set_limits(s.compliance, limit_row("screening", 0), tier=s.account(s.alice).tier),
+    )
+    payment = s.payment(
+        s.alice, s.bob, 10 if is_funded else s.account(s.alice).balance(s.asset) + 1
+    )
+    value = Assessment(screening_hit=True).value | POSSIBLE_MATCH
+    s.expect(
+        s.attest(s.attester, payment, Subject.ASSESSMENT, value),
+        s.assess(s.authority, payment, screening_hit=network_hit),
+        (payment, label),
+    )
+    assert bool(s.read_controls(s.alice).restrictions) is (label != HELD)

@@ -2,8 +2,13 @@
 
 from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.network.proofs.pending_records import PAUSE as PAUSE_PREFIX
-from tallystick.network.wire.transactions import Ruling
-from tallystick.network.wire.transactions.controls import PauseAction, RestrictionFlag
+from tallystick.network.wire.transactions import Attest, Ruling, Subject, Transaction
+from tallystick.network.wire.transactions.controls import (
+    POSSIBLE_MATCH,
+    Assessment,
+    PauseAction,
+    RestrictionFlag,
+)
 from tests.ledger_actions import limit_row
 from tests.vectors.levels.controls import HELD
 from tests.vectors.levels.instructions import (
@@ -113,4 +118,39 @@ def freeze_as_attester(builder: HistoryBuilder | int) -> None:
     )
 
 
-SCENARIOS = (pause_and_resume, end_own_payments_only, freeze_as_attester)
+def hold_possible_matches(builder: HistoryBuilder | int) -> None:
+    """Cover that a possible match holds a payment that can wait, and blocks any other."""
+    s = Scenario(builder)
+
+    def flag(payment: Transaction) -> Attest:
+        value = Assessment(screening_hit=True).value | POSSIBLE_MATCH
+        return s.attest(s.attester, payment, Subject.ASSESSMENT, value)
+
+    def count_blocks() -> int:
+        return len(s.read_controls(s.alice).restrictions)
+
+    rows = limit_row("sent_amount", 100, action=HOLD), limit_row("screening", 0)
+    s.expect(s.set_limits(s.alder, *rows, holder=s.alice))
+    payment, large = s.payment(s.alice, s.bob, 10), s.payment(s.alice, s.bob, 101)
+    split = s.split(s.alice, (s.bob, 20), options=MAY_HOLD)
+    held = payment, large, split
+    s.expect(*map(flag, held), *((pending, HELD) for pending in held))
+    s.expect(
+        (s.decide(s.alice, payment, Ruling.CANCEL), "DECLINED"),
+        (s.decide(s.reviewer, payment, Ruling.LET_GO), "DECLINED"),
+        (s.resolve(s.alice, split, CANCEL), "DECLINED"),
+    )
+    s.expect(*(s.pause(s.attester, pending, RESUME) for pending in held))
+    assert [s.final_label(pending) for pending in held] == ["SETTLED", None, "SETTLED"]
+    assert count_blocks() == 0
+    transfer, confirmed = s.transfer(s.alice, s.bob, 1), s.payment(s.alice, s.carol, 2)
+    s.expect(
+        flag(transfer),
+        s.assess(s.attester, confirmed, screening_hit=True),
+        (transfer, "DECLINED"),
+        (confirmed, "DECLINED"),
+    )
+    assert count_blocks() == 2
+
+
+SCENARIOS = (pause_and_resume, end_own_payments_only, freeze_as_attester, hold_possible_matches)
