@@ -12,6 +12,7 @@ import { buildTypedData, hashTransaction } from "./eip712.js";
 import { parseAccountId, toIdBytes, withIdempotencyKey } from "./ids.js";
 import { getLegs } from "./legs.js";
 import { parsePaymentOptions } from "./options.js";
+import { formatPayeeCredential } from "./payee_credential.js";
 import { Refused } from "./refused.js";
 import { deriveAttemptId, parseUnverifiedRequest, readRequest, unsignedBadgeError } from "./request.js";
 import { buildInstruction, isPaymentOfRequest } from "./request_terms.js";
@@ -213,18 +214,16 @@ export class Network {
     });
     if (existingOutcome !== null) return existingOutcome;
     if (isExpired) throw new Refused("SETTLE_BY_PASSED", "the request has expired; ask the payee for a new one");
+    const send = (transactionFields) => this.#signAndSubmit(transactionFields, formatPayeeCredential(request.badge));
     if (!isPlainPayment)
-      return this.#signAndSubmit({
-        id,
-        ...buildInstruction(request, this.account, amountMinor, { nowMs, validUntilMs, mayWait }),
-      });
+      return send({ id, ...buildInstruction(request, this.account, amountMinor, { nowMs, validUntilMs, mayWait }) });
     const fields = { creditor: request.badge.account, amount_minor: amountMinor, asset: request.asset, id };
     if (mayWait) {
       const deadline = BigInt(Math.min(validUntilMs, request.untilMs));
-      return this.#signAndSubmit({ ...fields, ...buildHoldableFields(request.commitment), valid_until_ms: deadline });
+      return send({ ...fields, ...buildHoldableFields(request.commitment), valid_until_ms: deadline });
     }
     const transferFields = { kind: "TRANSFER", payload_root: request.commitment, settle_by_ms: BigInt(request.untilMs) };
-    return this.#signAndSubmit({ ...fields, ...transferFields, valid_until_ms: BigInt(validUntilMs) });
+    return send({ ...fields, ...transferFields, valid_until_ms: BigInt(validUntilMs) });
   }
 
   /** Returns a transaction's validity in milliseconds. A held payment expires at the end of it. */
@@ -239,14 +238,14 @@ export class Network {
     throw new Refused("BAD_FIELD", `validForMs must be a whole number from 1 to ${maxValidityMs}`);
   }
 
-  async #signAndSubmit(fields) {
+  async #signAndSubmit(fields, payeeCredential = null) {
     const { chain, genesis, separator } = this.network;
     const envelope = { chain, lane: genesis.lane, account: fromHex(this.account), payload_root: ZERO_HASH };
     const transaction = { ...envelope, ...fields, witnesses: [] };
     const digest = hashTransaction(separator, transaction);
     transaction.witnesses = [await createWitness(this.#signer, digest, buildTypedData(this.network, transaction))];
     const outcome = await this.#servers
-      .submit(toHex(encodeTransaction(transaction)), transaction, digest)
+      .submit(toHex(encodeTransaction(transaction)), transaction, digest, payeeCredential)
       .catch(async (error) => {
         // An overloaded node also refuses a resubmission. Look for a receipt, so that a settled
         // payment is never reported as refused.

@@ -23,6 +23,18 @@ const NOT_ACCEPTED_STATUSES = [400, 401, 403, 413, 429];
  * pruned block, and no valid response.
  */
 const [UNUSED, PRUNED, USED, NO_RESPONSE] = ["never", "pruned", "used", "silent"];
+/** The pauses before each further round over overloaded nodes. */
+const OVERLOAD_DELAYS_MS = [250, 500, 1_000];
+
+/** Posts one transaction. A node of an earlier release refuses a credential, so it gets none. */
+async function postTransaction(node, raw, payeeCredential) {
+  const fields = { transactions: [raw], wait: "final" };
+  if (payeeCredential !== null) {
+    const response = await node("POST", "/v1/transactions", JSON.stringify({ ...fields, payee_credentials: [payeeCredential] }));
+    if (response.status !== 400 || !new TextDecoder().decode(response.bytes).includes("payee_credentials")) return response;
+  }
+  return node("POST", "/v1/transactions", JSON.stringify(fields));
+}
 
 export class ServerClient {
   /** `needed`: how many nodes must agree where there is no proof. */
@@ -32,16 +44,16 @@ export class ServerClient {
 
   /**
    * Submits the same bytes to one node after another until one returns the receipt. Throws
-   * `Refused` only if f+1 nodes refuse them and no node may have accepted them.
+   * `Refused` only if f+1 nodes refuse them and no node may have accepted them. While nodes are
+   * overloaded, they are all tried again a few times. `payeeCredential` is text or null.
    */
-  async submit(raw, transaction, digest) {
+  async submit(raw, transaction, digest, payeeCredential = null) {
     let lastErrorMessage = "too few nodes responded";
-    const refusals = [];
+    let refusals = [];
     let mayBeAccepted = false;
-    const outcome = await hedgeRequests(this.nodes, async (node) => {
+    const submitTo = async (node) => {
       try {
-        const body = JSON.stringify({ transactions: [raw], wait: "final" });
-        const { status, bytes } = await node("POST", "/v1/transactions", body);
+        const { status, bytes } = await postTransaction(node, raw, payeeCredential);
         const response = parseJson(bytes);
         const result = response.get("results")?.[0];
         if (result?.get("receipt")) return this.#verifyOutcome(result.get("receipt"), transaction, { digest, raw });
@@ -56,7 +68,14 @@ export class ServerClient {
         lastErrorMessage = error.message;
       }
       return null;
-    });
+    };
+    let outcome = await hedgeRequests(this.nodes, submitTo);
+    for (const delayMs of OVERLOAD_DELAYS_MS) {
+      if (outcome !== null || !refusals.some(({ code }) => code === "OVERLOADED")) break;
+      await new Promise((resolve) => setTimeout(resolve, delayMs));
+      refusals = [];
+      outcome = await hedgeRequests(this.nodes, submitTo);
+    }
     if (outcome !== null) return outcome;
     if (mayBeAccepted || refusals.length < this.needed)
       throw new OutcomeUnknown(`the outcome is not known yet (${lastErrorMessage}); repeat the same call`);

@@ -42,6 +42,7 @@ from tallystick.wallet.errors import (
     Untrusted,
     WalletError,
 )
+from tallystick.wallet.submission import attached_credential
 from tallystick.wallet.submission.merged_requests import ATTEMPT_MS_MAX, Attempt, SubmissionMerger
 from tallystick.wallet.transport import request_ids
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, HttpAnswer, Silent
@@ -187,7 +188,10 @@ class RetryingSubmission:
         self._tracker.sent = sent_before
         self._height_before = height_before
         self._fresh = fresh
-        self._merger = merger
+        self._payee_credential = attached_credential.get_attached_credential()
+        self._merger = (
+            None if self._payee_credential else merger
+        )  # A bulk request has no field for it.
         self._keeps_request_id = bool(request_ids.current_request_id())
         self._attempts = 0
         self._reached_any_node = False
@@ -301,17 +305,21 @@ class RetryingSubmission:
         return outcome
 
     async def _post_transaction(self, endpoint: Endpoint, attempt_s: float) -> HttpAnswer:
-        body = msgspec.json.encode(
-            {
-                "transactions": [self._signed.raw.hex()],
-                "wait": self._wait,
-                "timeout_ms": min(ATTEMPT_MS_MAX, int(attempt_s * 1_000)),
-            }
-        )
+        fields = {
+            "transactions": [self._signed.raw.hex()],
+            "wait": self._wait,
+            "timeout_ms": min(ATTEMPT_MS_MAX, int(attempt_s * 1_000)),
+        }
         timeout_s = attempt_s + self._endpoints.patience.answer_s
-        return await self._endpoints.exchange(
-            endpoint, "POST", "/v1/transactions", body=body, timeout_s=timeout_s
+        post = partial(
+            self._endpoints.exchange, endpoint, "POST", "/v1/transactions", timeout_s=timeout_s
         )
+        if self._payee_credential:
+            credentials = {attached_credential.FIELD: [self._payee_credential]}
+            response = await post(body=msgspec.json.encode(fields | credentials))
+            if response.status != 400 or attached_credential.FIELD.encode() not in response.body:
+                return response
+        return await post(body=msgspec.json.encode(fields))
 
     def _handle_response(self, endpoint: Endpoint, response: HttpAnswer) -> Outcome | None:
         self._reached_any_node = True
