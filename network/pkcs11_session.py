@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, TypeVar
-from urllib.parse import parse_qsl, unquote
+from urllib.parse import parse_qsl, quote, unquote
 
 from tallystick.common.key_source import PKCS11, ExternalKey
 from tallystick.network.wire.errors import OperationalError
@@ -89,6 +89,15 @@ class TokenUri:
         if not self.pin_source or self.pin_source.startswith("env:"):
             return None
         return self.folder / self.pin_source.removeprefix("file:")
+
+    def to_portable_uri(self) -> str:
+        """Return a URI for this key that does not depend on the current folder."""
+        pin_source = f"file:{self.pin_file.absolute()}" if self.pin_file else self.pin_source
+        module = str(Path(self.module).absolute()) if "/" in self.module else self.module
+        return (
+            f"{PKCS11}token={quote(self.token, '')};object={quote(self.label, '')}"
+            f"?module-path={quote(module)}&pin-source={quote(pin_source, '/:')}"
+        )
 
     def read_pin(self) -> str:
         """Return the PIN. Raises `OperationalError` if its source cannot be read."""

@@ -21,6 +21,7 @@ from tallystick.node.maintenance.prune.online_pruner import (
     make_archiver,
 )
 from tallystick.node.maintenance.replay.snapshot_keeper import SnapshotKeeper, SnapshotPolicy
+from tallystick.node.node_keys import rotate_key_files
 from tallystick.node.preflight import (
     removal_message,
 )
@@ -63,7 +64,9 @@ def build_rekeying_components(config: NodeConfig, store: NodeStore) -> tuple[Com
 
     def load_keys() -> Sequence[KeyEncryptionKey]:
         current_config = load_config(config.source)
-        return open_keys(current_config.storage.sources, current_config.source.parent)
+        keys = open_keys(current_config.storage.sources, current_config.source.parent)
+        rotate_key_files(current_config, keys)  # or the next start would need the old key
+        return keys
 
     rekeying = KeyRotationService(store, load_keys)
     return (Component("rekeying", rekeying.start, rekeying.stop),)

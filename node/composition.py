@@ -46,6 +46,7 @@ from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.core.observer_replica import ObserverReplica
 from tallystick.node.core.replica import Replica
 from tallystick.node.maintenance.backup_segments import BACKED_UP, WIRE_CHUNK_BYTES
+from tallystick.node.node_keys import KeyFiles, adopt_storage_key, open_vote_signer
 from tallystick.node.observer.http_app import make_observer_app
 from tallystick.node.observer.monitor import Observer
 from tallystick.node.preflight import (
@@ -73,15 +74,15 @@ from tallystick.node.runtime.signature_workers import (
     report_no_workers,
 )
 from tallystick.node.runtime.telemetry import Telemetry
+from tallystick.node.runtime.token_vote_signer import TokenVoteSigner
 from tallystick.node.runtime.upgrade_readiness import ReadinessSigner
-from tallystick.node.runtime.vote_signer import FileVoteSigner
 from tallystick.node.storage.guard_file import GuardFile
 from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.http.expiry_monitor import install_expiry_monitor
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.version import installed_version
 from tallystick.server.process.log_setup import configure_logging
-from tallystick.server.process.supervisor import EXIT_HALTED, Component, Supervisor
+from tallystick.server.process.supervisor import EXIT_DIED, EXIT_HALTED, Component, Supervisor
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.settings import build_limits
 
@@ -107,8 +108,13 @@ class ComposedNode:
     """Requests a configuration reload, which applies the settings that can change at runtime."""
 
     async def run(self, ready: Callable[[], None] = lambda: None) -> int:
-        """Run the node until a signal or a halt, and return the exit code (70 after a halt)."""
+        """Run the node until a signal or a halt, and return the exit code.
+
+        It is 70 after a halt, except that an unavailable vote key gives 1, which allows a restart.
+        """
         exit_code = await Supervisor(self.parts, self.wait_halted, self.request_reload).run(ready)
+        if self.driver.may_restart:
+            return EXIT_DIED
         return EXIT_HALTED if self.driver.halted is not None else exit_code
 
 
@@ -136,26 +142,24 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> ComposedNode
     clock = clock or WallClock()
     genesis = load_genesis(config)
     check_node_id(config, genesis)
-    node_id = NodeId(config.id)
-    signer = FileVoteSigner(node_id, require_present(config.vote_key, "validator has no vote key"))
-    checkpoint_key_signer = load_checkpoint_signer(config, genesis)
-    shared = _SharedComponents(config, genesis, clock)
+    key_files = KeyFiles.from_config(config)
+    signer = open_vote_signer(config, key_files)
+    checkpoint_signer = load_checkpoint_signer(config, genesis, key_files)
+    shared = _SharedComponents(config, genesis, clock, key_files)
+    shared.watch_vote_key(signer)
     with ExitStack() as cleanup:
         guard = GuardFile(require_present(config.guard, "validator has no double-sign guard"))
         cleanup.callback(guard.close)
         store = open_node_store(config)
         cleanup.callback(store.close)
         replica = _construct_core(lambda: Replica(genesis, store, signer, guard, clock.steady_ms()))
-        checkpoint_key = None if checkpoint_key_signer is None else checkpoint_key_signer.public_key
         check_not_removed(config, replica.ledger)
+        checkpoint_key = None if checkpoint_signer is None else checkpoint_signer.public_key
         check_members(config, replica.ledger, signer.public_key, checkpoint_key)
         shared.attach_ledger(replica.ledger)
-        replica.checkpoints.signer = checkpoint_key_signer
-        driver = shared.build_driver(
-            replica,
-            DiskWriter(store, guard, health=shared.health),
-            NodeSigners(signer, checkpoint_key_signer),
-        )
+        replica.checkpoints.signer = checkpoint_signer
+        writer = DiskWriter(store, guard, health=shared.health)
+        driver = shared.build_driver(replica, writer, NodeSigners(signer, checkpoint_signer))
         driver.leadership.readiness = ReadinessSigner(signer, replica.ledger, config.data)
         # The driver's reader would start a delayed write for every submission.
         rules = LedgerAssessmentRules(lambda: replica.reader, shared.network.digest)
@@ -172,7 +176,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> ComposedNode
             node=driver,
             submitter=scoring_submitter,
             assessor=scoring_submitter,
-            node_id=node_id,
+            node_id=signer.node,
             leading=driver.leadership,
             arrivals=driver.final_blocks,
             ledger_rows=partial(store.export, BACKED_UP, WIRE_CHUNK_BYTES),
@@ -199,7 +203,7 @@ def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed
         raise OperationalError(f"{config.source} configures a validator: use `tallystick node run`")
     clock = clock or WallClock()
     genesis = load_genesis(config)
-    shared = _SharedComponents(config, genesis, clock)
+    shared = _SharedComponents(config, genesis, clock, KeyFiles.from_config(config))
     with ExitStack() as cleanup:
         store = open_node_store(config)
         cleanup.callback(store.close)
@@ -236,14 +240,19 @@ class _SharedComponents:
     before any lock is taken.
     """
 
-    def __init__(self, config: NodeConfig, genesis: Genesis, clock: Clock) -> None:
+    def __init__(
+        self, config: NodeConfig, genesis: Genesis, clock: Clock, key_files: KeyFiles
+    ) -> None:
         self.config = config
+        self._key_files = key_files
+        self._vote_key_components: tuple[Component, ...] = ()
+        identity = key_files.open_tls_identity(config)
         self.network = Network(genesis)
         self.clock = clock
         self.telemetry = Telemetry()
         self.verifiers = _build_verifiers(config, genesis)
         self.telemetry.register_check_metrics(self.verifiers.counters)
-        self.links = _build_peer_connections(config, self.network, clock)
+        self.links = _build_peer_connections(config, identity, self.network, clock)
         self._tls_key_hash = read_certificate_key_hash(config.tls_certificate)
         register_peer_metrics(self.telemetry.watch, self.links)
         self.health = DiskHealth(config.data)
@@ -260,11 +269,18 @@ class _SharedComponents:
         )
         self.access = self._build_access_parts()
         self._tls_context = self.credentials.create_tls_context(
-            config.tls_certificate, config.tls_key
+            identity.certificate, identity.key, identity.password
         )
         self._reloader = ConfigReloader(self._prepare_reload)
         self._rebind_logger: Callable[[], None] = lambda: None
         self._register_reload_metric()
+
+    def watch_vote_key(self, signer: object) -> None:
+        """Test a vote key in a token while the node runs, and report a failure in `/readyz`."""
+        if not isinstance(signer, TokenVoteSigner):
+            return
+        self._vote_key_components = (Component("vote key", signer.start, signer.stop),)
+        self.access["machine"] = lambda: (*self.health.list_problems(), *signer.list_problems())
 
     def attach_ledger(self, ledger: Ledger) -> None:
         """Make peer admission and API responses use the ledger's current validator set."""
@@ -326,7 +342,7 @@ class _SharedComponents:
         """
         new_config = load_config(self.config.source)
         identity, peers = (
-            Identity(new_config.tls_key, new_config.tls_certificate),
+            KeyFiles.from_config(new_config).open_tls_identity(new_config),
             load_peers(new_config),
         )
         if read_certificate_key_hash(new_config.tls_certificate) != self._tls_key_hash:
@@ -338,7 +354,7 @@ class _SharedComponents:
         def apply_reload() -> dict[str, object]:
             applied, needs_restart = diff_configs(self.config, new_config)
             self.links.reconfigure(peers, identity)
-            self._tls_context.load_cert_chain(new_config.tls_certificate, new_config.tls_key)
+            self._tls_context.load_cert_chain(identity.certificate, identity.key, identity.password)
             if new_config.log_level != self.config.log_level:
                 configure_logging(new_config.name, new_config.log_level)
                 self._rebind_logger()
@@ -388,8 +404,9 @@ class _SharedComponents:
         self.links.attach(driver)
         self._rebind_logger = driver.rebind_logger
         parts = (
-            Component("storage", self._reserve_diagnosis_space, close),
+            Component("storage", self._prepare_storage, close),
             Component("disk health", self.health.start, self.health.stop),
+            *self._vote_key_components,
             Component("driver", driver.start, driver.stop),
             Component("peers", self.links.start, self.links.stop),
             *extra_components,
@@ -402,7 +419,8 @@ class _SharedComponents:
             self.config, driver, self.links, listener, parts, wait_halted, request_reload
         )
 
-    async def _reserve_diagnosis_space(self) -> None:
+    async def _prepare_storage(self) -> None:
+        await asyncio.to_thread(adopt_storage_key, self.config, self._key_files)
         try:
             await asyncio.to_thread(reserve_space, self.config.data / "diagnosis")
         except OSError as error:
@@ -417,16 +435,19 @@ def create_peer_connections(config: NodeConfig, clock: Clock) -> PeerConnections
     """Create the node's peer connections, for maintenance commands that fetch blocks while the node
     is stopped.
     """
-    return _build_peer_connections(config, Network(load_genesis(config)), clock)
+    identity = KeyFiles.from_config(config).open_tls_identity(config)
+    return _build_peer_connections(config, identity, Network(load_genesis(config)), clock)
 
 
-def _build_peer_connections(config: NodeConfig, network: Network, clock: Clock) -> PeerConnections:
+def _build_peer_connections(
+    config: NodeConfig, identity: Identity, network: Network, clock: Clock
+) -> PeerConnections:
     node_id = NodeId(config.id)
     hello = Hello(PROTOCOL_VERSION, network.chain, network.hash, node_id, get_role(node_id).value)
     listen = ListenAddress(config.peer_host, config.peer_port) if config.role == "member" else None
     return PeerConnections(
         hello,
-        Identity(config.tls_key, config.tls_certificate),
+        identity,
         load_peers(config),
         listen,
         clock=clock.steady_ms,

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Final, Literal
 
+from tallystick.common.key_source import ExternalKey, KeySource
 from tallystick.network.handshake import OBSERVER_ID_MIN
 from tallystick.node.verifier_defaults import apply_verifier_defaults
 from tallystick.server.config import load_settings
@@ -121,8 +122,10 @@ class NodeConfig:
 
     role: Role = "member"
     """`member` for a validator, or `observer` for a read-only node."""
-    vote_key: Path | None = None
-    """The Ed25519 vote key (unencrypted PKCS#8 PEM, mode 0600). Validators only."""
+    vote_key: KeySource | None = None
+    """The Ed25519 vote key: a file (mode 0600) or a `pkcs11:` URI. Validators only."""
+    vote_key_timeout_ms: int = 250
+    """How long the node waits for a vote key in a token to sign before it exits."""
     checkpoint_key: Path | None = None
     """The BLS12-381 checkpoint key file (mode 0600). Validators only, and only if genesis lists
     checkpoint keys.
@@ -281,6 +284,10 @@ class NodeConfig:
         for name in ("vote_key", "guard"):
             if getattr(self, name) is None:
                 yield f"{name} is missing; it is required for a validator (role member)"
+        if isinstance(self.vote_key, ExternalKey) and not self.vote_key.is_in_token:
+            yield "vote_key must be a file or a pkcs11: URI; a command is too slow for votes"
+        if not 1 <= self.vote_key_timeout_ms <= 10_000:
+            yield f"vote_key_timeout_ms is {self.vote_key_timeout_ms}; it must be 1 to 10000"
         if self.peer_port and self.peer_port == self.api_port:
             yield f"peer_port and api_port are both {self.peer_port}"
 
@@ -302,7 +309,7 @@ class NodeConfig:
                 yield f"{label}: set both host and a valid port, or neither"
 
     def _find_missing_files(self) -> Iterator[str]:
-        required_files: list[tuple[str, Path | None]] = [
+        required_files: list[tuple[str, KeySource | None]] = [
             ("genesis", self.genesis),
             ("tls_key", self.tls_key),
             ("tls_certificate", self.tls_certificate),
@@ -314,7 +321,7 @@ class NodeConfig:
         ]
         for name, path in required_files:
             try:
-                if path is not None and not path.is_file():
+                if isinstance(path, Path) and not path.is_file():
                     yield f"{name}: file not found: {path}"
             except PermissionError as error:  # a parent folder is not accessible
                 yield f"{name}: {path}: {error.strerror}"

@@ -19,6 +19,7 @@ from tallystick.network.wire.ids import NodeId
 from tallystick.node.config import NodeConfig, PeerConfig
 from tallystick.node.core.allowed_peers import was_removed
 from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.node_keys import KeyFiles
 from tallystick.node.runtime.checkpoint_key import FileCheckpointSigner
 from tallystick.server.config import decode_text
 
@@ -43,7 +44,9 @@ def load_genesis(config: NodeConfig) -> Genesis:
     return genesis
 
 
-def load_checkpoint_signer(config: NodeConfig, genesis: Genesis) -> FileCheckpointSigner | None:
+def load_checkpoint_signer(
+    config: NodeConfig, genesis: Genesis, files: KeyFiles
+) -> FileCheckpointSigner | None:
     """Load this node's checkpoint signer, or return None if the network does not use
     checkpoints.
     """
@@ -54,7 +57,7 @@ def load_checkpoint_signer(config: NodeConfig, genesis: Genesis) -> FileCheckpoi
             f"{config.source}: checkpoint_key is missing; this network requires one for each "
             "validator"
         )
-    return FileCheckpointSigner(config.checkpoint_key)
+    return files.open_checkpoint_key(config.checkpoint_key)
 
 
 def check_node_id(config: NodeConfig, genesis: Genesis) -> None:

@@ -36,6 +36,7 @@ from benches import (
     sdk,
     settlement,
     shards,
+    signers,
     web3,
 )
 
@@ -95,6 +96,7 @@ BENCHES: dict[str, tuple[str, Callable[[list[str]], int]]] = {
         "ISO 20022 throughput from input file to last response, and the gateway's memory",
         iso.main,
     ),
+    "signers": ("cost of keys in SoftHSM, compared with keys in files", signers.main),
     "iso20022": (
         "time and memory to validate a file of payment orders, by file size",
         iso20022.main,

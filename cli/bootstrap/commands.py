@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from tallystick.cli.operator_support.options import VoteKey
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.validator_set import MemberSet
@@ -114,6 +115,7 @@ def init(
             "briefly, so their ports must be free.",
         ),
     ] = False,
+    vote_key: VoteKey = "",
     as_json: Json = False,
 ) -> None:
     """Create a network in DIR that is ready to run on this machine: genesis document, node keys,
@@ -131,6 +133,7 @@ def init(
         name,
         parameters=Parameters(max_validity_ms=validity * 1_000, window_ms=window * 1_000),
         engine=engine,
+        vote_key_uri=vote_key,
     )
     network = _create_network(plan, force, latest_level, as_json)
     names = [member.name for member in network.members]
@@ -179,6 +182,8 @@ def _create_network(
             f"--base-port {plan.base_port} is too high: the network needs "
             f"{2 * plan.members + 2} ports below 65536",
         )
+    if plan.vote_key_uri and plan.members > 1 and "{name}" not in plan.vote_key_uri:
+        fail(as_json, "--vote-key must contain {name}, because each validator needs its own key")
     try:
         _prepare_folder(plan.folder, force, as_json)
     except OSError as error:

@@ -103,6 +103,8 @@ class NetworkPlan:
     rules: tuple[RuleEntry, ...] | None = None
     """None means `LIMITS_MINOR` for every asset."""
     engine: EngineName = "pbft"
+    vote_key_uri: str = ""
+    """Where to create the vote keys, with `{name}` for each validator's name. Empty means files."""
 
     def peer_port(self, index: int) -> int:
         return self.base_port + 2 * index
@@ -191,8 +193,7 @@ def create_network(plan: NetworkPlan, now_ms: int) -> CreatedNetwork:
 def _create_member(plan: NetworkPlan, index: int) -> Member:
     name = bank_name(index)
     node_dir = plan.folder / "nodes" / name
-    keys = create_member_keys(node_dir, name)
-    create_key_file(node_dir / "keys" / "storage.key")
+    keys = create_member_keys(node_dir, name, plan.vote_key_uri)
     return Member(NodeId(index), name, ParticipantId(2 + index % plan.banks), keys)
 
 
@@ -316,7 +317,7 @@ api_port = {api_port}
 jwks = "../../tokens/jwks.json"
 """
 _VALIDATOR_TOML = """\
-vote_key = "keys/vote.key"
+vote_key = "{vote_key}"
 checkpoint_key = "keys/checkpoint.key"
 guard = "keys/guard"            # double-sign guard: never restore an old copy or share it
 peer_host = "{host}"
@@ -324,7 +325,7 @@ peer_port = {peer_port}
 """
 _STORAGE_TOML = """
 [storage]
-key = "file:keys/storage.key"   # encrypts the data; back it up separately from the data
+key = "file:keys/storage.key"   # encrypts the data and keys; back it up separately
 # archive = "archive"           # move old blocks here while the node runs (default: keep them)
 """
 _PEER_TOML = """
@@ -341,7 +342,11 @@ def _render_member_toml(plan: NetworkPlan, network: CreatedNetwork, index: int) 
     text = _COMMON_TOML.format(
         role="member", id=member.id, name=member.name, host=plan.host, api_port=plan.api_port(index)
     )
-    text += _VALIDATOR_TOML.format(host=plan.host, peer_port=plan.peer_port(index))
+    text += _VALIDATOR_TOML.format(
+        vote_key=member.keys.vote_key_uri or "keys/vote.key",
+        host=plan.host,
+        peer_port=plan.peer_port(index),
+    )
     text += _STORAGE_TOML + "".join(_render_peer_tables(plan, network, excluded_id=member.id))
     return (
         text

@@ -8,13 +8,15 @@ compromised. The bank's root account signs the activation separately (`wallet`).
 import json
 import re
 import shutil
+import sys
 import tomllib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from tallystick.cli.bootstrap.validator_keys import MemberKeys, create_member_keys
+from tallystick.common.key_source import ExternalKey
 from tallystick.network.transport.peer_connections import find_pin_error
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError
@@ -22,7 +24,8 @@ from tallystick.network.wire.genesis import genesis_from_json
 from tallystick.node.config import NodeConfig, load_config
 from tallystick.node.preflight import load_peers
 from tallystick.node.storage.folder_contents import is_folder_unused
-from tallystick.node.storage.key_sources import create_key_file
+from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
+from tallystick.node.storage.key_sources import create_key_file, open_key
 from tallystick.server.config import ConfigError
 
 _NODE_LOCAL_PATHS: Final[Mapping[str, int | str]] = {
@@ -79,7 +82,12 @@ def _check_spare_approved(old_config: NodeConfig, spare_id: int) -> None:
 
 
 def prepare_spare(
-    old_config: NodeConfig, spare_id: int, folder: Path, peer_port: int, api_port: int
+    old_config: NodeConfig,
+    spare_id: int,
+    folder: Path,
+    peer_port: int,
+    api_port: int,
+    vote_key_uri: str = "",
 ) -> PreparedSpare:
     """Create the replacement node in `folder`, an empty or absent sibling of the old node's
     directory. A port of 0 reuses the old node's port.
@@ -100,22 +108,25 @@ def prepare_spare(
             f"{folder} must be in the same parent directory as {old_config.source.parent}, because the "
             "configuration uses relative paths"
         )
+    if isinstance(old_config.vote_key, ExternalKey) and not vote_key_uri:
+        raise OperationalError(
+            "this validator's vote key is in a token; pass --vote-key with a pkcs11: URI that has "
+            "a new label"
+        )
     _check_spare_approved(old_config, spare_id)
     peer_port, api_port = peer_port or old_config.peer_port, api_port or old_config.api_port
     overrides = {"id": spare_id, "peer_port": peer_port, "api_port": api_port}
     text = _update_toml_settings(
         old_config.source.read_text("utf-8-sig"), {**_NODE_LOCAL_PATHS, **overrides}
     )
-    keys = create_member_keys(folder, old_config.name)
-    for source in old_config.storage.sources:
-        kind, _, path = source.partition(":")
-        if kind == "file":
-            # Generate a new storage key: the old one may be compromised too.
-            key_path = Path("keys", Path(path).name) if Path(path).is_absolute() else Path(path)
-            text = text.replace(source, f"file:{key_path}")
-            if not (folder / key_path).exists():
-                (folder / key_path).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-                create_key_file(folder / key_path)
+    sources = [_localize_key_source(source) for source in old_config.storage.sources]
+    for old_source, source in zip(old_config.storage.sources, sources, strict=True):
+        text = text.replace(old_source, source)
+    keys = create_member_keys(
+        folder, old_config.name, vote_key_uri, lambda _: _provide_storage_key(sources, folder)
+    )
+    if keys.vote_key_uri:
+        text = _update_toml_settings(text, {"vote_key": keys.vote_key_uri})
     (folder / "node.toml").write_text(text, "utf-8")
     _copy_public_files(old_config, folder)
     peer_table = (
@@ -123,6 +134,33 @@ def prepare_spare(
         f'certificate = "{folder / "keys" / "tls.crt"}"\nhost = "{old_config.peer_host}"\nport = {peer_port}\n'
     )
     return PreparedSpare(folder, keys, peer_table, _find_missing_file_errors(folder / "node.toml"))
+
+
+def _localize_key_source(source: str) -> str:
+    """Return the source of a storage key, with an absolute key file moved into `keys/`."""
+    kind, _, path = source.partition(":")
+    is_absolute_file = kind == "file" and Path(path).is_absolute()
+    return f"file:{Path('keys', Path(path).name)}" if is_absolute_file else source
+
+
+def _provide_storage_key(sources: Sequence[str], folder: Path) -> KeyEncryptionKey | None:
+    """Create the new node's storage key files, and return the key that will encrypt its data.
+
+    Returns None if that key is kept elsewhere and is unavailable to this command.
+    """
+    for source in sources:
+        path = folder / source.removeprefix("file:")
+        if source.startswith("file:") and not path.exists():  # the old key may be compromised too
+            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            create_key_file(path)
+    try:
+        return open_key(sources[0], folder) if sources else None
+    except OperationalError as error:
+        print(
+            f"warning: the new keys are not encrypted ({error}); run `tallystick node encrypt-keys`",
+            file=sys.stderr,
+        )
+        return None
 
 
 def _update_toml_settings(text: str, settings: Mapping[str, int | str]) -> str:

@@ -25,10 +25,10 @@ from tallystick.cli.doctor.findings import (
 from tallystick.cli.doctor.peers import diagnose_peers
 from tallystick.cli.doctor.service_user import NodeCheckResult, run_check_as_user
 from tallystick.cli.operator_support.node_request import query_node
-from tallystick.network.transport.tls import Identity
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.config import NodeConfig
+from tallystick.node.node_keys import KeyFiles
 from tallystick.node.preflight import load_genesis, load_peers
 from tallystick.node.storage.folder_contents import walk_user_entries
 
@@ -98,7 +98,11 @@ def diagnose_node(settings: NodeConfig) -> Iterator[Finding]:
         settings, run_check_as_user(uid, gid, settings.source.resolve())
     )
     yield _check_certificate_expiry(settings.tls_certificate)
-    identity = Identity(settings.tls_key, settings.tls_certificate)
+    try:
+        identity = KeyFiles.from_config(settings).open_tls_identity(settings)
+    except OperationalError as error:
+        yield unchecked_finding("peers", str(error), "make the node's TLS key available")
+        return
     yield from diagnose_peers(
         NodeId(settings.id), identity, load_peers(settings), read_max_clock_skew_ms(settings)
     )
@@ -122,7 +126,7 @@ def _check_ownership(settings: NodeConfig, uid: int) -> Finding:
         settings.vote_key,
         settings.checkpoint_key,
     )
-    existing_paths = [path for path in paths if path is not None and path.exists()]
+    existing_paths = [path for path in paths if isinstance(path, Path) and path.exists()]
     # Maintenance commands run as root leave root-owned files in the data directory.
     data_entries = walk_user_entries(settings.data)
     foreign_path = next(

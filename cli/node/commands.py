@@ -16,7 +16,7 @@ from tallystick.cli.operator_support.node_request import (
     query_node,
     read_bearer_token,
 )
-from tallystick.cli.operator_support.options import Config, Json, load_node_settings
+from tallystick.cli.operator_support.options import Config, Json, VoteKey, load_node_settings
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.address import HostPort
 from tallystick.network.wire.errors import OperationalError
@@ -92,6 +92,7 @@ def prepare_spare(
     folder: Annotated[Path, typer.Option("--folder", help="New directory next to the old node's.")],
     peer_port: Annotated[int, typer.Option(help="Peer port (0: same as the old node).")] = 0,
     api_port: Annotated[int, typer.Option(help="API port (0: same as the old node).")] = 0,
+    vote_key: VoteKey = "",
     as_json: Json = False,
 ) -> None:
     """Create keys and a directory for a node that will replace this validator. Prints the
@@ -101,7 +102,7 @@ def prepare_spare(
 
     settings = load_node_settings(config, as_json, files=False)  # its disk and keys may be lost
     try:
-        prepared = prepare(settings, spare, folder, peer_port, api_port)
+        prepared = prepare(settings, spare, folder, peer_port, api_port, vote_key)
     except (OSError, OperationalError) as error:
         fail(as_json, str(error))
     document = {
@@ -134,17 +135,16 @@ def make_keys(
         typer.Option("--folder", help="The new node's directory, which must not contain keys yet."),
     ],
     name: Annotated[str, typer.Option("--name", help="The validator's name.")],
+    vote_key: VoteKey = "",
     as_json: Json = False,
 ) -> None:
     """Generate the keys for a bank's first validator. Prints the details that the network's
     governor and the other banks need to admit the validator.
     """
     from tallystick.cli.bootstrap.validator_keys import create_member_keys
-    from tallystick.node.storage.key_sources import create_key_file
 
     try:
-        member_keys = create_member_keys(folder, name)
-        create_key_file(folder / "keys" / "storage.key")
+        member_keys = create_member_keys(folder, name, vote_key)
     except (OperationalError, OSError) as error:
         fail(as_json, f"{folder}: {error}")
     document = {

@@ -15,14 +15,14 @@ from functools import partial
 from prometheus_client import CollectorRegistry
 
 from tallystick.network.transport.peer_connections import find_pin_error
-from tallystick.network.transport.tls import Identity, create_client_context
+from tallystick.network.transport.tls import create_client_context
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
-from tallystick.network.wire.ids import NodeId
 from tallystick.node.api.credential_expiry import iter_node_expiries
 from tallystick.node.composition import compose_node, compose_observer
 from tallystick.node.config import NodeConfig
 from tallystick.node.maintenance.atomic_swap import find_unfinished_operation
+from tallystick.node.node_keys import KeyFiles, open_vote_signer
 from tallystick.node.preflight import (
     check_address,
     check_free_space,
@@ -34,7 +34,6 @@ from tallystick.node.preflight import (
     read_certificate_key_hash,
 )
 from tallystick.node.runtime.clock import WallClock
-from tallystick.node.runtime.vote_signer import FileVoteSigner
 from tallystick.node.storage.folder_lock import FolderInUse
 from tallystick.node.storage.key_sources import open_keys
 from tallystick.node.storage.keyring import has_keyring, read_keyring_header
@@ -126,11 +125,11 @@ def _iter_file_checks(settings: NodeConfig) -> Iterator[Callable[[], object]]:
     """
     yield lambda: _check_node_id(settings)
     yield lambda: read_certificate_key_hash(settings.tls_certificate)
-    yield lambda: create_client_context(Identity(settings.tls_key, settings.tls_certificate), ())
-    vote_key = settings.vote_key
-    if vote_key is not None:
-        yield lambda: FileVoteSigner(NodeId(settings.id), vote_key)
-        yield lambda: load_checkpoint_signer(settings, load_genesis(settings))
+    key_files = KeyFiles.from_config(settings)
+    yield lambda: create_client_context(key_files.open_tls_identity(settings), ())
+    if settings.vote_key is not None:
+        yield lambda: open_vote_signer(settings, key_files)
+        yield lambda: load_checkpoint_signer(settings, load_genesis(settings), key_files)
     if settings.guard is not None:
         yield partial(check_writable, settings.guard, "the guard")
     yield partial(check_writable, settings.data, "the data folder")

@@ -35,10 +35,12 @@ def rekey(config: Config, wait: Wait = False, as_json: Json = False) -> None:
     """Rotate the storage key to the `new_key` set in node.toml. If `new_key` is not set, rotate
     only the data keys, which encrypt the stored rows.
 
-    Afterwards only the new key can decrypt the data. The node re-encrypts the stored rows with new
+    Afterwards only the new key can decrypt the data and the encrypted key files.
+    The node re-encrypts the stored rows with new
     data keys gradually, a few rows per block. With `--wait`, the command waits until every row is
     re-encrypted. The node can be running or stopped, and a crash at any point loses no data.
     """
+    from tallystick.node.node_keys import rotate_key_files
     from tallystick.node.storage.folder_lock import FolderInUse
     from tallystick.node.storage.key_sources import open_keys
     from tallystick.node.storage.keyring import has_keyring, read_keyring_header
@@ -51,6 +53,7 @@ def rekey(config: Config, wait: Wait = False, as_json: Json = False) -> None:
                 as_json,
                 f"the data in {settings.data} is not encrypted; see `tallystick node encrypt`",
             )
+        rotate_key_files(settings, keys)  # a running node may be unable to write them
         try:
             _rekey_stopped_node(settings, wait, as_json)
             is_running = False
@@ -142,6 +145,56 @@ def encrypt(config: Config, as_json: Json = False) -> None:
         {"key": keys[0].id, "rows": rows},
         f"{settings.name}: encrypted {rows} rows with {keys[0].source} (id {keys[0].id}).",
     )
+
+
+@node_app.command("encrypt-keys")
+def encrypt_keys(
+    config: Config,
+    tls: Annotated[
+        bool,
+        typer.Option("--tls", help="Also encrypt the TLS key. Other tools can then not read it."),
+    ] = False,
+    as_json: Json = False,
+) -> None:
+    """Encrypt a node's vote key and checkpoint key with the storage key set in node.toml.
+
+    The node can be running. The plaintext files are replaced but not securely wiped.
+    """
+    from tallystick.node.node_keys import KeyFiles, list_key_files
+
+    settings = load_node_settings(config, as_json)
+    files = KeyFiles.from_config(settings)
+    try:
+        if not files.storage_keys():
+            fail(as_json, f"{config} has no storage key; set `key` in [storage]")
+        storage_key = files.storage_keys()[0]
+        paths = files.rewrite(list_key_files(settings, tls=tls), storage_key)
+    except OperationalError as error:
+        fail(as_json, str(error))
+    print_result(
+        as_json,
+        {"key": storage_key.id, "files": list(map(str, paths))},
+        f"{settings.name}: encrypted {_name_files(paths)} with {storage_key.source} (id "
+        f"{storage_key.id}).",
+    )
+
+
+@node_app.command("decrypt-keys")
+def decrypt_keys(config: Config, as_json: Json = False) -> None:
+    """Store a node's keys as plaintext files, as older releases and other tools require."""
+    from tallystick.node.node_keys import KeyFiles, list_key_files
+
+    settings = load_node_settings(config, as_json)
+    try:
+        paths = KeyFiles.from_config(settings).rewrite(list_key_files(settings), None)
+    except OperationalError as error:
+        fail(as_json, str(error))
+    document = {"files": list(map(str, paths))}
+    print_result(as_json, document, f"{settings.name}: decrypted {_name_files(paths)}.")
+
+
+def _name_files(paths: list[Path]) -> str:
+    return ", ".join(path.name for path in paths) or "no further files"
 
 
 def _print_progress(as_json: bool, rows: int) -> None:

@@ -7,7 +7,7 @@ from typing import Annotated
 import msgspec
 import typer
 
-from tallystick.cli.operator_support.options import Config, Json, load_node_settings
+from tallystick.cli.operator_support.options import Config, Json, VoteKey, load_node_settings
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.atomic_files import write_output
 from tallystick.network.handshake import OBSERVER_ID_MIN
@@ -111,6 +111,7 @@ def prepare(
             help="Put all files here instead of in /etc/tallystick/NAME and /var/lib/tallystick/NAME."
         ),
     ] = None,
+    vote_key: VoteKey = "",
     as_json: Json = False,
 ) -> None:
     """Create a new node's keys and configuration from an invitation, and the node descriptor for
@@ -130,6 +131,8 @@ def prepare(
             as_json,
             "a validator requires --host: the address at which other banks' nodes can reach it",
         )
+    if vote_key and not is_member:
+        fail(as_json, "an observer has no vote key; omit --vote-key")
     if folder is None and "/" in name:
         fail(as_json, f"{name!r} cannot be used as a directory name; specify --folder")
     try:
@@ -146,6 +149,7 @@ def prepare(
             api_port=api_port,
             configuration=folder.resolve() if folder else CONFIG_ROOT / name,
             data=folder.resolve() / "node" if folder else DATA_ROOT / name,
+            vote_key_uri=vote_key,
         )
         prepared = make(parsed_invitation, node_settings)
     except (OSError, OperationalError) as error:

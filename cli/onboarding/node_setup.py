@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from tallystick.cli.bootstrap.validator_keys import create_member_keys
+from tallystick.cli.bootstrap.validator_keys import create_member_keys, parse_vote_key_uri
 from tallystick.cli.onboarding.node_descriptors import NO_JWKS, Card, Invitation, is_ip_address
 from tallystick.common.atomic_files import write_output
 from tallystick.network.handshake import OBSERVER_ID_MIN
@@ -77,6 +77,8 @@ class NewNodeSettings:
     """New directory for the configuration and other non-secret files."""
     data: Path
     """New directory for the keys and the ledger."""
+    vote_key_uri: str = ""
+    """The token in which to create the vote key. Empty means a file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,7 +226,7 @@ def _create_keys(settings: NewNodeSettings) -> str:
     """
     keys_dir, joining = settings.data / "keys", ""
     if settings.id < OBSERVER_ID_MIN:
-        member_keys = create_member_keys(settings.data, settings.name)
+        member_keys = create_member_keys(settings.data, settings.name, settings.vote_key_uri)
         joining = (
             f"{settings.id}:{settings.name}:{settings.participant}:{member_keys.joining_argument}"
         )
@@ -232,7 +234,7 @@ def _create_keys(settings: NewNodeSettings) -> str:
         keys_dir.mkdir(parents=True, mode=0o700)
         (settings.data / "data").mkdir(mode=0o700)
         create_identity(settings.name, keys_dir / "tls.key", keys_dir / "tls.crt")
-    create_key_file(keys_dir / "storage.key")
+        create_key_file(keys_dir / "storage.key")
     return joining
 
 
@@ -248,8 +250,11 @@ def _render_node_toml(settings: NewNodeSettings, has_jwks: bool) -> str:
     )
     text += _JWKS_TOML if has_jwks else ""
     if is_member:
+        vote_key = str(keys_dir / "vote.key")
+        if settings.vote_key_uri:
+            vote_key = parse_vote_key_uri(settings.vote_key_uri, settings.name).to_portable_uri()
         text += _VALIDATOR_TOML.format(
-            vote_key=toml(str(keys_dir / "vote.key")),
+            vote_key=toml(vote_key),
             checkpoint_key=toml(str(keys_dir / "checkpoint.key")),
             guard=toml(str(keys_dir / "guard")),
             peer_host=toml(settings.host if is_ip_address(settings.host) else "::"),

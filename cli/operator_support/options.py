@@ -12,6 +12,15 @@ from tallystick.server.config import ConfigError
 Config = Annotated[Path, typer.Option("--config", help="Path to node.toml.")]
 
 
+VoteKey = Annotated[
+    str,
+    typer.Option(
+        "--vote-key",
+        metavar="URI",
+        help="Create the vote key inside a PKCS#11 token instead of a file. {name} in the URI "
+        "stands for the validator's name.",
+    ),
+]
 Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 

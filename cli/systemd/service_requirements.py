@@ -89,7 +89,7 @@ def build_node_service(settings: NodeConfig, name: str, join: bool | None) -> Se
     config = settings.source.resolve()
     keys = [
         settings.tls_key,
-        settings.vote_key,
+        *_list_key_files(settings.vote_key),
         settings.checkpoint_key,
         *_list_storage_key_files(settings),
     ]
@@ -112,7 +112,8 @@ def build_node_service(settings: NodeConfig, name: str, join: bool | None) -> Se
         private=tuple(resolve_safely(path) for path in keys if path is not None),
         ports=(settings.peer_port, settings.api_port),
         memory_mb=NODE_MEMORY_MB + VERIFIER_MEMORY_MB * processes,
-        uses_pkcs11=any(source.startswith("pkcs11:") for source in settings.storage.sources),
+        uses_pkcs11=isinstance(settings.vote_key, ExternalKey)
+        or any(source.startswith("pkcs11:") for source in settings.storage.sources),
     )
 
 

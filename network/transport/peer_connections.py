@@ -233,7 +233,7 @@ class PeerConnections:
         create_client_context(identity, ())
         for context in (self._dial_context, self._listen_context):
             if context is not None:
-                context.load_cert_chain(identity.certificate, identity.key)
+                context.load_cert_chain(identity.certificate, identity.key, identity.password)
         previous_peers = self._peers
         self._set_peers(peers)
         for node, connection in list(self._connections.items()):

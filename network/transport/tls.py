@@ -12,7 +12,7 @@ import ipaddress
 import ssl
 from codecs import BOM_UTF8
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from pathlib import Path
@@ -44,6 +44,8 @@ class Identity:
 
     key: Path
     certificate: Path
+    password: bytes | None = field(default=None, repr=False)
+    """The key's password, if its file is encrypted."""
 
 
 def create_identity(
@@ -147,7 +149,7 @@ def _configure_pinned_tls(
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | NO_CHECK_TIME
     try:
-        context.load_cert_chain(identity.certificate, identity.key)
+        context.load_cert_chain(identity.certificate, identity.key, identity.password)
     except (OSError, ssl.SSLError) as error:
         raise OperationalError(
             f"cannot use {identity.certificate} with {identity.key}: {error}"

@@ -8,11 +8,13 @@ only restates the certified ledger and the core persists each statement before s
 
 import re
 import secrets
+from collections.abc import Callable
 from pathlib import Path
 
 from tallystick.common.atomic_files import create_private_file
 from tallystick.network.wire import bls
 from tallystick.network.wire.errors import InvariantError, OperationalError
+from tallystick.node.runtime.token_vote_signer import TokenVoteSigner
 from tallystick.node.runtime.vote_signer import FileVoteSigner, read_private_file
 
 _HEADING = "tallystick checkpoint key 1"
@@ -25,11 +27,11 @@ class FileCheckpointSigner:
     `node.core.ports.CheckpointSigner`.
     """
 
-    def __init__(self, path: Path) -> None:
-        """Load the key from `path`. Raises `OperationalError` if the file is missing, invalid or
-        not private.
+    def __init__(self, path: Path, plaintext: bytes | None = None) -> None:
+        """Load the key from `path`, or from `plaintext` if the file is encrypted. Raises
+        `OperationalError` if the file is missing, invalid or not private.
         """
-        self._key: bls.SecretKey | None = _load_key(path)
+        self._key: bls.SecretKey | None = _parse_key(path, plaintext or read_private_file(path))
         self.public_key = self._key.public_key
         """The 48-byte public key, as listed in the genesis document or the transaction that added
         the validator.
@@ -51,7 +53,9 @@ class FileCheckpointSigner:
 class NodeSigners:
     """A node's vote signer and checkpoint signer, grouped so that both can be disabled together."""
 
-    def __init__(self, vote: FileVoteSigner, checkpoint: FileCheckpointSigner | None) -> None:
+    def __init__(
+        self, vote: FileVoteSigner | TokenVoteSigner, checkpoint: FileCheckpointSigner | None
+    ) -> None:
         self._vote = vote
         self._checkpoint = checkpoint
 
@@ -62,15 +66,17 @@ class NodeSigners:
             self._checkpoint.seal()
 
 
-def write_checkpoint_key(path: Path) -> tuple[bytes, bytes]:
+def write_checkpoint_key(
+    path: Path, protect: Callable[[bytes], bytes] = bytes
+) -> tuple[bytes, bytes]:
     """Generate a checkpoint key and write it to a new file at `path` (mode 0600, synced).
 
     Returns the 48-byte public key and the 96-byte proof of possession, both of which are needed to
-    add the validator. Never overwrites an existing file.
+    add the validator. Never overwrites an existing file. `protect` encrypts the file's content.
     """
     key = bls.SecretKey.from_random(secrets.token_bytes(48))
     try:
-        create_private_file(path, f"{_HEADING}\n{key.to_bytes().hex()}\n".encode())
+        create_private_file(path, protect(f"{_HEADING}\n{key.to_bytes().hex()}\n".encode()))
     except FileExistsError:
         raise OperationalError(
             f"{path} already exists. A checkpoint key is never overwritten."
@@ -78,8 +84,8 @@ def write_checkpoint_key(path: Path) -> tuple[bytes, bytes]:
     return key.public_key, key.prove_possession()
 
 
-def _load_key(path: Path) -> bls.SecretKey:
-    match = _FILE.fullmatch(read_private_file(path).decode("utf-8-sig", "replace"))
+def _parse_key(path: Path, content: bytes) -> bls.SecretKey:
+    match = _FILE.fullmatch(content.decode("utf-8-sig", "replace"))
     if match is None:
         raise OperationalError(
             f"{path} is not a checkpoint key: expected the line {_HEADING!r} followed by 64 hex "

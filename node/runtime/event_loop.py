@@ -61,6 +61,7 @@ from tallystick.node.runtime.signature_workers import SLICE_SIZE, Verifiers
 from tallystick.node.runtime.submissions import Submissions
 from tallystick.node.runtime.telemetry import Telemetry
 from tallystick.node.runtime.timer import DeadlineTimer
+from tallystick.node.runtime.token_vote_signer import VoteKeyUnavailable
 
 
 class FinalBlockNotifier:
@@ -182,6 +183,8 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self._telemetry = telemetry
         self._diagnosis_folder = diagnosis_folder
         self._signer = signer
+        self.may_restart = False
+        """Whether the cause of a halt lies outside the node, so that a restart is safe."""
         self._pending: deque[_PendingBatch] = deque()
         self._tokens = count(1)
         self._submissions = Submissions(self._handle_event, self._tokens)
@@ -441,7 +444,10 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         labels = {
             InvariantError: "internal invariant violated",
             OperationalError: "operational error",
+            VoteKeyUnavailable: "cannot sign",
         }
+        if self._halted is None:
+            self.may_restart = isinstance(error, VoteKeyUnavailable)
         self._halt(f"{labels.get(type(error), 'a step failed')}: {error}", error)
 
     def _halt(self, reason: str, error: Exception | None) -> None:

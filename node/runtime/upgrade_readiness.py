@@ -29,6 +29,7 @@ from tallystick.network.wire.transactions import Ready
 from tallystick.network.wire.vote_signing import ready_message
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ports import VoteSigner
+from tallystick.node.runtime.token_vote_signer import VoteKeyUnavailable
 
 FILE: Final = "ready.json"
 """Name of the readiness file in the data folder. Older releases ignore it."""
@@ -77,7 +78,10 @@ class ReadinessSigner:
         level_hash, until_ms = level_digest(LEVELS[level]), ledger.time_ms + READY_MS_MAX
         self._save_statement(ReadinessStatement(level, level_hash.hex(), until_ms))
         message = ready_message(ledger.chain, ledger.genesis.lane, level, level_hash, until_ms)
-        return Ready(self._signer.node, until_ms, self._signer.sign(message))
+        try:
+            return Ready(self._signer.node, until_ms, self._signer.sign(message))
+        except VoteKeyUnavailable as error:
+            raise Refused(RejectReason.NOT_READY, str(error)) from None
 
     def _save_statement(self, statement: ReadinessStatement) -> None:
         """Persist a readiness statement. Raises `Refused` if it conflicts with an unexpired earlier

@@ -6,6 +6,7 @@ signed before the signer is called.
 
 import os
 import stat
+from collections.abc import Callable
 from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -53,9 +54,11 @@ class FileVoteSigner:
         self._key = None
 
 
-def write_vote_key(path: Path, password: bytes | None = None) -> bytes:
+def write_vote_key(
+    path: Path, password: bytes | None = None, protect: Callable[[bytes], bytes] = bytes
+) -> bytes:
     """Generate a vote key, write it to `path` (mode 0600, synced) and return the 32-byte public
-    key. Never overwrites an existing file.
+    key. Never overwrites an existing file. `protect` encrypts the file's content.
     """
     key = Ed25519PrivateKey.generate()
     encryption: KeySerializationEncryption = NoEncryption()
@@ -63,7 +66,7 @@ def write_vote_key(path: Path, password: bytes | None = None) -> bytes:
         encryption = BestAvailableEncryption(password)
     data = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption)
     try:
-        create_private_file(path, data)
+        create_private_file(path, protect(data))
     except FileExistsError:
         raise OperationalError(f"{path} already exists. A vote key is never overwritten.") from None
     return key.public_key().public_bytes_raw()

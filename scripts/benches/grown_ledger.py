@@ -46,7 +46,7 @@ from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.state_loader import iter_state_leaves
 from tallystick.node.core.ports import Pairs
-from tallystick.node.runtime.vote_signer import FileVoteSigner
+from tallystick.node.node_keys import KeyFiles
 from tallystick.node.storage.key_sources import open_keys
 from tallystick.node.storage.memory_store import MemoryStore
 from tallystick.node.storage.store_factory import NodeStore, open_store
@@ -187,7 +187,10 @@ def _build_certified_block_rows(
         keys_folder = network.node_folder(member.name) / "keys"
         guard_record = write_guard_file(keys_folder / "guard", FIRST_HEIGHT, link)
         votes.append(
-            CertVote(member.id, FileVoteSigner(member.id, keys_folder / "vote.key").sign(message))
+            CertVote(
+                member.id,
+                KeyFiles().open_vote_key(member.id, keys_folder / "vote.key").sign(message),
+            )
         )
     certificate = Certificate(Phase.COMMIT, *position, link, parent, tuple(votes))
     return {

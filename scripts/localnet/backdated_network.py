@@ -35,7 +35,7 @@ from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
-from tallystick.node.runtime.vote_signer import FileVoteSigner
+from tallystick.node.node_keys import FIRST_STORAGE_KEY, KeyFiles
 from tallystick.node.storage.guard_file import GuardFile
 from tallystick.node.storage.key_sources import open_keys
 from tallystick.node.storage.store_factory import NodeStore, open_store
@@ -126,6 +126,9 @@ def sign_transfer(
 def copy_ledger(source: Path, folder: Path) -> None:
     """Copy the ledger and its storage key from the validator in `source` to the one in `folder`."""
     shutil.copytree(source / "data", folder / "data", dirs_exist_ok=True)
+    (storage_key,) = open_keys([FIRST_STORAGE_KEY], source / "keys")
+    key_files = [folder / "keys" / name for name in ("vote.key", "checkpoint.key")]
+    KeyFiles().rewrite(filter(Path.exists, key_files), storage_key)
     shutil.copy(source / "keys" / "storage.key", folder / "keys" / "storage.key")
 
 
@@ -164,7 +167,7 @@ class BlockWriter:
             member.id: network.node_folder(member.name) / "keys" for member in genesis.members
         }
         self._vote_signers = {
-            id_: FileVoteSigner(id_, key_folder / "vote.key")
+            id_: KeyFiles().open_vote_key(id_, key_folder / "vote.key")
             for id_, key_folder in self._keys.items()
         }
         self._last_certificate: Certificate | None = None

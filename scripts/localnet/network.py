@@ -148,9 +148,10 @@ class LocalNetwork:
         engine: str = "pbft",
         window_s: int = 60,
         validity_s: int = 86_400,
+        vote_key: str = "",
     ) -> "LocalNetwork":
-        """Create a network in `folder`, which must not exist yet. See `network init` for `window_s`
-        and `validity_s`.
+        """Create a network in `folder`, which must not exist yet. See `network init` for the other
+        arguments.
         """
         port = base_port or find_free_ports(2 * members + 4)
         command = (
@@ -167,6 +168,7 @@ class LocalNetwork:
             str(window_s),
             "--validity",
             str(validity_s),
+            *(("--vote-key", vote_key) if vote_key else ()),
         )
         result = subprocess.run(
             tallystick_command(*command),

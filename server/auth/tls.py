@@ -13,7 +13,10 @@ from tallystick.network.transport.tls import NO_CHECK_TIME
 
 
 def create_server_context(
-    certificate: Path, key: Path, client_certificates_pem: Iterable[str]
+    certificate: Path,
+    key: Path,
+    client_certificates_pem: Iterable[str],
+    password: bytes | None = None,
 ) -> ssl.SSLContext:
     """Return a TLS 1.3 server context. An unlisted client certificate fails the handshake, and a
     client without a certificate can authenticate with a token.
@@ -21,7 +24,7 @@ def create_server_context(
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.num_tickets = 0  # a removed principal must not resume a session
-    context.load_cert_chain(certificate, key)
+    context.load_cert_chain(certificate, key, password)
     context.set_alpn_protocols(["http/1.1"])
     trust_client_certificates(context, client_certificates_pem)
     return context

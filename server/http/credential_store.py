@@ -112,11 +112,15 @@ class CredentialStore:
         """Return an `AccessControl` that authenticates requests with these credentials."""
         return AccessControl(self.tokens, self.certified, metrics_open_on_loopback, self.issuers)
 
-    def create_tls_context(self, certificate: Path, key: Path) -> ssl.SSLContext:
+    def create_tls_context(
+        self, certificate: Path, key: Path, password: bytes | None = None
+    ) -> ssl.SSLContext:
         """Return the API's TLS context. Client certificates that are listed later are added to
         it.
         """
-        self._context = create_server_context(certificate, key, self._trusted_certificates)
+        self._context = create_server_context(
+            certificate, key, self._trusted_certificates, password
+        )
         return self._context
 
     async def watch(self) -> None:

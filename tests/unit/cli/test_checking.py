@@ -23,6 +23,7 @@ from tallystick.cli.node.commands import node_app
 from tallystick.network.transport.tls import create_identity, spki_hash
 from tallystick.node.composition import compose_node
 from tallystick.node.config import load_config
+from tallystick.node.runtime.vote_signer import write_vote_key
 from tallystick.node.storage.folder_lock import FolderLock
 from tallystick.testing import free_base_port
 
@@ -73,9 +74,8 @@ def test_check_with_existing_ledger_changes_nothing(node_folder: Path) -> None:
     asyncio.run(create_ledger())
     before = read_all_files(node_folder)
     assert run_check(node_folder).exit_code == 0
-    shutil.copy(
-        node_folder.parent / "bank-b" / "keys" / "vote.key", node_folder / "keys" / "vote.key"
-    )
+    (node_folder / "keys" / "vote.key").unlink()
+    write_vote_key(node_folder / "keys" / "vote.key")
     result = run_check(node_folder)
     assert result.exit_code == 1
     assert "is not the key that genesis lists for node 0" in result.output

@@ -83,6 +83,8 @@ def test_missing_wrong_and_unset_keys_give_clear_errors(
     node_dir: Path,
 ) -> None:
     fill_store(node_dir)
+    # Encrypted key files would be reported before the data.
+    assert run_node_command("decrypt-keys", "--config", str(node_dir / "node.toml"))[0] == 0
     key = node_dir / "keys" / "storage.key"
     key.rename(node_dir / "keys" / "right.key")
     code, output = run_node_command("run", "--config", str(node_dir / "node.toml"))

@@ -1,0 +1,158 @@
+"""Opens a node's vote, checkpoint and TLS keys, and changes how their files are encrypted.
+
+Each file is either plaintext or encrypted under a storage key (`storage.key_files`). The vote key
+can instead be in a PKCS#11 token.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import cache, partial
+from pathlib import Path
+from typing import Final, Self
+
+import structlog
+
+from tallystick.common.key_source import ExternalKey
+from tallystick.network.transport.tls import Identity
+from tallystick.network.wire.errors import OperationalError, require_present
+from tallystick.network.wire.ids import NodeId
+from tallystick.node.config import NodeConfig
+from tallystick.node.runtime.checkpoint_key import FileCheckpointSigner
+from tallystick.node.runtime.token_vote_signer import TokenVoteSigner
+from tallystick.node.runtime.vote_signer import FileVoteSigner, read_private_file
+from tallystick.node.storage import key_files
+from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
+from tallystick.node.storage.key_sources import open_key, open_keys
+
+FIRST_STORAGE_KEY: Final = "file:storage.key"
+"""The storage key that is created next to a new node's keys. It is tried last, because an operator
+may configure another storage key before the first start.
+"""
+
+_log = structlog.get_logger("node")
+
+
+class KeyFiles:
+    """Reads and rewrites key files. An unusable file raises `OperationalError`."""
+
+    def __init__(self, load_storage_keys: Callable[[], Sequence[KeyEncryptionKey]] = tuple) -> None:
+        """`load_storage_keys` is called at most once, when the first encrypted file is opened."""
+        self.storage_keys = cache(load_storage_keys)
+
+    @classmethod
+    def from_config(cls, config: NodeConfig) -> Self:
+        """Use the storage keys of a node's configuration."""
+        return cls(partial(open_keys, config.storage.sources, config.source.parent))
+
+    def read_password(self, path: Path) -> bytes | None:
+        """Return the password of an encrypted key file, or None if the file is plaintext."""
+        content = _read_key_file(path)
+        if (key_id := key_files.read_storage_key_id(content)) is None:
+            return None
+        password = key_files.unwrap_password(content, self.storage_keys())
+        if password is None:
+            with suppress(OperationalError):
+                first_key = open_key(FIRST_STORAGE_KEY, path.parent)
+                password = key_files.unwrap_password(content, [first_key])
+        if password is None:
+            raise OperationalError(
+                f"wrong key: {path} is encrypted with the storage key with the id {key_id}, which "
+                "[storage] does not specify, or the file is damaged. To change the storage key, "
+                "set `key` to that key and `new_key` to the new one, and run `tallystick node "
+                "rekey`."
+            )
+        return password
+
+    def read_plaintext(self, path: Path) -> bytes:
+        """Return the content of a key file, decrypted if necessary."""
+        content, password = _read_key_file(path), self.read_password(path)
+        try:
+            return content if password is None else key_files.decrypt_key(content, password)
+        except (ValueError, TypeError) as error:
+            raise OperationalError(f"the key file {path} is damaged: {error}") from None
+
+    def open_vote_key(self, node: NodeId, path: Path) -> FileVoteSigner:
+        return FileVoteSigner(node, path, self.read_password(path))
+
+    def open_checkpoint_key(self, path: Path) -> FileCheckpointSigner:
+        read_private_file(path)  # checks the owner and the mode
+        return FileCheckpointSigner(path, self.read_plaintext(path))
+
+    def open_tls_identity(self, config: NodeConfig) -> Identity:
+        return Identity(config.tls_key, config.tls_certificate, self.read_password(config.tls_key))
+
+    def rewrite(self, paths: Iterable[Path], storage_key: KeyEncryptionKey | None) -> list[Path]:
+        """Encrypt files under `storage_key`, or decrypt them if it is None. Return those that
+        changed. Each file is replaced atomically.
+        """
+        key_id, contents = None if storage_key is None else storage_key.id, {}
+        for path in paths:
+            if key_files.read_storage_key_id(_read_key_file(path)) != key_id:
+                plaintext = self.read_plaintext(path)
+                contents[path] = (
+                    _encrypt(path, plaintext, storage_key) if storage_key else plaintext
+                )
+        for path, content in contents.items():
+            key_files.replace_key_file(path, content)
+        return list(contents)
+
+
+def list_key_files(config: NodeConfig, *, tls: bool = True) -> list[Path]:
+    """Return the paths of a node's private keys, except its storage key."""
+    keys = (config.vote_key, config.checkpoint_key, config.tls_key if tls else None)
+    return [key for key in keys if isinstance(key, Path)]
+
+
+def open_vote_signer(config: NodeConfig, files: KeyFiles) -> FileVoteSigner | TokenVoteSigner:
+    """Open a validator's vote key. Raises `OperationalError` if it is unusable."""
+    source = require_present(config.vote_key, "validator has no vote key")
+    if isinstance(source, ExternalKey):
+        return TokenVoteSigner(NodeId(config.id), source, config.vote_key_timeout_ms)
+    return files.open_vote_key(NodeId(config.id), source)
+
+
+def rotate_key_files(config: NodeConfig, storage_keys: Sequence[KeyEncryptionKey]) -> None:
+    """Move a node's encrypted key files to the last of `storage_keys`. Plaintext files stay as they
+    are. Raises `OperationalError` on failure.
+    """
+    if storage_keys:
+        KeyFiles(lambda: storage_keys).rewrite(_find_encrypted_files(config), storage_keys[-1])
+
+
+def adopt_storage_key(config: NodeConfig, files: KeyFiles) -> None:
+    """Move key files from `FIRST_STORAGE_KEY` to the configured storage key, or log why not."""
+    for path, key_id in _find_encrypted_files(config).items():
+        if (storage_keys := files.storage_keys()) and all(key.id != key_id for key in storage_keys):
+            try:
+                files.rewrite([path], storage_keys[0])
+            except OperationalError as error:
+                _log.warning(
+                    "a key file still needs the storage.key next to it",
+                    why=str(error),
+                    remedy="run `tallystick node encrypt-keys` before you delete storage.key",
+                )
+
+
+def _find_encrypted_files(config: NodeConfig) -> dict[Path, str]:
+    """Return the id of the storage key of each encrypted key file."""
+    return {
+        path: key_id
+        for path in list_key_files(config)
+        if (key_id := key_files.read_storage_key_id(_read_key_file(path)))
+    }
+
+
+def _encrypt(path: Path, plaintext: bytes, storage_key: KeyEncryptionKey) -> bytes:
+    if b"CERTIFICATE-----" in plaintext:
+        raise OperationalError(f"{path} also contains a certificate; move that to another file")
+    try:
+        return key_files.encrypt_key(plaintext, storage_key)
+    except (ValueError, TypeError) as error:
+        raise OperationalError(f"cannot encrypt the key file {path}: {error}") from None
+
+
+def _read_key_file(path: Path) -> bytes:
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        raise OperationalError(f"cannot open the key file {path}: {error.strerror}") from None
