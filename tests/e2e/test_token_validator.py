@@ -13,6 +13,15 @@ from tallystick.errors import WalletError
 BANK = "bank-a"
 
 
+def reports_missing_token(network: LocalNetwork) -> bool:
+    """Return whether `/readyz` names the cause, or the node had to sign and has exited already."""
+    try:
+        status, body = network.get(BANK, "/readyz")
+    except OSError:
+        return not network.running[BANK].is_running
+    return status == 503 and b"the token is not present" in body
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_validator_exits_without_its_token_and_resumes_with_it(
@@ -29,8 +38,7 @@ def test_validator_exits_without_its_token_and_resumes_with_it(
         with open_root_wallet(network, "central-bank") as issuer:
             assert issuer.issue(account, "1.00", "EUR")
             hsm.remove_token("bank")
-            wait_until(lambda: b"not present" in network.get(BANK, "/readyz")[1], "still ready", 60)
-            assert network.get(BANK, "/readyz")[0] == 503
+            wait_until(lambda: reports_missing_token(network), "the node is still ready", 60)
             with pytest.raises(WalletError):
                 issuer.issue(account, "2.00", "EUR", id="second", timeout_s=3)
         assert network.running[BANK].process.wait(60) == 1  # 70 would prevent a restart
@@ -42,6 +50,6 @@ def test_validator_exits_without_its_token_and_resumes_with_it(
         with open_root_wallet(network, "central-bank") as issuer:
             assert issuer.issue(account, "2.00", "EUR", id="second")
         with open_root_wallet(network, BANK) as bank:
-            assert str(bank.balance()["EUR"]) == "3.00"
+            assert bank.balance().amounts["EUR"] == 3
     finally:
         network.stop()
