@@ -10,6 +10,9 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 import typer
 
 from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.cli.wallet_support.options import PasswordFile
+from tallystick.cli.wallet_support.output import report_errors
+from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.wire.errors import OperationalError, Refused
 
 if TYPE_CHECKING:
@@ -47,14 +50,29 @@ def make_card(
             "requires several signatures.",
         ),
     ] = None,
+    root_key: Annotated[
+        str | None,
+        typer.Option(
+            metavar="KEY",
+            help="Key of the bank's root account: a keystore file, pkcs11: URI or command. "
+            "Defaults to the gateway's own key.",
+        ),
+    ] = None,
+    password_file: PasswordFile = None,
     as_json: Json = False,
 ) -> None:
     """Create the descriptor file (card) that introduces this gateway to other banks, signed with
     the bank's root key. The gateway descriptor contains no secrets. Send it to the other banks.
     """
 
+    with report_errors(as_json):
+        options = WalletOptions(Path(), keystore=root_key, password_file=password_file)
+        signer = None if root_key is None else options.signer()
+
     async def create_descriptor(admin: "GatewayAdmin") -> "tuple[GatewayDescriptor, Path, int]":
-        return await admin.create_descriptor(address, new_keys=new_keys, add_to=add_to)
+        return await admin.create_descriptor(
+            address, new_keys=new_keys, add_to=add_to, signer=signer
+        )
 
     card, file, missing_signatures = _run_with_gateway(config, create_descriptor, as_json)
     lines = [

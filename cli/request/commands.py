@@ -251,13 +251,15 @@ def badge(
     """Sign a payee credential that certifies who owns an account.
 
     The bank signs the payee credential, and the account holder uses it to create payment requests.
-    Verify the account holder's name before you sign, because payers rely on that name.
+    Verify the account holder's name before you sign, because payers rely on that name. Sign as
+    the bank's root account, or give its credential signer's account with --account.
     """
 
     async def sign_credential(wallet: "Wallet") -> "PayeeCredential":
         existing = None if add_to is None else read_text_or_file(add_to)
+        bank = await _find_delegating_bank(wallet)
         return wallet.sign_payee_credential(
-            which, shown, until=timedelta(days=days), add_to=existing
+            which, shown, until=timedelta(days=days), add_to=existing, bank=bank
         )
 
     with report_errors(json):
@@ -310,3 +312,27 @@ def _save_request(text: str, out: Path | None, force: bool) -> None:
             hint="Use one of these file extensions.",
         )
     write_output(out, content, replace=force)
+
+
+async def _find_delegating_bank(wallet: "Wallet") -> int | None:
+    """Return the bank whose credential signer the wallet is, or None if it signs as a root account.
+
+    Raises `NotSent` if payers would refuse its signature. A root account needs no connection.
+    """
+    banks, account = wallet.network.genesis.participants, wallet.own_account
+    key = b"" if wallet.signer is None else wallet.signer.key
+    if account is None or any(account == wallet.terms.root_account(bank.id) for bank in banks):
+        return None
+    if any(key in bank.keys for bank in banks):
+        return None
+    bank_id = (await wallet.balance()).participant
+    signer = (await wallet.badges.fetch_keys(bank_id)).credential_signer
+    if signer is None or key not in signer.keys:
+        raise NotSent(
+            RejectReason.NOT_PERMITTED,
+            "this key does not belong to the bank's credential signer, so payers would refuse the "
+            "credential",
+            hint="The bank's root account assigns the role `credential-signer` with `tallystick "
+            "change`.",
+        )
+    return bank_id

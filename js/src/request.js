@@ -41,7 +41,8 @@ export function readRequest(text, network, nowMs = Date.now()) {
 export const findPayeeBank = ({ badge }, network) => network.genesis.participants.find(({ id }) => id === badge.bank);
 
 /** Returns whether at least `threshold` of `keys` have signed the request's payee credential. */
-export function isBadgeSigned({ badge }, { keys, threshold }, network) {
+export function isBadgeSigned({ badge }, { keys, threshold, credentialSigner }, network) {
+  if (credentialSigner && isBadgeSigned({ badge }, credentialSigner, network)) return true;
   const digest = hashBadge(network.separator, badge);
   return (
     keys.filter((key) => badge.signatures.some((signature) => verifySpendSignature(key, digest, signature))).length >=
@@ -51,7 +52,10 @@ export function isBadgeSigned({ badge }, { keys, threshold }, network) {
 
 /** Returns the error for a payee credential that the bank's keys have not signed. */
 export function unsignedBadgeError({ bank }, keySource) {
-  const advice = "Unless you have already paid, ask the payee for a request with a new badge";
+  const advice =
+    keySource === "genesis"
+      ? "Verify the request online, where the bank's current keys are known"
+      : "Unless you have already paid, ask the payee for a request with a new badge";
   return new Refused(
     "BAD_SIGNATURE",
     `the payee credential (badge) is not signed with the ${keySource} keys of ${bank}, so the account's owner is unverified. ${advice}`,

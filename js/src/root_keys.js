@@ -1,5 +1,5 @@
-// Verifies a payee credential (`badge`) against the current root keys of its bank, as reported by
-// f+1 nodes.
+// Verifies a payee credential (`badge`) against the current keys of its bank's root account and
+// credential signer, as reported by f+1 nodes.
 
 import { fromHex, toHex } from "./bytes.js";
 import { withAbortableServers } from "./gather.js";
@@ -19,7 +19,8 @@ const TOO_OLD = "too old";
 const ACCESS_DENIED_CODES = ["UNAUTHENTICATED", "FORBIDDEN"];
 
 /** Returns a canonical string for a key set and threshold, for comparing responses. */
-const formatKeySet = ({ keys, threshold }) => `${threshold} of ${keys.map(toHex).sort()}`;
+const formatKeySet = ({ keys, threshold, credentialSigner }) =>
+  `${threshold} of ${keys.map(toHex).sort()}${credentialSigner ? ` or ${formatKeySet(credentialSigner)}` : ""}`;
 
 export class RootKeys {
   #cache = new Map();
@@ -93,5 +94,8 @@ async function fetchBankKeys(node, bank) {
   const body = parseJson(bytes);
   if (status !== 200 || !(body.get("threshold") >= 1))
     throw new Refused(String(body.get("code")), String(body.get("detail") ?? `HTTP ${status}`));
-  return { keys: body.get("keys").map((key) => fromHex(key)), threshold: body.get("threshold") };
+  const signer = body.get("credential_signer");
+  return { ...parseKeySet(body), credentialSigner: signer?.get("threshold") >= 1 ? parseKeySet(signer) : null };
 }
+
+const parseKeySet = (body) => ({ keys: body.get("keys").map((key) => fromHex(key)), threshold: body.get("threshold") });

@@ -8,6 +8,7 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
+from tallystick.network.proofs.payment_refs import is_marker
 from tallystick.network.proofs.state_records import SIGNING_LIMITS_KEY
 from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
@@ -96,6 +97,10 @@ def find_signing_limit_error(
             already been counted or will not be.
     """
     totals, usages = debit_totals(transaction), decode_usages(value)
+    if usages and is_marker(
+        transaction
+    ):  # it moves nothing, and a gateway rejects payments with it
+        return None
     if not totals:
         return "only payments and redemptions can be signed with one key"
     for asset, amount_minor in totals.items():

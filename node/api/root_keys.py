@@ -1,17 +1,20 @@
-"""Serves the current keys of a bank's root account, so that payers can verify the bank's
-signatures, and confirms whether a given key belongs to any other account.
+"""Serves the current keys of a bank's root account and credential signer, so that payers can verify
+the bank's signatures, and confirms whether a given key belongs to any other account.
 
 The responses contain only public keys and signing thresholds.
 """
 
 from aiohttp import web
 
+from tallystick.network.proofs.control_records import bank_role_key
+from tallystick.network.proofs.governance_records import CREDENTIAL_SIGNER, ROLE
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import PARTS
 from tallystick.node.api.diagnostics import find_lag_reasons
+from tallystick.node.api.ports import Ledger
 from tallystick.server.http.parameters import parse_path_bytes
 
 
@@ -37,9 +40,20 @@ async def get_root_keys(request: web.Request) -> web.Response:
             "be out of date. Try another node.",
         )
     response = schemas.RootKeysResponse(
-        bank=bank, keys=[key.hex() for key in record.keys], threshold=record.threshold
+        bank=bank,
+        keys=[key.hex() for key in record.keys],
+        threshold=record.threshold,
+        credential_signer=_find_credential_signer(parts.node.reader, bank),
     )
     return web.Response(text=response.model_dump_json(), content_type="application/json")
+
+
+def _find_credential_signer(reader: Ledger, bank: int) -> schemas.SigningKeys | None:
+    role = reader.record(bank_role_key(bank, CREDENTIAL_SIGNER))
+    holder = None if role is None else reader.account(ROLE.decode_trusted(role).holder)
+    if holder is None:
+        return None
+    return schemas.SigningKeys(keys=[key.hex() for key in holder.keys], threshold=holder.threshold)
 
 
 async def check_account_key(request: web.Request) -> web.Response:

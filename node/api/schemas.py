@@ -216,12 +216,21 @@ class AddressResponse(_Model):
     fits: bool
 
 
+class SigningKeys(_Model):
+    """The current keys and signing threshold of an account."""
+
+    keys: list[Hex]
+    threshold: int
+
+
 class RootKeysResponse(_Model):
     """The current keys and signing threshold of a bank's root account."""
 
     bank: int
     keys: list[Hex]
     threshold: int
+    credential_signer: SigningKeys | None = None
+    """The account whose keys may sign payee credentials instead, if the bank has assigned one."""
 
 
 class AccountKeyResponse(_Model):

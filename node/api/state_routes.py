@@ -96,8 +96,8 @@ STATE_ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/banks/{bank}/keys",
         ANYBODY_KNOWN,
-        "Get the current keys and signing threshold of a bank's root account. The response "
-        "has no proof.",
+        "Get the current keys and signing threshold of a bank's root account and of its "
+        "credential signer. The response has no proof.",
         schemas.RootKeysResponse,
         refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_READY),
         served_by_observer=False,

@@ -112,9 +112,16 @@ async def _find_threshold_error(wallet: Wallet, threshold: int) -> str | None:
     """Return why the gateway's one key cannot pay, "" if it can, or None if that is unknown."""
     if threshold == 1:
         return ""
+    try:
+        async with asyncio.timeout(LOOKUP_S):
+            if await wallet.signing_limits():
+                return ""
+    except (WalletError, TimeoutError):
+        return None
     return (
         f"account {wallet.account.hex()} requires {threshold} signatures, but the gateway has one "
-        "key: set `account` to an account with a threshold of 1"
+        "key: give the account signing limits (`tallystick account set-signing-limits`), or set "
+        "`account` to one with a threshold of 1"
     )
 
 

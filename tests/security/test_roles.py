@@ -42,7 +42,10 @@ def test_lagging_validator_does_not_serve_bank_keys(
 def test_customer_token_reads_only_keys_of_other_bank(member: NodeApiHarness) -> None:
     token = member.issuer.token("submit read:accounts", 2, accounts=[OWN.hex()])
     reply = member.edge.call("GET", "/v1/banks/1/keys", token=token)
-    assert (reply.status, sorted(reply.document)) == (200, ["bank", "keys", "threshold"])
+    assert (reply.status, sorted(reply.document)) == (
+        200,
+        ["bank", "credential_signer", "keys", "threshold"],
+    )
     assert member.edge.call("GET", "/v1/banks/999/keys", token=token).code == "BAD_REQUEST"
 
 

@@ -33,6 +33,7 @@ from tallystick.wallet.core.payee_credential import (
     badge_digest,
     check_badge_signatures,
     check_name,
+    get_issuing_bank,
     merge_badge_signatures,
 )
 from tallystick.wallet.core.payment_request import (
@@ -218,8 +219,8 @@ class PaymentRequestsMixin(WalletBase):
         """Parse a payment request and verify it offline, against the bank's keys in the genesis
         document.
 
-        The bank may have replaced its keys since the network was created. Before you show a request
-        to a payer, use `verify_request`, which checks the bank's current keys.
+        This fails if the bank has replaced its keys or uses a credential signer. Before you show a
+        request to a payer, use `verify_request`, which checks the bank's current keys.
 
         Args:
             request: The payment request, or its text.
@@ -549,6 +550,7 @@ class PaymentRequestsMixin(WalletBase):
         *,
         until: Until = None,
         add_to: PayeeCredential | str | None = None,
+        bank: int | None = None,
     ) -> PayeeCredential:
         """Sign a payee credential: the bank's statement that an account belongs to a
         named customer.
@@ -564,6 +566,9 @@ class PaymentRequestsMixin(WalletBase):
             add_to: A partly signed credential to add this signature to, if the bank's root account
                 requires several signatures. If you pass `add_to`, the result keeps the expiry of
                 the partly signed credential, and `until` is ignored.
+            bank: The bank's participant id, if the wallet has a key of the bank's
+                `credential-signer` account instead of a root key. Payers accept the credential
+                only while that account has the role and the key.
 
         Returns:
             The signed credential.
@@ -571,7 +576,7 @@ class PaymentRequestsMixin(WalletBase):
         Raises:
             NotSent: An argument is invalid, or does not match `add_to`.
             BadFile: The wallet cannot sign for a bank. The wallet must use a bank's root account,
-                or a key that the genesis document lists for a bank.
+                or a key that the genesis document lists for a bank, unless you pass `bank`.
         """
         existing_badge = PayeeCredential.read(add_to) if isinstance(add_to, str) else add_to
         with convert_refusals():
@@ -582,7 +587,8 @@ class PaymentRequestsMixin(WalletBase):
                 if existing_badge
                 else _expiry_to_epoch_s(until, BADGE_LIFETIME, self.now_ms())
             )
-            badge = self._build_signed_badge(parse_account_id(account), name, until_s)
+            issuing_bank = None if bank is None else get_issuing_bank(self.network.genesis, bank)
+            badge = self._build_signed_badge(parse_account_id(account), name, until_s, issuing_bank)
             return (
                 badge if existing_badge is None else merge_badge_signatures(existing_badge, badge)
             )
@@ -603,13 +609,16 @@ class PaymentRequestsMixin(WalletBase):
             )
         return self._build_signed_badge(self.account, bank.name, until_s)
 
-    def _build_signed_badge(self, account: AccountId, name: str, until_s: int) -> PayeeCredential:
-        bank = self._find_signing_bank()
+    def _build_signed_badge(
+        self, account: AccountId, name: str, until_s: int, bank: ParticipantEntry | None = None
+    ) -> PayeeCredential:
+        bank = bank or self._find_signing_bank()
         if bank is None or self.signer is None:
             raise BadFile(
                 "only a bank can sign badges (payee credentials), and this key is not a "
                 "bank's root key in the genesis document",
-                hint="If the bank has replaced its keys, also specify its root account (--account).",
+                hint="Specify the key's account (--account): the bank's root account, if it has "
+                "replaced its keys, or its credential signer.",
             )
         digest = badge_digest(self.digester, account, bank.id, name, until_s)
         unsigned_badge = PayeeCredential(account, bank.id, name, until_s, (bytes(64),))

@@ -1,8 +1,10 @@
 """Payee credentials, in which a bank certifies who owns an account so that payers can see
 whom they pay.
 
-The bank signs an EIP-712 digest in the network's domain with a threshold of its root account's
-keys. Every payment request includes the payee's credential. The bank is responsible for checking
+The bank signs an EIP-712 digest in the network's domain with a threshold of the keys of its root
+account or of its credential signer.
+
+Every payment request includes the payee's credential. The bank is responsible for checking
 the name. `wallet.verification.payee_credentials` looks up the bank's current keys.
 """
 
@@ -39,7 +41,7 @@ class PayeeCredential(Struct, array_like=True, frozen=True, forbid_unknown_field
     Attributes:
         account: The 20-byte account id.
         until_s: Expiry time in Unix seconds.
-        signatures: Signatures by keys of the bank's root account.
+        signatures: Signatures by keys of the bank's root account or of its credential signer.
     """
 
     account: Bytes20
@@ -83,6 +85,8 @@ class RootKeys(NamedTuple):
 
     keys: frozenset[bytes]
     threshold: int
+    credential_signer: "RootKeys | None" = None
+    """Those of the account that has the bank's role `credential-signer`, if any."""
 
     @staticmethod
     def of(bank: ParticipantEntry) -> "RootKeys":
@@ -143,7 +147,10 @@ def check_badge(badge: PayeeCredential, genesis: Genesis, now_ms: int) -> Partic
 
 
 def has_enough_signatures(badge: PayeeCredential, root: RootKeys, digester: Digester) -> bool:
-    """Return whether at least `root.threshold` of the bank's keys have signed the credential."""
+    """Return whether the root account or the credential signer has signed with enough keys."""
+    delegate = root.credential_signer
+    if delegate is not None and has_enough_signatures(badge, delegate, digester):
+        return True
     digest = badge_digest(digester, badge.account, badge.bank, badge.name, badge.until_s)
     signers = {
         key
@@ -163,10 +170,14 @@ def check_badge_signatures(
     `which` describes the keys in the error message, such as "current".
     """
     if not has_enough_signatures(badge, root, digester):
+        advice = (
+            "Verify the request online, where the bank's current keys are known"
+            if which == "genesis"
+            else "Unless you have already paid, ask the payee for a request with a new credential"
+        )
         detail = (
             f"the payee credential is not signed by {bank}'s {which} keys, so the account "
-            "could belong to anyone. Unless you have already paid, ask the payee for a "
-            "request with a new credential"
+            f"could belong to anyone. {advice}"
         )
         raise Refused(RejectReason.BAD_SIGNATURE, detail)
 

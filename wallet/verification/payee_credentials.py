@@ -1,5 +1,5 @@
-"""Verifies a payee credential against its bank's current root keys, as reported by f+1
-validators.
+"""Verifies a payee credential against its bank's current keys, as reported by f+1
+validators: those of its root account and of its credential signer.
 
 The keys are cached briefly. If the nodes are too old to report keys, the genesis keys are used.
 `core.payee_credential` defines the credential itself.
@@ -41,6 +41,11 @@ RootKeyCache = dict[int, tuple[int, RootKeys]]
 class _KeysResponse(Struct, frozen=True):
     keys: Annotated[tuple[HexText, ...], Meta(max_length=bounds.SIGNATURES_MAX)]
     threshold: Annotated[int, Meta(ge=1)]
+    credential_signer: "_KeysResponse | None" = None
+
+    def to_root_keys(self) -> RootKeys:
+        delegate = self.credential_signer and self.credential_signer.to_root_keys()
+        return RootKeys(frozenset(map(bytes.fromhex, self.keys)), self.threshold, delegate)
 
 
 class Badges:
@@ -89,6 +94,11 @@ class Badges:
         finally:
             lock.release()
         check_badge_signatures(badge, bank.name, keys, self._digester)
+
+    async def fetch_keys(self, bank: int) -> RootKeys:
+        """Return a bank's current keys, bypassing the cache. Raises `Unreachable` like `check`."""
+        deadline_s = time.monotonic() + self._endpoints.patience.unreachable_s
+        return await self._fetch_keys(get_issuing_bank(self._checker.genesis, bank), deadline_s)
 
     def _is_signed_by_cached_keys(self, badge: PayeeCredential) -> bool:
         """Return whether the payee credential is signed by its bank's cached, unexpired keys."""
@@ -181,8 +191,7 @@ class _RootKeyQuery:
             self._outdated_nodes.add(response.key)
             return
         try:
-            body = read_json(response, _KeysResponse)
-            keys = RootKeys(frozenset(map(bytes.fromhex, body.keys)), body.threshold)
+            keys = read_json(response, _KeysResponse).to_root_keys()
             self._nodes_by_keys[keys].add(response.key)
         except Denied as denied:
             self._denials[response.key] = denied

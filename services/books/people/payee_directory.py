@@ -17,6 +17,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.view_models import Party
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
 from tallystick.services.books.queries.name_lookup import parties_by_account
 from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.personal_data import payee_directory as payees
@@ -184,7 +185,7 @@ async def add_payees(
     """
     bank, vault = require_directory_bank(viewer), require_vault(books)
     parsed, conflicts = _parse_payees(submitted)
-    existing_accounts, root_accounts = await books.ask(
+    existing_accounts, bank_accounts = await books.ask(
         _find_existing_accounts, {payee.account for _, payee in parsed}
     )
     for index, payee in parsed:
@@ -197,10 +198,10 @@ async def add_payees(
                     "again shortly",
                 )
             )
-        elif payee.is_bank and payee.account not in root_accounts:
+        elif payee.is_bank and payee.account not in bank_accounts:
             message = (
-                "a payee with only a BIC must use a bank's root account; add the payee's IBAN or "
-                "account number"
+                "a payee with only a BIC must use a bank's root account or settlement account; add "
+                "the payee's IBAN or account number"
             )
             conflicts.append(PayeeConflict(index, "bic", message))
     if conflicts:
@@ -219,7 +220,7 @@ async def add_payees(
             vault,
             bank,
             new_payees,
-            root_accounts,
+            bank_accounts,
             author,
             now_ms,
             replace=replace,
@@ -269,9 +270,9 @@ def _parse_payees(
 def _find_existing_accounts(
     snapshot: ReadSnapshot, account_ids: Collection[bytes]
 ) -> tuple[set[bytes], set[bytes]]:
-    """Return the accounts that exist, and the subset that are banks' root accounts.
+    """Return the accounts that exist, and the subset that are banks' own.
 
-    A bank's root account receives payments on behalf of all its customers.
+    A bank's root account and settlement account receive payments on behalf of all its customers.
     """
     accounts = snapshot.tables.accounts.c
     rows = [
@@ -283,7 +284,10 @@ def _find_existing_accounts(
             )
         )
     ]
-    return {row.account for row in rows}, {row.account for row in rows if row.serial == 0}
+    settlement_accounts = set(get_settlement_accounts(snapshot).values())
+    return {row.account for row in rows}, {
+        row.account for row in rows if row.serial == 0 or row.account in settlement_accounts
+    }
 
 
 def _attach_parties(snapshot: ReadSnapshot, entries: Sequence[Entry]) -> list[DirectoryPayee]:

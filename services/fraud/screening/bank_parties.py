@@ -1,7 +1,7 @@
 """Reads the parties that a bank knows: the entries of its payee directory, which include its own
 customers, and the parties of its ISO 20022 payments.
 
-A bank's root account receives payments for many people, so it identifies none of them. Their
+A bank's root account or settlement account serves many people, so it identifies none of them. Their
 directory entries apply to a payment only if its message names their IBAN or account number.
 """
 
@@ -14,6 +14,7 @@ from sqlalchemy import Connection, func, select
 from tallystick.services.books.compliance.screening.hits import ScreenedParty, list_uncleared_hits
 from tallystick.services.books.compliance.screening.requests import load_requests, outgoing_key
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
 from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.identifiers import account_mark
 from tallystick.services.personal_data.payee_directory import PAYEES, Entry
@@ -40,7 +41,7 @@ class PaymentToScreen(NamedTuple):
 
 class _Account(NamedTuple):
     bank: int | None
-    is_root: bool
+    is_shared: bool
 
 
 def read_payment_parties(
@@ -56,7 +57,7 @@ def read_payment_parties(
         account for payment in payments for account in (payment.payer, *payment.counterparties)
     }
     accounts -= {
-        account for account, info in _read_accounts(snapshot, accounts).items() if info.is_root
+        account for account, info in _read_accounts(snapshot, accounts).items() if info.is_shared
     }
     marks = {party.mark for group in request_parties.values() for party in group if party.mark}
     entries_by_mark = payee_directory.find_entries(
@@ -147,15 +148,15 @@ def _build_parties(
     accounts = _read_accounts(snapshot, {payee.account for payee in payees})
     parties = []
     for payee in payees:
-        holder, is_root = accounts.get(payee.account, _Account(None, False))
-        marks = (*payee.unique_marks, "" if is_root else account_mark(payee.account))
+        holder, is_shared = accounts.get(payee.account, _Account(None, False))
+        marks = (*payee.unique_marks, "" if is_shared else account_mark(payee.account))
         parties.append(
             ScreenedParty(
                 payee.name,
                 CUSTOMER if holder == bank else "payee",
                 marks[0],
                 tuple(filter(None, (payee.iban, payee.bic))),
-                account=None if is_root else bytes(payee.account),
+                account=None if is_shared else bytes(payee.account),
             )
         )
     return parties
@@ -164,8 +165,11 @@ def _build_parties(
 def _read_accounts(snapshot: ReadSnapshot, account_ids: Iterable[bytes]) -> dict[bytes, _Account]:
     accounts = snapshot.tables.accounts.c
     query = select(accounts.account, accounts.participant, accounts.serial)
+    settlement_accounts = set(get_settlement_accounts(snapshot).values())
     return {
-        row.account: _Account(row.participant, row.serial == 0)
+        row.account: _Account(
+            row.participant, row.serial == 0 or row.account in settlement_accounts
+        )
         for batch in batched(account_ids)
         for row in snapshot.connection.execute(query.where(accounts.account.in_(batch)))
     }

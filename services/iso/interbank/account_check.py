@@ -8,6 +8,7 @@ from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, U
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
 from tallystick.services.books.queries.name_lookup import parties_by_account
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, RejectedMessage
 from tallystick.services.iso.interbank.message_validation import build_rejection
@@ -33,17 +34,15 @@ def find_account_mismatches(
     """
     payments = list(payments)
     marks = [_get_payee_identifier(message) for _, message in payments]
-    directory_accounts, root = (
-        directory(snapshot, {mark for mark in marks if mark}),
-        _root_account_id(snapshot, own_bank),
-    )
+    directory_accounts = directory(snapshot, {mark for mark in marks if mark})
+    own_accounts = _get_own_accounts(snapshot, own_bank)
     payment_accounts = {
         party_account
         for announced, _ in payments
         for party_account in (announced.payer, announced.payee)
     }
     banks = _read_account_banks(snapshot, payment_accounts | set(directory_accounts.values()))
-    # If the payee is at another bank, this bank is an intermediary and is paid at its root account.
+    # If the payee is at another bank, this bank is an intermediary and is paid at its own account.
     directory_accounts = {
         mark: account
         for mark, account in directory_accounts.items()
@@ -53,7 +52,7 @@ def find_account_mismatches(
     for (announced, _), mark in zip(payments, marks, strict=True):
         error = _find_bank_error(sender, own_bank, announced, banks)
         if error is None and mark is not None:
-            error = _find_payee_error(announced.payee, directory_accounts.get(mark), root)
+            error = _find_payee_error(announced.payee, directory_accounts.get(mark), own_accounts)
         if error is not None:
             rejections[bytes(announced.payment)] = build_rejection(announced.payment, *error)
     return rejections
@@ -93,27 +92,27 @@ def _find_bank_error(
 
 
 def _find_payee_error(
-    credited: bytes, expected: AccountId | None, root: AccountId
+    credited: bytes, expected: AccountId | None, own_accounts: Collection[bytes]
 ) -> tuple[str, str] | None:
     """Return a reason code and message if the payment credits the wrong account.
 
-    The right account is the one in the payee directory, or the bank's root account if there is
-    none.
+    The right account is the one in the payee directory, or one of the bank's own if there is none.
     """
-    if credited == (root if expected is None else expected):
+    if credited in (own_accounts if expected is None else (expected,)):
         return None
     if expected is None:
         message = (
             "the payee's bank cannot match the credited account to the payee; pay its root "
-            "account instead"
+            "account or settlement account instead"
         )
         return "AC03", message
     return "AC03", "the credited account does not belong to the payee named in the message"
 
 
-def _root_account_id(snapshot: ReadSnapshot, bank: int) -> AccountId:
-    """Return a bank's root account, which receives payments on behalf of its customers."""
-    return account_id(chain_of(genesis_hash(snapshot.genesis)), ParticipantId(bank), 0)
+def _get_own_accounts(snapshot: ReadSnapshot, bank: int) -> set[bytes]:
+    """Return a bank's root and settlement accounts, which are paid on behalf of its customers."""
+    root = account_id(chain_of(genesis_hash(snapshot.genesis)), ParticipantId(bank), 0)
+    return {root, get_settlement_accounts(snapshot).get(bank, root)}
 
 
 def _get_payee_identifier(message: Message) -> str | None:

@@ -43,6 +43,8 @@ from tallystick.services.iso.interbank.tables import HUB_CARDS
 from tallystick.services.iso.store_setup import prepare_store
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.wallet.errors import WalletError
+from tallystick.wallet.keys.external import ExternalSigner
+from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.network_file import NetworkFile
 
 FILE_BYTES_MAX: Final = 64 * 1024
@@ -74,17 +76,23 @@ class GatewayAdmin:
     cards: DescriptorStore
 
     async def create_descriptor(
-        self, address: str, *, new_keys: bool, add_to: Path | None
+        self,
+        address: str,
+        *,
+        new_keys: bool,
+        add_to: Path | None,
+        signer: LocalSigner | ExternalSigner | None = None,
     ) -> tuple[GatewayDescriptor, Path, int]:
         """Create or co-sign the gateway descriptor and write it to a file.
 
         The gateway keeps using its current descriptor until the new one has enough signatures.
+        `signer` is a key of the root account, by default the gateway's own.
 
         Returns:
             The descriptor, the path of its file, and the number of signatures that are still
             missing.
         """
-        signer = open_configured_signer(self.settings.keystore, self.settings.password)
+        signer = signer or open_configured_signer(self.settings.keystore, self.settings.password)
         bank = await self._find_bank_by_key(signer.key)
         if add_to is None:
             card = self._build_descriptor(bank, address, new_keys=new_keys)
@@ -186,8 +194,8 @@ class GatewayAdmin:
                 return int(bank.id)
         raise Refused(
             RejectReason.WRONG_KEYS,
-            f"{self.settings.keystore} is not a current key of any bank's root account; a "
-            "gateway descriptor must be signed with such a key",
+            f"{key.hex()} is not a current key of any bank's root account; a gateway descriptor "
+            "must be signed with such a key, which --root-key selects",
         )
 
 

@@ -21,7 +21,7 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tests.ledger_actions import T, limit_row
-from tests.vectors.levels.controls import HELD
+from tests.vectors.levels.controls import HELD, NOBODY
 from tests.vectors.levels.instructions import AUTHORIZED, CAPTURE, COMMITTED, VOID
 from tests.vectors.levels.play import HOUR_MS, HistoryBuilder, public_keys
 from tests.vectors.levels.queues import LARGE, UNFUNDED, QueueScenario
@@ -140,7 +140,7 @@ def pay_within_signing_limits(builder: HistoryBuilder) -> None:
         (signed_alone(large), NEEDS_TWO),
         (signed_alone(s.split(s.bob, (s.alice, 60), (s.carol, 41))), NEEDS_TWO),
         (signed_alone(s.split(s.bob, (s.alice, 1), (s.carol, 1, "JPY"))), NEEDS_TWO),
-        (signed_alone(s.transfer(s.bob, s.bob, 100)), "SAME_ACCOUNT"),
+        (signed_alone(s.transfer(s.bob, NOBODY, 100)), "UNKNOWN_CREDITOR"),
         signed_alone(s.transfer(s.bob, s.alice, 100)),
         signed_alone(s.payment(s.bob, s.alice, 100), signer=1),
         signed_alone(s.split(s.bob, (s.alice, 60), (s.carol, 40))),
@@ -153,6 +153,7 @@ def pay_within_signing_limits(builder: HistoryBuilder) -> None:
         s.resolve(s.alice, authorization, VOID),
         (signed_alone(s.transfer(s.bob, s.alice, 1)), NEEDS_TWO),
         (signed_alone(s.transfer(s.bob, s.alice, 1, id=authorization.id)), "ID_TAKEN"),
+        (signed_alone(s.transfer(s.bob, s.bob, 101, payload_root=b"n" * 32)), "SAME_ACCOUNT"),
         (signed_alone(s.rekey(s.bob)), NEEDS_TWO),
         (signed_alone(s.replace_seed(s.bob)), NEEDS_TWO),
         (signed_alone(s.allow(s.bob)), NEEDS_TWO),
