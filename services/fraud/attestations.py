@@ -23,7 +23,7 @@ from tallystick.network.wire.ids import AccountId, TxDigest
 from tallystick.network.wire.score_request import KEY_PROOF_SUBJECT
 from tallystick.network.wire.transactions import Attest, Subject
 from tallystick.network.wire.transactions.codec import encode
-from tallystick.network.wire.transactions.controls import Assessment
+from tallystick.network.wire.transactions.controls import POSSIBLE_MATCH, Assessment
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.scorer import ScoredPayment
@@ -113,6 +113,13 @@ class ScoreAttester:
         cached = self._cache.get((payment.payer, payment.digest_end))
         return None if cached is None or cached.until_ms < payment.time_ms else cached.scored
 
+    def was_clear(self, payment: ObservedPayment) -> bool:
+        """Return whether a payment was screened without a hit shortly before it was ordered."""
+        cached = self._cache.get((payment.payer, payment.digest_end))
+        if cached is None or cached.assessed is None or cached.until_ms < payment.time_ms:
+            return False
+        return cached.assessed.screened is not None and not cached.assessed.screened.is_hit
+
     def attest_score(self, payment: TxDigest, scored: ScoredPayment) -> bytes:
         """Sign a payment's fraud score, and return it as an encoded attestation transaction.
 
@@ -145,7 +152,9 @@ class ScoreAttester:
             basis = sha256(basis + screened.lists).digest()
         basis = basis[:-SALT_BYTES] + token_bytes(SALT_BYTES)
         draft = self._build_attestation(results.digest, Subject.ASSESSMENT, value, basis, now_ms)
-        draft = replace(draft, valid_until_ms=results.valid_until_ms)
+        if screened is not None and screened.is_possible_match:
+            value |= POSSIBLE_MATCH
+        draft = replace(draft, value=value, valid_until_ms=results.valid_until_ms)
         return self._sign_and_cache(results.payer, draft, now_ms, scored, results)
 
     def sign_key_proof(self, validator_id: int | None, until_ms: int) -> bytes:

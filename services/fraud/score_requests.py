@@ -4,13 +4,17 @@ A payment's time is the requesting node's time, or the ledger time if that is la
 clock is never read. Requests come from `validator_polling` and from `http`.
 """
 
+import asyncio
+import math
 import time
-from collections.abc import Collection, Container, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Container, Mapping, Sequence
+from contextlib import suppress
 from typing import Final, TypeAlias
 
 import structlog
 
 from tallystick.network.proofs.payment_events import own_legs, signed_legs
+from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.transactions import Instruction, Payment, Transfer
 from tallystick.network.wire.transactions.codec import TRANSACTION
@@ -32,7 +36,9 @@ from tallystick.services.fraud.payment_source import Payer, PaymentBatch, fetch_
 from tallystick.services.fraud.prescored_payments import InFlightPayments
 from tallystick.services.fraud.scorer import PaymentScorer, ScoredPayment
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
+from tallystick.services.fraud.screening.party_names import CertifiedName
 from tallystick.services.fraud.screening.screener import Screener, ScreeningResult
+from tallystick.wallet.core.payee_credential import PayeeCredential
 
 TIME_BUDGET_S: Final = 0.035
 """Time budget for a request that does not state its wait. Earlier releases wait at least 50 ms."""
@@ -45,6 +51,8 @@ PAYERS_MAX: Final = 500_000
 """Maximum number of payers whose bank and tier are cached."""
 
 _Outgoing: TypeAlias = Transfer | Payment | Instruction
+CredentialVerifier: TypeAlias = Callable[[str, int], Awaitable[PayeeCredential | None]]
+"""Returns the payee credential with this text if it is valid at this time in ms, or else None."""
 
 log = structlog.get_logger("fraud")
 
@@ -59,7 +67,9 @@ class ScoreRequestHandler:
         attester: ScoreAttester,
         monitor: RuleMonitor | None = None,
         screener: Screener | None = None,
+        verify_credential: CredentialVerifier | None = None,
     ) -> None:
+        self._verify_credential = verify_credential
         self._monitor, self._screener = monitor or RuleMonitor(), screener
         self._books, self._scorer, self._attester = books, scorer, attester
         self._checker = BodyChecker(books.genesis)
@@ -86,6 +96,10 @@ class ScoreRequestHandler:
         """
         self._in_flight.mark_ordered(payment)
         return self._attester.signed(payment) if payment.went.is_new else None
+
+    def was_clear(self, payment: ObservedPayment) -> bool:
+        """Return whether this service screened an ordered payment and found no hit."""
+        return self._attester.was_clear(payment)
 
     async def scores(
         self,
@@ -123,6 +137,11 @@ class ScoreRequestHandler:
         required_raws = {
             raw_transactions[index] for index in required if 0 <= index < len(raw_transactions)
         }
+        credential_by_raw = {
+            raw: payee_credentials[index]
+            for index, raw in enumerate(raw_transactions)
+            if payee_credentials and index in payee_credentials
+        }
         for start in range(0, len(payments), slice_size):
             verified = [
                 (checked, payment)
@@ -133,8 +152,15 @@ class ScoreRequestHandler:
             ]
             by_digest = {body.digest: payment for body, payment in verified}
             required_digests = {body.digest for body, _ in verified if body.raw in required_raws}
+            credentials = {
+                body.digest: credential_by_raw[body.raw]
+                for body, _ in verified
+                if body.raw in credential_by_raw
+            }
             screened = (
-                await self._screen_payments(by_digest, account_info, now_ms, deadline_s)
+                await self._screen_payments(
+                    by_digest, credentials, account_info, now_ms, deadline_s
+                )
                 if assess
                 else None
             )
@@ -151,6 +177,7 @@ class ScoreRequestHandler:
     async def _screen_payments(
         self,
         payments: Mapping[TxDigest, _Outgoing],
+        credentials: Mapping[TxDigest, str],
         account_info: Mapping[bytes, Payer],
         now_ms: int,
         deadline_s: float,
@@ -171,7 +198,31 @@ class ScoreRequestHandler:
                     digest, bank, payment.account, payment.id, counterparties, asset, amount_minor
                 )
             )
-        return await self._screener.screen(to_screen, now_ms, deadline_s)
+        if deadline_s == math.inf:
+            with suppress(OperationalError):  # `screen` reports a database that fails.
+                await self._screener.load_changed_lists()
+        names = await self._verify_names(payments, credentials, now_ms)
+        return await self._screener.screen(to_screen, now_ms, deadline_s, names)
+
+    async def _verify_names(
+        self,
+        payments: Mapping[TxDigest, _Outgoing],
+        credentials: Mapping[TxDigest, str],
+        now_ms: int,
+    ) -> dict[bytes, CertifiedName]:
+        """Return the name in each payment's payee credential, unless the credential is invalid."""
+        if self._verify_credential is None or not (texts := list(set(credentials.values()))):
+            return {}
+        results = await asyncio.gather(*(self._verify_credential(text, now_ms) for text in texts))
+        verified, names = dict(zip(texts, results, strict=True)), dict[bytes, CertifiedName]()
+        for digest, text in credentials.items():
+            if (credential := verified[text]) is not None:
+                payment = payments[digest]
+                until_ms = 0 if isinstance(payment, Transfer) else payment.valid_until_ms
+                names[digest] = CertifiedName(
+                    credential.account, credential.bank, credential.name, until_ms
+                )
+        return names
 
     def _attest_payments(
         self,

@@ -127,8 +127,10 @@ async def _resume_service(
     access = ValidatorAccess(config, books.genesis)
     if signer is not None:
         attester = ScoreAttester(books.genesis, AccountId(bytes.fromhex(config.account)), signer)
-        handler = ScoreRequestHandler(books, scorer, attester, monitor, screener)
-    stream = ScoringStream(books, scorer, results, handler, monitor=monitor)
+        handler = ScoreRequestHandler(
+            books, scorer, attester, monitor, screener, access.verify_payee_credential
+        )
+    stream = ScoringStream(books, scorer, results, handler, monitor=monitor, screener=screener)
     approvals = DecisionLogReader(config.models, config.keys, config.trusted_until)
     apply_approved_models(config, approvals, stream)
     _apply_active_rules(stream)
@@ -152,7 +154,10 @@ async def _resume_service(
             if polling is not None:
                 tasks.create_task(polling.run())
             if screener is not None:
-                tasks.create_task(BackgroundScreening(screener).run())
+                background = BackgroundScreening(
+                    screener, is_caught_up=lambda: stream.progress.is_caught_up
+                )
+                tasks.create_task(background.run())
     except asyncio.CancelledError:
         await server.stop()
         if screener is not None:

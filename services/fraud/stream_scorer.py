@@ -28,6 +28,8 @@ from tallystick.services.fraud.payment_source import poll_payments
 from tallystick.services.fraud.score_recorder import ResultBuffer, write_results
 from tallystick.services.fraud.score_requests import ScoreRequestHandler
 from tallystick.services.fraud.scorer import PaymentScorer
+from tallystick.services.fraud.screening.late_screening import screen_ordered_payments
+from tallystick.services.fraud.screening.screener import Screener
 
 PAYMENTS_MAX: Final = 500
 """Maximum number of payments per database read."""
@@ -58,11 +60,13 @@ class ScoringStream:
         handler: ScoreRequestHandler | None = None,
         *,
         monitor: RuleMonitor | None = None,
+        screener: Screener | None = None,
     ) -> None:
         self.scorer = scorer
         self.monitor = monitor or RuleMonitor()
         self.progress = FraudServiceStatus()
         self._books, self._record, self._handler = books, results, handler
+        self._screener = screener
         self._until = scorer.memory.position
         self._last_write_s = -math.inf
         self._backoff_s = 0.0
@@ -92,6 +96,7 @@ class ScoringStream:
             return True
         if self._handler is not None:
             self._handler.update_from_block(batch)
+        await self._screen_late(batch.payments)
         started_s, cpu_started_s = time.monotonic(), time.process_time()
         for start in range(0, len(batch.payments), SLICE_SIZE):
             self._process_payments(batch.payments[start : start + SLICE_SIZE])
@@ -121,6 +126,17 @@ class ScoringStream:
         await self._books.database.write(write_results, self._record, health, unix_ms())
         self._record.mark_written()
         self._last_write_s = time.monotonic()
+
+    async def _screen_late(self, payments: Sequence[ObservedPayment]) -> None:
+        """Screen the new payments that may lack a result, before the recorded position passes."""
+        if self._screener is not None:
+            unscreened = [
+                payment
+                for payment in payments
+                if payment.position > self._record.until
+                and not (self._handler and self._handler.was_clear(payment))
+            ]
+            await screen_ordered_payments(self._screener, unscreened)
 
     def _process_payments(self, payments: Sequence[ObservedPayment]) -> None:
         payments = list(map(self.scorer.settings.apply, payments))

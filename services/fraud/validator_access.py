@@ -4,6 +4,7 @@ network.json and the token file are read again while the service runs, so that n
 validator nor a renewed token requires a restart.
 """
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -14,7 +15,7 @@ from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.sync.node_client import read_token
 from tallystick.services.fraud.config import FraudConfig
-from tallystick.wallet.core.payee_credential import Badge, check_badge
+from tallystick.wallet.core.payee_credential import PayeeCredential, check_badge
 from tallystick.wallet.errors import BadFile, WalletError
 from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints
@@ -77,15 +78,18 @@ class ValidatorAccess:
         await previous.close()
         return True
 
-    async def verify_payee_credential(self, text: str, now_ms: int) -> Badge | None:
+    async def verify_payee_credential(self, text: str, now_ms: int) -> PayeeCredential | None:
         """Return the credential if it is valid and its bank's current keys signed it, else None.
 
         The payer and the validator that passed it on are not trusted.
         """
+        if self._credential_checker is None:  # The service does not poll the validators.
+            with suppress(OperationalError):
+                await self.reload()
         if self._credential_checker is None:
             return None
         try:
-            credential = Badge.read(text)
+            credential = PayeeCredential.read(text)
             check_badge(credential, self._genesis, now_ms)
             await self._credential_checker.check(credential, ROOT_KEYS_TIMEOUT_S)
         except WalletError:

@@ -15,6 +15,7 @@ from tallystick.services.books.compliance.alerts.store import (
 from tallystick.services.books.compliance.screening.hits import (
     BlockedPayment,
     Hit,
+    HitState,
     ListMatch,
     ScreenedParty,
     add_blocked_payment,
@@ -38,12 +39,25 @@ class Finding(NamedTuple):
     """The account of the bank's customer, under which an alert is filed."""
     outgoing: BlockedPayment | None = None
     incoming_position: int | None = None
+    unscreened_position: int | None = None
+    """The position of an outgoing payment that was ordered without a screening result."""
+
+    @property
+    def position(self) -> int | None:
+        """The position of the payment, if it was on the ledger when it was screened."""
+        return (
+            self.incoming_position if self.unscreened_position is None else self.unscreened_position
+        )
 
 
-def is_cleared(connection: Connection, vault: Vault, finding: Finding) -> bool:
-    """Return whether a reviewer has cleared every one of a finding's matches."""
+def read_finding_state(connection: Connection, vault: Vault, finding: Finding) -> HitState:
+    """Return "confirmed" if a reviewer has confirmed one of a finding's matches, "cleared" if all
+    of them are cleared, and otherwise "open".
+    """
     uncleared, unreviewed = _read_review_state(connection, vault, finding)
-    return not uncleared and not unreviewed
+    if any(hit.state == "confirmed" for hit in uncleared):
+        return "confirmed"
+    return "open" if uncleared or unreviewed else "cleared"
 
 
 def record_findings(
@@ -60,7 +74,7 @@ def record_findings(
         for hit in uncleared:
             if hit.party.account is None and finding.party.account is not None:
                 link_account(connection, vault, hit, finding.party.account)
-        alerted = uncleared if finding.outgoing or finding.incoming_position is not None else []
+        alerted = uncleared if finding.outgoing or finding.position is not None else []
         if unreviewed:
             alerted.append(
                 add_hit(connection, vault, finding.bank, finding.party, unreviewed, now_ms)
@@ -90,7 +104,7 @@ def _read_review_state(
 
 
 def _build_alert(finding: Finding, hit: Hit, now_ms: int) -> NewAlert:
-    party, payment, position = finding.party, finding.outgoing, finding.incoming_position
+    party, payment, position = finding.party, finding.outgoing, finding.position
     described = hit.matches[:DESCRIBED_MAX]
     reasons = [
         f'{match.list_name} entry {match.entry_id}, "{match.listed_name}", scores {match.score}: '
@@ -106,6 +120,9 @@ def _build_alert(finding: Finding, hit: Hit, now_ms: int) -> NewAlert:
             (f"{match.list_name} {match.entry_id}: {label}", text) for label, text in match.details
         ]
     side = AlertSide.OUTGOING if payment else None if position is None else AlertSide.INCOMING
+    if finding.unscreened_position is not None:
+        side = AlertSide.OUTGOING
+        reasons.insert(0, "The ledger accepted this payment without a screening result.")
     return NewAlert(
         AlertSource.SANCTIONS,
         finding.bank,

@@ -20,6 +20,7 @@ class ScreeningStatus:
     rescreening: int = 0
     """The number of banks whose directory is not yet completely screened against their lists."""
     payments: Counter[str] = field(default_factory=Counter)
+    unnamed_payments: int = 0
 
     def collect(self) -> Iterator[Metric]:
         """Yield the metrics for a Prometheus scrape."""
@@ -48,6 +49,11 @@ class ScreeningStatus:
         for result in ("completed", "incomplete"):
             payments.add_metric([result], self.payments[result])
         yield from (age, entries, payments)
+        yield CounterMetricFamily(
+            "tallystick_fraud_unnamed_payments",
+            "Payments that could not be attested as clear because a party has no name.",
+            self.unnamed_payments,
+        )
         yield GaugeMetricFamily(
             "tallystick_fraud_screening_error",
             "1 while a sanctions list cannot be loaded or screening fails.",

@@ -25,6 +25,7 @@ from tallystick.services.books.compliance.screening.lists import (
 )
 from tallystick.services.fraud.screening import bank_parties
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
+from tallystick.services.fraud.screening.late_screening import screen_earlier_payments
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
 from tallystick.services.fraud.screening.screener import Screener
 
@@ -60,7 +61,16 @@ class _DirectoryScan:
 class BackgroundScreening:
     """Runs all screening that no node is waiting for."""
 
-    def __init__(self, screener: Screener, clock_ms: Callable[[], int] = unix_ms) -> None:
+    def __init__(
+        self,
+        screener: Screener,
+        clock_ms: Callable[[], int] = unix_ms,
+        is_caught_up: Callable[[], bool] = lambda: True,
+    ) -> None:
+        """Create the tasks. `is_caught_up` returns whether `late_screening` has seen the payments
+        of an outage, whose requests are kept until then.
+        """
+        self._is_caught_up = is_caught_up
         self._screener, self._clock_ms = screener, clock_ms
         self._books, self._vault = screener.books, screener.vault
         self._scans: dict[int, _DirectoryScan] = {}
@@ -164,6 +174,8 @@ class BackgroundScreening:
             await self._books.database.write_durably(
                 record_findings, self._vault, findings, self._clock_ms()
             )
+        for account in filter(None, {finding.party.account for finding in findings}):
+            await screen_earlier_payments(self._screener, bank, account)
 
     async def _report_progress(self, bank: int, state: _DirectoryScan) -> None:
         if abs((now_ms := self._clock_ms()) - state.reported_ms) < REPORT_INTERVAL_MS:
@@ -174,7 +186,8 @@ class BackgroundScreening:
                 bank, now_ms, state.lists.digest, state.screened, state.completed_ms
             )
             report_progress(connection, progress)
-            screening_requests.delete_expired_requests(connection, now_ms - REQUEST_MARGIN_MS)
+            if self._is_caught_up():
+                screening_requests.delete_expired_requests(connection, now_ms - REQUEST_MARGIN_MS)
 
         await self._books.database.write(write_progress)
         state.reported_ms = now_ms

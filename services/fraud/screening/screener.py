@@ -7,28 +7,40 @@ new payee, a cleared hit or an import applies to the next payment. Only matching
 import asyncio
 import time
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 import structlog
 from sqlalchemy import Connection
 
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.compliance.screening.hits import BlockedPayment, ScreenedParty
+from tallystick.services.books.compliance.screening.hits import BlockedPayment, HitState
 from tallystick.services.books.compliance.screening.lists import (
     ListVersion,
     list_set_digest,
     list_versions,
 )
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
-from tallystick.services.fraud.screening.hit_alerts import Finding, is_cleared, record_findings
+from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
+from tallystick.services.fraud.screening.hit_alerts import (
+    Finding,
+    read_finding_state,
+    record_findings,
+)
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists, load_lists
 from tallystick.services.fraud.screening.metrics import ScreeningStatus
+from tallystick.services.fraud.screening.party_names import (
+    CertifiedName,
+    PaymentParties,
+    keep_certified_names,
+    read_named_parties,
+)
 from tallystick.services.personal_data.vault import Vault
 
 UNRECORDED_MAX: Final = 10_000
 """Maximum number of findings that wait for the database. No further hit is attested beyond it."""
+RECORDING_WAIT_S: Final = 1.0
+"""Maximum time that a result waits for its hit to be stored."""
 
 log = structlog.get_logger("fraud")
 
@@ -39,17 +51,23 @@ class ScreeningResult(NamedTuple):
     is_hit: bool
     lists: bytes
     """The digest of the lists that were used."""
+    is_possible_match: bool = False
+    """Whether there is a hit, and no reviewer has confirmed it."""
 
 
 class Screener:
     """Holds every bank's lists in force, and screens the banks' payments against them."""
 
-    def __init__(self, books: Books, vault: Vault, threshold: int) -> None:
+    def __init__(
+        self, books: Books, vault: Vault, threshold: int, require_payer_name: bool = False
+    ) -> None:
         self.books, self.vault = books, vault
         self.lists: dict[int, LoadedLists] = {}
         self.status = ScreeningStatus()
-        self._threshold = threshold
+        self._threshold, self._require_payer_name = threshold, require_payer_name
+        self._loading = asyncio.Lock()
         self._unrecorded: list[tuple[Finding, int]] = []
+        self._attempted_versions: Sequence[ListVersion] = []
         self._recording = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -57,7 +75,21 @@ class Screener:
         """Load the lists that have changed. A bank whose lists fail to load keeps its old ones,
         which still find hits but clear no payment.
         """
-        self.status.lists = await self.books.database.read(list_versions)
+        async with self._loading:
+            await self._load_lists(await self.books.database.read(list_versions))
+
+    async def load_changed_lists(self) -> None:
+        """Return once the latest import has been loaded, or has failed to load."""
+        versions = await self.books.database.read(list_versions)
+        if versions != self._attempted_versions:
+            async with self._loading:
+                if (
+                    versions := await self.books.database.read(list_versions)
+                ) != self._attempted_versions:
+                    await self._load_lists(versions)
+
+    async def _load_lists(self, in_force: Sequence[ListVersion]) -> None:
+        self.status.lists = in_force
         by_bank: dict[int, list[ListVersion]] = defaultdict(list)
         for version in self.status.lists:
             by_bank[version.bank].append(version)
@@ -84,22 +116,30 @@ class Screener:
             log.info(
                 "sanctions lists loaded", bank=bank, lists=[version.name for version in versions]
             )
+        self._attempted_versions = in_force
         self.set_error("loading lists", "; ".join(errors))
 
     async def screen(
-        self, payments: Sequence[PaymentToScreen], now_ms: int, deadline_s: float
+        self,
+        payments: Sequence[PaymentToScreen],
+        now_ms: int,
+        deadline_s: float,
+        certified_names: Mapping[bytes, CertifiedName] | None = None,
     ) -> dict[bytes, ScreeningResult]:
         """Return the result for each payment by its digest.
 
         A payment has no result if its bank has no list, if the database fails, or if the monotonic
-        clock passes `deadline_s` first. It is reported as clear only if it was screened against the
-        lists that are in force now.
+        clock passes `deadline_s` first. It is reported as clear only if all of its parties have a
+        name and were screened against the lists that are in force now. `certified_names` are those
+        of the payee credentials, by digest.
         """
         results: dict[bytes, ScreeningResult] = {}
         for bank in {payment.bank for payment in payments} & self.lists.keys():
             bank_payments = [payment for payment in payments if payment.bank == bank]
             try:
-                bank_results = await self._screen_for_bank(bank, bank_payments, now_ms, deadline_s)
+                bank_results = await self._screen_for_bank(
+                    bank, bank_payments, now_ms, deadline_s, certified_names or {}
+                )
                 self.set_error("screening payments", "")
             except (OperationalError, Refused) as error:
                 bank_results = {}
@@ -114,7 +154,9 @@ class Screener:
             task = asyncio.create_task(self.flush_findings_or_log())
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
-            await asyncio.wait([task], timeout=max(0, deadline_s - time.monotonic()))
+            await asyncio.wait(
+                [task], timeout=min(RECORDING_WAIT_S, max(0, deadline_s - time.monotonic()))
+            )
         return results
 
     async def record(self) -> None:
@@ -146,47 +188,70 @@ class Screener:
             self.set_error("recording hits", str(error))
 
     async def _screen_for_bank(
-        self, bank: int, payments: Sequence[PaymentToScreen], now_ms: int, deadline_s: float
+        self,
+        bank: int,
+        payments: Sequence[PaymentToScreen],
+        now_ms: int,
+        deadline_s: float,
+        certified_names: Mapping[bytes, CertifiedName],
     ) -> dict[bytes, ScreeningResult]:
         if (lists := self.lists.get(bank)) is None:
             return {}
 
         def read_parties_and_lists(
             snapshot: ReadSnapshot,
-        ) -> tuple[list[list[ScreenedParty]], list[ListVersion]]:
-            parties = read_payment_parties(snapshot, self.vault, bank, payments)
+        ) -> tuple[list[PaymentParties], list[ListVersion]]:
+            parties = read_named_parties(
+                snapshot, self.vault, payments, certified_names, self._require_payer_name
+            )
             return parties, list_versions(snapshot.connection, bank)
 
         parties, in_force = await self.books.ask(read_parties_and_lists)
+        if requests := [named.request for named in parties if named.request]:
+            await self.books.database.write_durably(keep_certified_names, self.vault, requests)
         findings: list[Finding] = []
-        screened = []
-        for payment, payment_parties in zip(payments, parties, strict=True):
-            blocked = BlockedPayment(
-                payment.digest,
-                payment.payer,
-                payment.id,
-                payment.asset,
-                payment.amount_minor,
-                now_ms,
-            )
+        results: dict[bytes, ScreeningResult] = {}
+        is_current = lists.is_current(in_force)
+        for payment, named in zip(payments, parties, strict=True):
+            amount = payment.asset, payment.amount_minor
+            blocked = BlockedPayment(payment.digest, payment.payer, payment.id, *amount, now_ms)
             findings += [
                 Finding(bank, party, matches, payment.payer, blocked)
-                for party in lists.expand_text(payment_parties)
+                for party in lists.expand_text(named.parties)
                 if (matches := lists.matches(party))
             ]
-            screened.append(payment.digest)
+            self.status.unnamed_payments += not named.is_complete
+            if is_current and named.is_complete:
+                results[payment.digest] = ScreeningResult(False, lists.digest)
             if time.monotonic() > deadline_s:
                 break
         if findings:
-            findings = await self.books.database.read(self._filter_uncleared, findings)
-        hit_digests = {finding.outgoing.digest for finding in findings if finding.outgoing}
-        if len(self._unrecorded) < UNRECORDED_MAX:
-            self._unrecorded += [(finding, now_ms) for finding in findings]
-        else:
-            screened = [digest for digest in screened if digest not in hit_digests]
-        if not lists.is_current(in_force):
-            screened = [digest for digest in screened if digest in hit_digests]
-        return {digest: ScreeningResult(digest in hit_digests, lists.digest) for digest in screened}
+            await self._add_hits(results, findings, lists, now_ms)
+        return results
 
-    def _filter_uncleared(self, connection: Connection, findings: list[Finding]) -> list[Finding]:
-        return [finding for finding in findings if not is_cleared(connection, self.vault, finding)]
+    async def _add_hits(
+        self,
+        results: dict[bytes, ScreeningResult],
+        findings: Sequence[Finding],
+        lists: LoadedLists,
+        now_ms: int,
+    ) -> None:
+        """Report a hit for each payment with an uncleared finding, and queue the finding."""
+
+        def read_states(connection: Connection) -> list[HitState]:
+            return [read_finding_state(connection, self.vault, finding) for finding in findings]
+
+        states = await self.books.database.read(read_states)
+        can_record = len(self._unrecorded) < UNRECORDED_MAX
+        for finding, state in zip(findings, states, strict=True):
+            if state == "cleared" or finding.outgoing is None:
+                continue
+            earlier = results.pop(finding.outgoing.digest, None)
+            if can_record:
+                is_confirmed = state == "confirmed" or bool(
+                    earlier and earlier.is_hit and not earlier.is_possible_match
+                )
+                results[finding.outgoing.digest] = ScreeningResult(
+                    True, lists.digest, not is_confirmed
+                )
+                self._unrecorded.append((finding, now_ms))

@@ -7,7 +7,7 @@ account that held the service's role at that time.
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 from sqlalchemy import select
 
@@ -20,6 +20,9 @@ from tallystick.services.books.database.cursor import first_position_in
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.index.projection.controls import find_binding_orders_position
 from tallystick.services.books.queries.periods import find_height_at
+
+FILTERED_PAYMENTS_MAX: Final = 500
+"""Up to this many payments, the database selects their attestations from those of the period."""
 
 
 class PastAssessments:
@@ -42,6 +45,8 @@ class PastAssessments:
         since_ms = payments[0].time_ms - snapshot.genesis.parameters.max_validity_ms
         span = first_position_in(find_height_at(snapshot, since_ms - 1)), payments[-1].position
         query = select(table).where(table.c.position.between(*span)).order_by(table.c.position)
+        if len(digest_ends) <= FILTERED_PAYMENTS_MAX:
+            query = query.where(table.c.digest_end.in_(digest_ends))
         for row in snapshot.connection.execute(query):
             if row.digest_end in digest_ends:
                 self._attestations[row.digest_end].append(row)

@@ -14,6 +14,7 @@ from tallystick.services.books.compliance.screening.hits import BlockedPayment, 
 from tallystick.services.books.compliance.screening.tables import BLOCKED
 from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
 from tallystick.services.fraud.screening.list_import import import_list
@@ -34,6 +35,7 @@ class ScreeningBank:
 
     def __init__(self, ledger: FakeLedger, books: Books, vault: Vault) -> None:
         self.town, self.books, self.vault, self.database = ledger, books, vault, books.database
+        self._indexed_blocks = len(ledger.blocks)
         self.restart()
 
     def restart(self) -> None:
@@ -56,6 +58,10 @@ class ScreeningBank:
         assert (
             await self.database.write_durably(payee_directory.add_payees, *arguments, replace=True)
         ).added
+
+    async def index_new_blocks(self) -> None:
+        await self.database.write(BlockWriter().write, self.town.blocks[self._indexed_blocks :])
+        self._indexed_blocks = len(self.town.blocks)
 
     async def run_until_idle(self) -> None:
         """Run background screening until nothing is waiting."""

@@ -56,8 +56,8 @@ async def env(tmp_path, monkeypatch):
     """Alder Bank, whose attester is the service. Its customer has 100.00 USD."""
     monkeypatch.setattr(score_requests, "TIME_BUDGET_S", 60)
     ledger = FakeLedger(replace(make_test_genesis(), governor=CENTRAL))
-    payer, attester, listed, other = (
-        ledger.open(bank_id) for bank_id in (ALDER, ALDER, BIRCH, BIRCH)
+    payer, attester, listed, other, stranger = (
+        ledger.open(bank_id) for bank_id in (ALDER, ALDER, BIRCH, BIRCH, BIRCH)
     )
     ledger.seal(ledger.make_issue(payer, 100_00))
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
@@ -84,6 +84,7 @@ async def env(tmp_path, monkeypatch):
         )
         assert ledger.seal(change)[0].status == Status.SETTLED
         await bank.name(listed, "Oskel Varnik")
+        await bank.name(other, "Corner Bakery")
         await bank.publish_list(VARNIK)
         scorer, monitor = PaymentScorer(strict_model()), RuleMonitor()
         scorer.memory.require_version(FEATURE_VERSION)
@@ -106,6 +107,7 @@ async def env(tmp_path, monkeypatch):
             payer=payer,
             listed=listed,
             other=other,
+            stranger=stranger,
             handler=handler,
             monitor=monitor,
             submit=submit,

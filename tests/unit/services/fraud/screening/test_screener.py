@@ -138,6 +138,7 @@ async def test_hit_survives_payee_removal_but_not_delisting(bank, parties):
     await bank.database.write_durably(payee_directory.remove_payee, ALDER, entry.id, "test", 3)
     assert await bank.is_hit(parties.own, parties.payee)
     await bank.publish_list(BRINEHOLM)
+    await bank.name(parties.payee, "Corner Bakery")
     assert await bank.is_hit(parties.own, parties.payee) is False
 
 

@@ -1,0 +1,121 @@
+"""Screens payments that the ledger accepted without a screening result, as during an outage.
+
+A hit raises an alert with the payment, so that the bank can report it. Each payment is screened
+when the scoring stream reaches it, whose position survives a restart. A party's earlier payments
+are screened again when its directory entry matches, because the name or the list may be newer.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from typing import Any, Final
+
+from sqlalchemy import Row, select
+
+from tallystick.common.clock import unix_ms
+from tallystick.network.proofs.receipts import Cause, Status
+from tallystick.network.wire.transactions import Instruction, Payment, Transfer
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
+from tallystick.services.books.compliance.controls.past_assessments import PastAssessments
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.queries.periods import height_expression
+from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
+from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
+from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
+from tallystick.services.fraud.screening.party_names import read_named_parties
+from tallystick.services.fraud.screening.screener import Screener
+
+EARLIER_PAYMENTS_MAX: Final = 100
+"""Maximum number of a party's latest payments that are screened again."""
+_ACCEPTED: Final = (PaymentResult.SETTLED, PaymentResult.WAITS)
+_PAYMENT_KINDS: Final = [NUMBER_BY_KIND[kind] for kind in (Transfer, Payment, Instruction)]
+
+
+async def screen_ordered_payments(screener: Screener, payments: Sequence[ObservedPayment]) -> None:
+    """Screen those of these payments that settled or became pending without a result.
+
+    Raises `OperationalError` or `Refused` if a database fails. The call can then be repeated.
+    """
+    if not (accepted := [payment for payment in payments if payment.went in _ACCEPTED]):
+        return
+    await screener.load_changed_lists()
+    for bank in {payment.bank for payment in accepted}:
+        positions = {payment.position for payment in accepted if payment.bank == bank}
+        await _screen_positions(screener, bank, positions)
+
+
+async def screen_earlier_payments(screener: Screener, bank: int, account: bytes) -> None:
+    """Screen the bank's latest payments from or to an account that settled without a result."""
+    await _screen_positions(
+        screener, bank, await screener.books.ask(_find_settled_positions, bank, account)
+    )
+
+
+async def _screen_positions(screener: Screener, bank: int, positions: Collection[int]) -> None:
+    if (lists := screener.lists.get(bank)) is None or not positions:
+        return
+    books, findings = screener.books, []
+    legs = await books.ask(_read_legs, positions)
+    payments = [_describe_payment(bank, payment_legs) for payment_legs in legs.values()]
+    all_parties = await books.ask(read_named_parties, screener.vault, payments, {}, False)
+    for position, payment, named in zip(legs, payments, all_parties, strict=True):
+        for party in lists.expand_text(named.parties):
+            await lists.prefetch_matches(party)
+            if matches := lists.matches(party):
+                findings.append(
+                    Finding(bank, party, matches, payment.payer, unscreened_position=position)
+                )
+    matched = {finding.unscreened_position for finding in findings}
+    if not (rows := [legs[position][0] for position in legs if position in matched]):
+        return
+    unscreened = await books.ask(_select_unscreened, bank, rows)
+    if findings := [finding for finding in findings if finding.unscreened_position in unscreened]:
+        await books.database.write_durably(record_findings, screener.vault, findings, unix_ms())
+
+
+def _describe_payment(bank: int, legs: Sequence[Row[Any]]) -> PaymentToScreen:
+    """Describe an ordered payment. Only its parties are needed, so it has no digest or amount."""
+    payees = tuple({leg.payee for leg in legs} - {legs[0].payer})
+    return PaymentToScreen(b"", bank, legs[0].payer, legs[0].id, payees, "", 0)
+
+
+def _read_legs(snapshot: ReadSnapshot, positions: Collection[int]) -> dict[int, list[Row[Any]]]:
+    """Return the legs of the payments at these positions, in ledger order."""
+    payments, blocks = snapshot.tables.payments, snapshot.tables.blocks
+    payer, payee = (snapshot.tables.accounts.alias(name) for name in ("payers", "payees"))
+    query = (
+        select(payments.c.position, payments.c.id, payments.c.digest_end, blocks.c.time_ms)
+        .add_columns(payer.c.account.label("payer"), payee.c.account.label("payee"))
+        .join_from(payments, blocks, blocks.c.height == height_expression(payments.c.position))
+        .join(payer, payer.c.number == payments.c.payer)
+        .join(payee, payee.c.number == payments.c.payee)
+        .where(payments.c.position.in_(positions))
+        .order_by(payments.c.position, payments.c.leg)
+    )
+    legs = defaultdict(list)
+    for row in snapshot.connection.execute(query):
+        legs[row.position].append(row)
+    return legs
+
+
+def _select_unscreened(snapshot: ReadSnapshot, bank: int, rows: Sequence[Row[Any]]) -> set[int]:
+    assessments = PastAssessments(snapshot, rows)
+    return {row.position for row in rows if assessments.of(row, bank)[0].screening_hit is None}
+
+
+def _find_settled_positions(snapshot: ReadSnapshot, bank: int, account: bytes) -> list[int]:
+    tables = snapshot.tables
+    entries, payments = tables.entries, tables.payments
+    party, payer = (tables.accounts.alias(name) for name in ("parties", "payers"))
+    query = (
+        select(entries.c.position)
+        .distinct()
+        .join_from(party, entries, entries.c.account == party.c.number)
+        .join(payments, payments.c.position == entries.c.position)
+        .join(payer, payer.c.number == payments.c.payer)
+        .where(party.c.account == account, payer.c.participant == bank)
+        .where(payments.c.kind.in_(_PAYMENT_KINDS), payments.c.status == int(Status.SETTLED))
+        .where(payments.c.cause == int(Cause.TRANSACTION))
+        .order_by(entries.c.position.desc())
+        .limit(EARLIER_PAYMENTS_MAX)
+    )
+    return list(snapshot.connection.scalars(query))

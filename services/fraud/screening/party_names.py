@@ -1,0 +1,150 @@
+"""Decides whether every party of a payment has a name to screen, and supplies the names that the
+bank's own records lack: that of a payee credential, and that of a member bank.
+
+`bank_parties` reads the names in the payee directory and in ISO 20022 messages.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from sqlalchemy import Connection, select
+
+from tallystick.services.books.compliance.screening import requests as screening_requests
+from tallystick.services.books.compliance.screening.hits import ScreenedParty
+from tallystick.services.books.compliance.screening.requests import ScreeningRequest, outgoing_key
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
+from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
+from tallystick.services.personal_data.identifiers import account_mark
+from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.personal_data.vault import Vault
+
+CREDENTIAL_ROLE: Final = "payee credential"
+BANK_ROLE: Final = "member bank"
+
+
+class CertifiedName(NamedTuple):
+    """The content of a payee credential whose signatures have been verified."""
+
+    account: bytes
+    bank: int
+    """The bank that signed it."""
+    name: str
+    keep_until_ms: int = 0
+    """The deadline of a payment that may become pending, and otherwise 0."""
+
+
+class PaymentParties(NamedTuple):
+    """The parties of one payment."""
+
+    parties: list[ScreenedParty]
+    is_complete: bool
+    """Whether every party that needs a name has one."""
+    request: ScreeningRequest | None = None
+    """The credential's name, if it must be kept so that a pending payment can be rescreened."""
+
+
+class _Account(NamedTuple):
+    bank: int
+    bank_name: str
+    is_shared: bool
+
+
+def read_named_parties(
+    snapshot: ReadSnapshot,
+    vault: Vault,
+    payments: Sequence[PaymentToScreen],
+    certified_names: Mapping[bytes, CertifiedName],
+    require_payer_name: bool,
+) -> list[PaymentParties]:
+    """Return the parties of one bank's payments. `certified_names` are by payment digest.
+
+    A credential counts only for a party of its payment, and only if that party's bank signed it.
+    """
+    bank, results = payments[0].bank, []
+    accounts = _read_accounts(
+        snapshot,
+        {account for payment in payments for account in (payment.payer, *payment.counterparties)},
+    )
+    known_parties = read_payment_parties(snapshot, vault, bank, payments)
+    for payment, parties in zip(payments, known_parties, strict=True):
+        # A message names the customers behind the banks' accounts, and the banks themselves.
+        has_message = any(party.account is None for party in parties)
+        named, request = {party.account for party in parties}, None
+        certified = certified_names.get(payment.digest)
+        holder = accounts.get(certified.account) if certified else None
+        if (
+            certified
+            and holder
+            and holder.bank == certified.bank
+            and certified.account in payment.counterparties
+        ):
+            party = _build_certified_party(certified, holder)
+            named.add(party.account)
+            if party not in parties:
+                parties.append(party)
+                request = _build_request(payment, party, certified.keep_until_ms)
+        required = [*payment.counterparties, *([payment.payer] if require_payer_name else [])]
+        unnamed = (
+            []
+            if has_message
+            else [accounts.get(account) for account in required if account not in named]
+        )
+        parties += [
+            ScreenedParty(account.bank_name, BANK_ROLE)
+            for account in unnamed
+            if account and account.is_shared and account.bank != bank
+        ]
+        is_complete = all(account and account.is_shared for account in unnamed)
+        results.append(PaymentParties(parties, is_complete, request))
+    return results
+
+
+def keep_certified_names(
+    connection: Connection, vault: Vault, requests: Sequence[ScreeningRequest]
+) -> None:
+    """Store these requests as screened. Names that are already stored for their payments stay."""
+    keys = [request.key for request in requests]
+    by_key = {
+        request.key: request
+        for request in screening_requests.load_requests(connection, vault, keys)
+    }
+    for request in requests:
+        earlier = by_key.get(request.key, request)
+        parties = tuple(dict.fromkeys((*earlier.parties, *request.parties)))
+        people = tuple(dict.fromkeys(vault.person(*party.marks) for party in parties))
+        until_ms = max(earlier.until_ms, request.until_ms)
+        by_key[request.key] = request._replace(parties=parties, people=people, until_ms=until_ms)
+    screening_requests.add_requests(connection, vault, list(by_key.values()))
+    screening_requests.mark_screened(connection, keys)
+
+
+def _build_certified_party(certified: CertifiedName, holder: _Account) -> ScreenedParty:
+    if holder.is_shared:
+        return ScreenedParty(certified.name, CREDENTIAL_ROLE)
+    mark = account_mark(certified.account)
+    return ScreenedParty(certified.name, CREDENTIAL_ROLE, mark, account=certified.account)
+
+
+def _build_request(
+    payment: PaymentToScreen, party: ScreenedParty, until_ms: int
+) -> ScreeningRequest | None:
+    if not until_ms or party.account is None:
+        return None
+    key = outgoing_key(payment.payer, payment.id)
+    return ScreeningRequest(key, payment.bank, payment.payer, None, until_ms, (), (party,))
+
+
+def _read_accounts(snapshot: ReadSnapshot, account_ids: Collection[bytes]) -> dict[bytes, _Account]:
+    accounts, banks = snapshot.tables.accounts, snapshot.tables.banks
+    query = select(
+        accounts.c.account, accounts.c.participant, accounts.c.serial, banks.c.name
+    ).join_from(accounts, banks, banks.c.number == accounts.c.participant)
+    settlement_accounts = set(get_settlement_accounts(snapshot).values())
+    return {
+        row.account: _Account(
+            row.participant, row.name, row.serial == 0 or row.account in settlement_accounts
+        )
+        for batch in batched(account_ids)
+        for row in snapshot.connection.execute(query.where(accounts.c.account.in_(batch)))
+    }

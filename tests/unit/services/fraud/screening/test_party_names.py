@@ -1,0 +1,136 @@
+"""A payment is clear only if its parties have names, and one without a result is screened later."""
+
+import math
+from os import urandom
+from types import SimpleNamespace
+
+from msgspec.structs import replace
+
+from tallystick.network.wire.score_request import Question
+from tallystick.network.wire.transactions.codec import TRANSACTION
+from tallystick.network.wire.transactions.controls import POSSIBLE_MATCH, Assessment
+from tallystick.services.books.compliance.alerts.store import AlertSide
+from tallystick.services.books.compliance.screening.hits import confirm_hit
+from tallystick.services.fraud import validator_polling
+from tallystick.services.fraud.health import FraudServiceStatus
+from tallystick.services.fraud.payment_source import BEFORE_ALL, fetch_payments_after
+from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
+from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
+from tallystick.services.fraud.screening.late_screening import screen_ordered_payments
+from tallystick.services.fraud.screening.list_import import import_list
+from tallystick.services.fraud.screening.party_names import CertifiedName
+from tallystick.services.fraud.screening.screener import Screener
+from tests.books.ledgers import ALDER, BIRCH
+from tests.unit.services.fraud.screening import test_assessments
+from tests.unit.services.fraud.screening.screening_bank import VARNIK
+
+env = test_assessments.env
+
+
+async def screen(env, payee: bytes, certified: CertifiedName | None = None, screener=None):
+    """Return whether a payment has a hit, or None if it has no result."""
+    payment = PaymentToScreen(urandom(32), ALDER, env.payer.account, bytes(32), (payee,), "USD", 5)
+    names = {payment.digest: certified} if certified else {}
+    results = await (screener or env.bank.screener).screen(
+        [payment], env.town.now_ms, math.inf, names
+    )
+    return results[payment.digest].is_hit if results else None
+
+
+async def test_unnamed_payee_has_no_result(env):
+    assert await screen(env, env.stranger.account) is None
+    assert env.bank.screener.status.unnamed_payments == 1
+
+
+async def test_unnamed_payer_has_no_result_if_bank_requires_name(env):
+    screener = Screener(env.bank.books, env.bank.vault, 80, require_payer_name=True)
+    await screener.reload_lists()
+    assert await screen(env, env.other.account, screener=screener) is None
+    assert await screen(env, env.listed.account, screener=screener) is True
+    await env.bank.name(env.payer, "Jonas Achterberg")
+    assert await screen(env, env.other.account, screener=screener) is False
+
+
+async def test_root_account_is_screened_by_name_of_its_bank(env):
+    root = env.town.get_root_holder(BIRCH).account
+    assert await screen(env, root) is False
+    name = next(bank.name for bank in env.town.genesis.participants if bank.id == BIRCH)
+    await env.bank.publish_list(VARNIK, ListEntry("8", "organization", name))
+    assert await screen(env, root) is True
+
+
+async def test_credential_counts_only_for_its_payee_and_bank(env):
+    payee = env.stranger.account
+    assert await screen(env, payee, CertifiedName(payee, BIRCH, "Corner Bakery")) is False
+    assert await screen(env, payee, CertifiedName(payee, ALDER, "Corner Bakery")) is None
+    assert (
+        await screen(env, payee, CertifiedName(env.other.account, BIRCH, "Corner Bakery")) is None
+    )
+    assert await screen(env, env.listed.account, CertifiedName(env.listed.account, BIRCH, "Bakery"))
+    assert await screen(env, payee, CertifiedName(payee, BIRCH, "Oskel Varnik")) is True
+    assert await screen(env, payee) is True  # The open hit stays with the account.
+
+
+async def test_credential_of_payment_that_may_wait_is_kept_for_rescreening(env):
+    until_ms = env.town.now_ms + 60_000
+    for payee, name in (env.stranger, "Marta Quill"), (env.other, "Corner Bakery"):
+        certified = CertifiedName(payee.account, BIRCH, name, until_ms)
+        assert await screen(env, payee.account, certified) is False
+    await env.bank.publish_list(VARNIK, replace(VARNIK, id="8", name="QUILL, Marta"))
+    assert await screen(env, env.stranger.account) is True
+
+
+async def test_hit_is_possible_match_until_confirmed(env):
+    async def assess() -> int:
+        raw = env.town.make_holdable_payment(env.payer, env.listed, 1_00)
+        (attestation,) = await env.handler.scores([raw], env.town.now_ms, assess=True)
+        return TRANSACTION.decode(attestation).value
+
+    assert await assess() & POSSIBLE_MATCH
+    hit = (await env.bank.read_alerts())[0][1].hit
+    await env.bank.database.write_durably(confirm_hit, ALDER, hit, 2)
+    value = await assess()
+    assert (Assessment.of(value).screening_hit, value & POSSIBLE_MATCH) == (True, 0)
+
+
+async def test_batch_waits_for_new_list_and_returns_unprocessed_rest(env, monkeypatch):
+    monkeypatch.setattr(validator_polling, "BATCH_BUDGET_S_MAX", -1)
+    entries = SanctionsList((VARNIK, replace(VARNIK, id="8", name="QUILL, Marta")))
+    await env.bank.database.write_durably(import_list, ALDER, "test", entries, 1)
+    polling = validator_polling.ValidatorPolling(
+        SimpleNamespace(), env.handler, None, FraudServiceStatus()
+    )
+    payments = [env.town.make_transfer(env.payer, env.other, 1) for _ in range(21)]
+    reply = await polling.assess_batch(
+        Question(env.town.now_ms, payments, True, wait_ms=1, batch=7)
+    )
+    values = [TRANSACTION.decode(raw).value for raw in reply.attestations]
+    assert (reply.batch, reply.processed) == (7, 20)
+    assert [Assessment.of(value).screening_hit for value in values] == [False] * 20
+
+
+async def read_payment_alerts(env) -> list[int]:
+    alerts = [alert for alert, _ in await env.bank.read_alerts() if alert.position is not None]
+    assert all(
+        (alert.side, alert.account) == (AlertSide.OUTGOING, env.payer.account) for alert in alerts
+    )
+    return [alert.position for alert in alerts]
+
+
+async def test_only_payment_without_result_is_screened_afterwards(env):
+    await env.submit(env.town.make_transfer(env.payer, env.other, 1_00))
+    env.town.seal(env.town.make_transfer(env.payer, env.listed, 2_00))
+    await env.bank.index_new_blocks()
+    await env.bank.publish_list(VARNIK, ListEntry("8", "organization", "Corner Bakery"))
+    payments = (await env.bank.books.ask(fetch_payments_after, BEFORE_ALL, 100)).payments
+    for _ in range(2):
+        await screen_ordered_payments(env.bank.screener, payments)
+    assert await read_payment_alerts(env) == [payments[-1].position]
+
+
+async def test_unscreened_payment_is_found_when_payee_is_named_later(env):
+    await env.submit(env.town.make_transfer(env.payer, env.stranger, 1_00))
+    await env.bank.index_new_blocks()
+    await env.bank.name(env.stranger, "Oskel Varnik")
+    await env.bank.run_until_idle()
+    assert len(await read_payment_alerts(env)) == 1
