@@ -83,6 +83,7 @@ READERS = OWNERS | OTHER_BANK_CALLERS
 SUBMITTERS = OWN_BANK_PAYERS | SHOP | OTHER_BANK_CALLERS | {"submit"}
 NETWORK = SUBMITTERS | INSTITUTIONS | {"operate"}
 """Callers that may read what the whole network shares."""
+APPROVERS = READERS - SUPERVISORS
 MONITORS = SUPERVISORS | {"read:metrics"}
 DISPOSITION_WRITERS = {"bank", "officer", "supervisor"}
 OWN_OFFICERS = {"bank", "officer"}
@@ -218,6 +219,15 @@ BOOKS_API = {
         "GET /v1/webhooks/{number}/undelivered",
         "POST /v1/webhooks/{number}/undelivered",
     ),
+    "GET /v1/approvals": allow(APPROVERS),
+    "GET /v1/approvals/{approval}": allow(APPROVERS, 404),
+    # `test_approvals.py` covers complete requests.
+    **for_routes(
+        allow(SUBMITTERS, 400),
+        "POST /v1/approvals",
+        "POST /v1/approvals/{approval}/signatures",
+        "POST /v1/approvals/{approval}/decline",
+    ),
     "GET /v1/payees": allow(BANKS),
     "POST /v1/payees/find": allow(BANKS),
     "POST /v1/payees": allow(OWN_BANK_PAYERS | {"other bank"}, 400),
@@ -262,6 +272,7 @@ PAGES = {
         "GET /deals",
         "GET /deals/sign",
         "GET /pending",
+        "GET /issue",
         "GET /redeem",
         "GET /submit",
     ),
@@ -304,6 +315,8 @@ PAGES = {
         "POST /ask/signed",
         "POST /deals",
         "POST /deals/sign",
+        "POST /approvals",
+        "POST /issue",
         "POST /redeem",
         "POST /submit",
     ),
@@ -332,6 +345,9 @@ PAGES = {
     "GET /accounts/{account}/controls": allow(OWN_BANK | SUPERVISORS),
     "POST /accounts/{account}/controls": allow(OWN_BANK_PAYERS, 400),
     "POST /compliance/send": allow(OWN_BANK_PAYERS | {"other bank"}, 400),
+    "GET /approvals": allow(APPROVERS),
+    "GET /approvals/{approval}": allow(APPROVERS, 404),
+    "POST /approvals/{approval}": allow(APPROVERS & SUBMITTERS, 404),
     "GET /queue": allow(INSTITUTIONS),
     **for_routes(allow(AUTHENTICATED, 404), "GET /queue/{digest}", "GET /queue/{digest}/send"),
     "POST /queue/{digest}": allow(OWN_BANK_PAYERS | {"other bank"}, 404),
@@ -495,6 +511,7 @@ def _parse_route(route: str) -> tuple[str, str]:
 def _fill_placeholders(text: str, server: RunningServer, token: str = "") -> str:
     """Replace `{name}` and `$name` with the server's values."""
     values = {**server.values, "account": server.account.hex(), "token": token or "a.b.c"}
+    values["approval"] = "00" * 32
     return re.sub(r"\{(\w+)\}|\$(\w+)", lambda match: values[match[1] or match[2]], text)
 
 

@@ -28,6 +28,7 @@ from tallystick.services.books.compliance.holds import routes as holds
 from tallystick.services.books.governance import routes as governance_changes
 from tallystick.services.books.history import receipt_routes as receipts
 from tallystick.services.books.history import routes as history
+from tallystick.services.books.payments.approvals import routes as approvals
 from tallystick.services.books.payments.pending import routes as pending
 from tallystick.services.books.payments.requests import routes as payment_requests
 from tallystick.services.books.payments.returns import routes as returns
@@ -72,6 +73,7 @@ HANDLERS: Final[Mapping[str, Handler]] = MappingProxyType(
         **controls.CONTROL_HANDLERS,
         **queues.QUEUE_HANDLERS,
         **payees.PAYEES_HANDLERS,
+        **approvals.APPROVAL_HANDLERS,
         **cases.CASE_HANDLERS,
         **access_log.ACCESS_LOG_HANDLERS,
     }

@@ -17,7 +17,15 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.governance_records import APPOINTMENT
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
-from tallystick.network.wire.transactions import Instruction, Redeem, Transfer
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.transactions import (
+    Instruction,
+    Issue,
+    Payment,
+    Redeem,
+    Transaction,
+    Transfer,
+)
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.server.http.expiry_monitor import (
     install_expiry_monitor,
@@ -53,6 +61,7 @@ from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.shard import adopt_shard
 from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.books.index.projection.table_generations import initialize_books
+from tallystick.services.books.payments.approvals.actions import SIGNING_RULES, AccountKeys
 from tallystick.services.books.web import IssuerSignIn, TokenSignIn
 from tallystick.services.personal_data.vault import Vault, open_vault
 from tallystick.wallet.client import Wallet
@@ -161,6 +170,7 @@ async def build_books_server(
         issuers = IssuerSignIn(credentials.issuers, tokens, build_viewer, unix_ms)
     submitter = PaymentSubmitter(network)
     add_pages(app, books, sign_in, secret, config.time_zone, submitter=submitter, issuers=issuers)
+    app[SIGNING_RULES] = submitter
     app[USAGE] = UsageReader(network, config.token).__call__
     server = ApiServer(app, tls_context, bounds.CONNECTIONS_MAX)
     return BooksServer(server, vault, config.api_host, config.api_port)
@@ -201,6 +211,16 @@ class PaymentSubmitter:
             record = await wallet.state_record(f"appointed/{bank}")
         return () if record.value is None else APPOINTMENT.decode(record.value).deciders
 
+    async def account_keys(self, account: bytes, token: str) -> AccountKeys:
+        """Return an account's current keys and threshold."""
+        async with Wallet(self.network, token=token) as wallet, asyncio.timeout(KEYS_TIMEOUT_S):
+            balance = await wallet.balance(AccountId(account))
+        return AccountKeys(tuple(sorted(balance.keys)), balance.threshold)
+
+    async def signatures_required(self, transaction: Transaction, token: str) -> int:
+        """Return how many signatures the ledger now requires for a transaction."""
+        return (await self.account_keys(transaction.account, token)).threshold
+
     async def send(self, signed: Signed, token: str) -> Outcome:
         """Submit a signed transaction and return its outcome.
 
@@ -211,14 +231,14 @@ class PaymentSubmitter:
             async with wallet:
                 transaction = decode(signed.raw)
                 # This service may lag by more than the two days for which the ledger keeps an id.
-                if isinstance(transaction, Instruction):  # it can stay pending for weeks
+                if isinstance(transaction, Instruction | Payment):  # it can stay pending for weeks
                     try:
                         return await wallet.send_idempotent(
                             signed, PAYMENT_TIMEOUT_S, wait="ordered"
                         )
                     except Held as error:
                         return error.outcome
-                if isinstance(transaction, Transfer | Redeem):
+                if isinstance(transaction, Transfer | Issue | Redeem):
                     return await wallet.send_idempotent(signed, PAYMENT_TIMEOUT_S)
                 outcome = await wallet.send(signed, timeout_s=PAYMENT_TIMEOUT_S)
                 return await wallet.find_original_outcome(transaction, outcome)

@@ -24,8 +24,9 @@ from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.books.governance import pages as limits_and_roles
 from tallystick.services.books.history import account_detail, account_list, downloads, search
 from tallystick.services.books.history import pages as payments
-from tallystick.services.books.payments import control_signing, redemption, signed_actions
+from tallystick.services.books.payments import control_signing, issuance, redemption, signed_actions
 from tallystick.services.books.payments import form as payment_form
+from tallystick.services.books.payments.approvals import pages as approvals
 from tallystick.services.books.payments.form import TransactionSubmitter
 from tallystick.services.books.payments.pending import deal_pages as deals
 from tallystick.services.books.payments.pending import pages as pending_payments
@@ -93,6 +94,8 @@ _AUTHENTICATED_PAGES: Final[tuple[tuple[str, PageHandler], ...]] = (
     ("/payments/{place}/receipt", payments.download_receipt),
     # reached after sign-in if the session expired during a POST
     ("/payments/{place}/verdict", payments.show_payment_page),
+    ("/approvals", approvals.show_approvals_page),
+    ("/approvals/{approval}", approvals.show_approval_page),
     ("/pending", pending_payments.show_pending_page),
     ("/pending/{digest}", pending_payments.show_pending_payment_page),
     ("/accounts", account_list.show_accounts_page),
@@ -120,12 +123,15 @@ _SIGNING_FORMS: Final[tuple[tuple[str, PageHandler, PageHandler], ...]] = (
     ("/deals", deals.show_deal_form_page, deals.review_deal),
     ("/deals/sign", deals.show_deal_form_page, deals.prepare_commitment),
     ("/redeem", redemption.show_redemption_form, redemption.prepare_redemption),
+    ("/issue", issuance.show_issuance_form, issuance.prepare_issuance),
     ("/submit", pending_payments.show_pending_page, signed_actions.submit_signed_action),
 )
 """Each path with its handlers for GET and POST. A session that expires during a POST leads to the
 GET handler after sign-in."""
 
 _CONTROL_FORMS: Final[tuple[tuple[str, PageHandler], ...]] = (
+    ("/approvals", approvals.prepare_approval),
+    ("/approvals/{approval}", approvals.handle_approval_form),
     ("/accounts/{account}/controls", account_controls.prepare_restriction),
     ("/cases/{number}/blocked", blocked_amounts.handle_blocked_amount_form),
     ("/compliance/send", control_signing.submit_signed_control),

@@ -21,6 +21,7 @@ from tallystick.services.books.compliance.cases.access_log_routes import ACCESS_
 from tallystick.services.books.compliance.cases.routes import CASE_ROUTES
 from tallystick.services.books.compliance.controls.routes import CONTROL_ROUTES
 from tallystick.services.books.compliance.fraud_alerts.routes import FRAUD_ALERT_ROUTES
+from tallystick.services.books.payments.approvals.routes import APPROVAL_ROUTES
 from tallystick.services.books.payments.pending.routes import PENDING_ROUTES
 from tallystick.services.books.payments.requests.routes import REQUESTS_ROUTES
 from tallystick.services.books.payments.returns.routes import RETURNS_ROUTES
@@ -355,6 +356,7 @@ ROUTES: tuple[Route, ...] = (
     *REQUESTS_ROUTES,
     *RETURNS_ROUTES,
     *PENDING_ROUTES,
+    *APPROVAL_ROUTES,
     *QUEUE_ROUTES,
     *CONTROL_ROUTES,
     *CASE_ROUTES,
@@ -372,6 +374,7 @@ _PATH: Final[Mapping[str, str]] = {
     "account": _ACCOUNT,
     "id": "^(0x)?[0-9a-fA-F]{64}$",
     "commitment": "^(0x)?[0-9a-fA-F]{64}$",
+    "approval": "^(0x)?[0-9a-fA-F]{12,64}$",
     "place": _PLACE,
     "number": "^[0-9]{1,9}$",
     "payee": _PAYEE,

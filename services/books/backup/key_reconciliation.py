@@ -29,7 +29,7 @@ from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.store.case_tables import CASES
 from tallystick.services.books.database.store.encryption import decode_people
 from tallystick.services.books.database.store.migration_runner import migrate
-from tallystick.services.books.database.store.tables import NOTES, REFERENCES, WEBHOOKS
+from tallystick.services.books.database.store.tables import APPROVALS, NOTES, REFERENCES, WEBHOOKS
 from tallystick.services.books.index.projection.table_generations import (
     initialize_books,
     read_generation_state,
@@ -244,7 +244,7 @@ def _read_referenced_ids(connection: Connection) -> set[PersonId]:
     ids = set(connection.scalars(select(tables.LINKS.c.person).distinct()))
     for column in (CASES.c.person, ALERTS.c.person):
         ids.update(connection.scalars(select(column).where(column.is_not(None)).distinct()))
-    for table in (REFERENCES, NOTES, WEBHOOKS):
+    for table in (REFERENCES, NOTES, WEBHOOKS, APPROVALS):
         for encoded_ids in connection.scalars(select(table.c.people).distinct()):
             ids.update(decode_people(encoded_ids))
     return ids

@@ -23,7 +23,7 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Instruction, Priority, Transfer
+from tallystick.network.wire.transactions import Instruction, Priority, Transaction, Transfer
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.books.database.cursor import Place
@@ -31,6 +31,7 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store import payment_references
 from tallystick.services.books.database.view_models import AsOf, KnownAccount, KnownPayment, Party
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.payments.approvals.preparation import offer_approval
 from tallystick.services.books.payments.duplicate_check import (
     choose_attempt_key,
     find_payment_by_key,
@@ -178,6 +179,9 @@ async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
         return await _render_payment_form(
             page_request, replace(form_input, id=""), FormError(NOT_PAID_TITLE, message), 400
         )
+    approval_page = await offer_approval(page_request, draft, "/pay", form_input.id)
+    if approval_page is not None:
+        return approval_page
     return render_signing_page(page_request, terms, form_input, draft, payee=payee)
 
 
@@ -233,7 +237,7 @@ async def submit_payment(page_request: PageRequest) -> web.StreamResponse:
             page_request, PaymentFormInput(), form_data, FormError(NOT_PAID_TITLE, refusal.detail)
         )
     form_input = _to_form_input(Terms.of(genesis), transfer)
-    await _save_reference(page_request, transfer, form_data.get("reference", ""))
+    await save_reference(page_request, transfer, form_data.get("reference", ""))
     try:
         outcome = await page_request.request.app[SUBMITTER].send(
             signed, page_request.identity.token
@@ -296,9 +300,7 @@ def _to_form_input(terms: Terms, payment: Transfer | Instruction) -> PaymentForm
     )
 
 
-async def _save_reference(
-    page_request: PageRequest, transfer: Transfer | Instruction, reference: str
-) -> None:
+async def save_reference(page_request: PageRequest, transfer: Transaction, reference: str) -> None:
     """Save the payment's reference so that lists can show it; the ledger stores only its hash. A
     failure does not block the payment.
     """

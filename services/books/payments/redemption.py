@@ -65,7 +65,7 @@ async def prepare_redemption(page_request: PageRequest) -> web.StreamResponse:
         return await _render_redemption_form(page_request, form, error.detail)
     if existing is not None:
         return redirect_to_duplicate(existing.place)
-    return render_signing_page(page_request, draft, "redeem", legs=(), back="/redeem")
+    return await render_signing_page(page_request, draft, "redeem", legs=(), back="/redeem")
 
 
 async def _render_redemption_form(

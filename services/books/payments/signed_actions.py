@@ -1,11 +1,11 @@
-"""Signing and submission of captures, voids, commitments to deals, cancellations and redemptions.
+"""Signing and submission of captures, voids, deals, cancellations, issuances and redemptions.
 
 The page that offers an action builds its transaction under a derived idempotency key. A double
 click, a reload or a second tab therefore signs the same key, which the ledger accepts only once.
 """
 
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, TypeAlias
 
 import structlog
 from aiohttp import hdrs, web
@@ -14,12 +14,13 @@ from msgspec import json, structs
 from tallystick.network.wire.eip712 import Digester, Domain, build_typed_data
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Instruction, Redeem, Resolve
+from tallystick.network.wire.transactions import Instruction, Issue, Redeem, Resolve
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.database.cursor import Place
 from tallystick.services.books.database.view_models import KnownPayment
+from tallystick.services.books.payments.approvals.preparation import offer_approval
 from tallystick.services.books.payments.duplicate_check import choose_attempt_key, payment_page_url
 from tallystick.services.books.payments.form import ATTEMPTS_MAX, SUBMITTER, VALID_MS
 from tallystick.services.books.queries import list_asset_codes
@@ -34,7 +35,9 @@ from tallystick.wallet.core.outcomes import Expired, Interim, Outcome, Rejected,
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import OutcomeUnknown, WalletError
 
-_KINDS: Final[tuple[type[Instruction | Resolve | Redeem], ...]] = Instruction, Resolve, Redeem
+SignedAction: TypeAlias = Instruction | Resolve | Issue | Redeem
+
+_KINDS: Final[tuple[type[SignedAction], ...]] = Instruction, Resolve, Issue, Redeem
 _EXPIRED_MESSAGE: Final = "The transaction expired before the network accepted it. Start again."
 
 log = structlog.get_logger("tallystick.books.pages")
@@ -93,10 +96,11 @@ async def build_resolution(
     return structs.replace(draft, valid_until_ms=until_ms), existing
 
 
-def render_signing_page(
+async def render_signing_page(
     page_request: PageRequest,
-    draft: Instruction | Resolve | Redeem,
+    draft: SignedAction,
     action: str,
+    back: str,
     **template_values: object,
 ) -> web.Response:
     """Render the page on which the user reviews and signs `draft`.
@@ -104,12 +108,15 @@ def render_signing_page(
     `action` selects the wording in the template, and `template_values` has the values that it
     displays.
     """
+    if (approval_page := await offer_approval(page_request, draft, back)) is not None:
+        return approval_page
     domain = _signing_domain(page_request)
     return page_request.page(
         "action_sign.html",
         None,
         200,
         action=action,
+        back=back,
         draft=draft,
         transaction=encode(draft).hex(),
         typed=json.encode(json_safe_typed_data(build_typed_data(domain, draft))).decode(),
@@ -148,9 +155,7 @@ async def submit_signed_action(page_request: PageRequest) -> web.StreamResponse:
     )
 
 
-def _outcome_page_path(
-    draft: Instruction | Resolve | Redeem, outcome: Outcome, is_check: bool
-) -> str:
+def _outcome_page_path(draft: SignedAction, outcome: Outcome, is_check: bool) -> str:
     """Return the path of the page that shows an outcome, or "" if it has no receipt."""
     if not isinstance(outcome, Settled | Rejected | Expired | Interim) or outcome.receipt is None:
         return ""

@@ -1,5 +1,5 @@
-"""Exports and erases the personal data in payment references, notes and webhooks. Also rebuilds
-their search index when its secret is rotated.
+"""Exports and erases the personal data in payment references, notes, approvals and webhooks. Also
+rebuilds their search index when its secret is rotated.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -10,9 +10,11 @@ from sqlalchemy import ColumnElement, Connection, Row, Table, delete, select, tu
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.database.shard import load_shard
 from tallystick.services.books.database.store import notes, payment_references
+from tallystick.services.books.database.store.approvals import decrypt_approvals
 from tallystick.services.books.database.store.encryption import (
     REFERENCE_PURPOSE,
     WEBHOOK_PURPOSE,
+    approval_purpose,
     decode_people,
     encode_people,
     note_purpose,
@@ -22,7 +24,13 @@ from tallystick.services.books.database.store.payment_references import (
     PaymentKey,
     batch_payment_keys,
 )
-from tallystick.services.books.database.store.tables import DELIVERIES, NOTES, REFERENCES, WEBHOOKS
+from tallystick.services.books.database.store.tables import (
+    APPROVALS,
+    DELIVERIES,
+    NOTES,
+    REFERENCES,
+    WEBHOOKS,
+)
 from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
 from tallystick.services.books.index.projection.decoded_transactions import SEIZE
 from tallystick.services.books.webhooks import subscriptions
@@ -142,6 +150,22 @@ def _erase_notes(connection: Connection, subject: DataSubject) -> int:
     return connection.execute(delete(NOTES).where(_subject_condition(NOTES, subject))).rowcount
 
 
+def _export_approvals(
+    connection: Connection, vault: Vault, subject: DataSubject
+) -> Iterator[Record]:
+    query = select(APPROVALS).where(APPROVALS.c.account.in_(subject.accounts))
+    rows = connection.execute(query.order_by(APPROVALS.c.number))
+    for approval in decrypt_approvals(vault, rows):
+        for step in approval.steps:
+            fields = {"approval": approval.digest.hex(), "action": step.action.value}
+            yield Record(step.time_ms, fields | ({"reason": step.reason} if step.reason else {}))
+
+
+def _erase_approvals(connection: Connection, subject: DataSubject) -> int:
+    statement = delete(APPROVALS).where(_subject_condition(APPROVALS, subject))
+    return connection.execute(statement).rowcount
+
+
 def _find_webhook_rows(connection: Connection, subject: DataSubject) -> Sequence[Row[Any]]:
     """Return the webhooks that a person created, and those that subscribe to one of that person's
     accounts alone.
@@ -234,6 +258,10 @@ def _reassign_notes(connection: Connection, vault: Vault, separation: Separation
     _reassign_rows(connection, vault, separation, NOTES, note_purpose)
 
 
+def _reassign_approvals(connection: Connection, vault: Vault, separation: Separation) -> None:
+    _reassign_rows(connection, vault, separation, APPROVALS, approval_purpose)
+
+
 def _reassign_rows(
     connection: Connection,
     vault: Vault,
@@ -296,6 +324,7 @@ KINDS: Final = (
         is_stale=_has_stale_reference_tokens,
     ),
     RecordKind("notes", _export_notes, _erase_notes, reassign=_reassign_notes),
+    RecordKind("approvals", _export_approvals, _erase_approvals, reassign=_reassign_approvals),
     RecordKind(
         "webhooks",
         _export_webhooks,

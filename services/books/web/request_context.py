@@ -186,7 +186,18 @@ def require_sign_in(handler: PageHandler) -> Handler:
 
 
 _PERSONAL_SECTIONS: Final = frozenset(
-    {"", "accounts", "compliance", "payees", "payments", "pending", "queue", "search", "waiting"}
+    {
+        "",
+        "accounts",
+        "approvals",
+        "compliance",
+        "payees",
+        "payments",
+        "pending",
+        "queue",
+        "search",
+        "waiting",
+    }
 )
 """The first path segments of the pages that can show personal data. Case pages log themselves."""
 _DOWNLOAD_SUFFIXES: Final = ("/file", "/receipt", "/proven")

@@ -277,6 +277,8 @@ def navigation_tabs(identity: Identity) -> tuple[Tab, ...]:
     else:
         leading_tabs = (Tab("/", "Account"),)
     pay_tabs = (Tab("/pay", "Pay"),) if identity.token else ()
+    has_approvals = viewer.staff_bank is not None or (viewer.is_customer and bool(identity.token))
+    approval_tabs = (Tab("/approvals", "Approvals"),) if has_approvals else ()
     has_directory = viewer.bank is not None and not viewer.everything
     payee_tabs = (Tab("/payees", "Payees"),) if has_directory else ()
     if viewer.can_see_compliance(ComplianceDetail.CASES, compliance=identity.compliance):
@@ -285,6 +287,7 @@ def navigation_tabs(identity: Identity) -> tuple[Tab, ...]:
         *leading_tabs,
         Tab("/payments", "Payments"),
         Tab("/pending", "Pending"),
+        *approval_tabs,
         Tab("/accounts", "Accounts"),
         *payee_tabs,
         *pay_tabs,

@@ -24,8 +24,10 @@ from tallystick.services.books.compliance.cases.filters import Period, parse_acc
 from tallystick.services.books.database.store.access_log import AccessAction
 
 RECORDER: Final = web.AppKey("access_recorder", AccessRecorder)
-LOGGED_ROUTES: Final = frozenset({"payees", "find_payees", "notes", "notices", "notice"})
-"""The routes that return names, notes or fraud alerts. The case routes log themselves."""
+LOGGED_ROUTES: Final = frozenset(
+    {"payees", "find_payees", "notes", "notices", "notice", "list_approvals", "get_approval"}
+)
+"""The routes that return names, notes, fraud alerts or approvals. Case routes log themselves."""
 PERIOD_QUERY: Final = (
     (
         "since",

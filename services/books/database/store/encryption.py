@@ -40,6 +40,10 @@ def note_purpose(account: bytes, id_: bytes | None) -> str:
     return "note " + (account + (id_ or b"")).hex()
 
 
+def approval_purpose(account: bytes, id_: bytes) -> str:
+    return "approval " + (account + id_).hex()
+
+
 WEBHOOK_PURPOSE: Final = "webhook"
 REFERENCE_PURPOSE: Final = "reference"
 """Purpose labels for search tokens."""

@@ -1,4 +1,4 @@
-"""The store's tables for user data: references, notes, webhooks and deliveries.
+"""The store's tables for user data: references, notes, webhooks, deliveries and approvals.
 
 Any change here needs a migration in `migrations/versions`, and a test checks that the two agree.
 Payments are identified by the account and id that the payer signed, so the rows survive a rebuild.
@@ -86,3 +86,24 @@ DELIVERIES: Final = Table(
 )
 """Undelivered webhook events. `next_ms` is NULL if retries have stopped until the owner resends."""
 Index("deliveries_next", DELIVERIES.c.next_ms)
+
+APPROVALS: Final = Table(
+    "approvals",
+    STORE_METADATA,
+    Column("number", Integer, primary_key=True),
+    Column("digest", LargeBinary, nullable=False),
+    Column("bank", Number, nullable=False),
+    Column("account", LargeBinary, nullable=False),
+    Column("id", LargeBinary, nullable=False),
+    Column("open_until_ms", Number, nullable=False),
+    Column("people", LargeBinary, nullable=False),
+    Column("sealed", LargeBinary, nullable=False),
+)
+"""Transactions that were prepared for approval, with their encrypted signatures and history.
+
+`open_until_ms` is the transaction's deadline while signatures are missing, and 0 afterwards.
+"""
+Index("approvals_digest", APPROVALS.c.digest, unique=True)
+Index("approvals_bank", APPROVALS.c.bank, APPROVALS.c.number)
+Index("approvals_open", APPROVALS.c.bank, APPROVALS.c.open_until_ms)
+Index("approvals_payment", APPROVALS.c.account, APPROVALS.c.id)

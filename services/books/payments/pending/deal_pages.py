@@ -183,7 +183,7 @@ async def _render_commit_page(
         draft = _build_draft(
             page_request, await load_network_terms(page_request), legs, deal, account, payment_id
         )
-        return render_signing_page(
+        return await render_signing_page(
             page_request,
             draft,
             "commit",

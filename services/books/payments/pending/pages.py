@@ -123,7 +123,7 @@ async def prepare_pending_action(page_request: PageRequest) -> web.StreamRespons
         return _render_pending_payment(page_request, details, error.detail, form.get("amount"))
     if existing is not None:
         return redirect(page_url)
-    return render_signing_page(page_request, draft, action, legs=payment.legs, back=page_url)
+    return await render_signing_page(page_request, draft, action, legs=payment.legs, back=page_url)
 
 
 async def _parse_captured_amount(

@@ -102,6 +102,7 @@ def _list_path_values(path: str) -> list[dict[str, str]]:
             outcome.digest.hex() for outcome in outcomes if outcome.status in INTERIM_STATUSES
         ][::2],
         "commitment": [settlement.REQUEST.hex()],
+        "approval": ["0" * 64],
         "number": ["1"],
         "table": ["alerts"],
         "payee": ["0" * 32],

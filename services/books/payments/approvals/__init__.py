@@ -1,0 +1,1 @@
+"""Approvals: transactions that one person prepares and others sign or decline."""

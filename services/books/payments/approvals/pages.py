@@ -1,0 +1,189 @@
+"""The list of approvals, and the page on which a user approves or declines one.
+
+The last signature is stored before the transaction is submitted. If the submission has no outcome,
+the page offers to send the same bytes again, and never says that the transaction failed.
+"""
+
+from collections.abc import Sequence
+from typing import Final, cast
+
+import structlog
+from aiohttp import web
+
+from tallystick.network.proofs.payment_details import is_reference, to_payment_id
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.books.api.dependencies import run_query
+from tallystick.services.books.api.query_parameters import MIN_HEIGHT, parse_int_param
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.store import payment_references
+from tallystick.services.books.database.store.access_log import AccessAction
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.payments.approvals.actions import (
+    REASON_MAX,
+    SIGNING_RULES,
+    ApprovalActions,
+    build_signed_transaction,
+)
+from tallystick.services.books.payments.approvals.preparation import (
+    build_signing_values,
+    describe_for_viewer,
+)
+from tallystick.services.books.payments.approvals.queries import (
+    ApprovalState,
+    ApprovalView,
+    get_approval,
+    list_approvals,
+)
+from tallystick.services.books.payments.form import SUBMITTER, save_reference
+from tallystick.services.books.payments.signed_actions import can_submit_transactions, redirect
+from tallystick.services.books.web.browser_signatures import read_submit_form, recover_signer
+from tallystick.services.books.web.formatting import Zone
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.wallet.core.approval_terms import Approvable, Description
+from tallystick.wallet.core.signed_transaction import encode_signed
+from tallystick.wallet.errors import WalletError
+
+_ERROR_STATUSES: Final = {RejectReason.FORBIDDEN: 403, RejectReason.NOT_READY: 503}
+
+log = structlog.get_logger("tallystick.books.pages")
+
+
+async def show_approvals_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render the approvals that await signatures, and the earlier ones."""
+    values: dict[str, object] = {}
+    for name in ("open", "earlier"):
+        text = page_request.field(name)
+        cursor = parse_int_param(text, name) if text else None
+        page = await page_request.ask(list_approvals, name == "open", cursor, page_request.now_ms)
+        rows = await page_request.ask(_describe_all, page.approvals, page_request.pages.zone)
+        values[name] = {"rows": rows, "next": page.next, "is_later": cursor is not None}
+    return page_request.page("approvals.html", page.as_of, 200, **values)
+
+
+async def show_approval_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render an approval with its terms, its history and the actions open to the user."""
+    return await _render_approval(page_request)
+
+
+async def prepare_approval(page_request: PageRequest) -> web.StreamResponse:
+    """Store a transaction with the preparer's signature, and redirect to its approval."""
+    form, actions = await read_submit_form(page_request), _build_actions(page_request)
+    try:
+        draft = decode(bytes.fromhex(form.get("transaction", "")))
+    except ValueError:
+        raise Refused(RejectReason.BAD_FIELD, "The form data is invalid.") from None
+    signer = recover_signer(form.get("signature", ""), actions.digester.digest(draft))
+    view = await actions.prepare(draft, *signer)
+    await save_reference(page_request, draft, form.get("reference", ""))
+    return redirect(f"/approvals/{view.id}")
+
+
+async def handle_approval_form(page_request: PageRequest) -> web.StreamResponse:
+    """Approve, decline or resubmit an approval."""
+    form, actions = await read_submit_form(page_request), _build_actions(page_request)
+    view = await actions.get(page_request.request.match_info["approval"])
+    try:
+        if "reason" in form:
+            view = await actions.decline(view.id, form["reason"])
+        elif "signature" in form:
+            signer = recover_signer(form["signature"], view.stored.digest)
+            view = await actions.approve(view.id, *signer)
+    except Refused as error:
+        return await _render_approval(
+            page_request,
+            _ERROR_STATUSES.get(error.reason, 400),
+            error_message=error.detail,
+            typed_reason=form.get("reason", ""),
+        )
+    if view.state is ApprovalState.APPROVED:
+        return await _submit_approved(page_request, actions, view)
+    return redirect(f"/approvals/{view.id}")
+
+
+async def _submit_approved(
+    page_request: PageRequest, actions: ApprovalActions, view: ApprovalView
+) -> web.StreamResponse:
+    signed = encode_signed(build_signed_transaction(view.stored), actions.digester)
+    await page_request.pages.recorder.try_record(
+        page_request.viewer, AccessAction.DECISION, f"approval {view.id} submitted", actions.now_ms
+    )
+    try:
+        outcome = await page_request.request.app[SUBMITTER].send(signed, actions.token)
+    except WalletError as error:  # even after a refusal, another submission may settle
+        return await _render_approval(page_request, 202, submission_note=error.message)
+    except Exception:  # the transaction may have been sent despite the error
+        log.exception("unexpected error while submitting an approved transaction")
+        note = "An internal error occurred; see the books service's log."
+        return await _render_approval(page_request, 202, submission_note=note)
+    if (receipt := getattr(outcome, "receipt", None)) is None:
+        return await _render_approval(page_request, 202)
+    return redirect(f"/approvals/{view.id}?{MIN_HEIGHT}={receipt.outcome.height}")
+
+
+async def _render_approval(
+    page_request: PageRequest,
+    status: int = 200,
+    error_message: str = "",
+    typed_reason: str = "",
+    submission_note: str = "",
+) -> web.Response:
+    request, viewer = page_request.request, page_request.viewer
+    view = await run_query(
+        request, get_approval, viewer, request.match_info["approval"], page_request.now_ms
+    )
+    ((_, description),) = await page_request.ask(_describe_all, [view], page_request.pages.zone)
+    pseudonym = await _build_actions(page_request).pseudonym()
+    signers = [step.author for step in view.stored.signing_steps]
+    return page_request.page(
+        "approval.html",
+        view.as_of,
+        status,
+        approval=view,
+        description=description,
+        can_submit=can_submit_transactions(page_request),
+        is_preparer=signers[0] == pseudonym,
+        has_signed=pseudonym in signers,
+        missing=view.stored.threshold - len(signers),
+        error_message=error_message,
+        typed_reason=typed_reason,
+        reason_max=REASON_MAX,
+        submission_note=submission_note,
+        **build_signing_values(page_request, view.stored.transaction),
+    )
+
+
+def _describe_all(
+    snapshot: ReadSnapshot, viewer: Viewer, views: Sequence[ApprovalView], zone: Zone
+) -> list[tuple[ApprovalView, Description]]:
+    rows = []
+    for view in views:
+        transaction = cast("Approvable", view.stored.transaction)
+        description = describe_for_viewer(snapshot, viewer, transaction, zone)
+        if reference := _find_signed_reference(snapshot, transaction):
+            facts = (("Reference", reference), *description.facts)
+            description = Description(description.title, facts)
+        rows.append((view, description))
+    return rows
+
+
+def _find_signed_reference(snapshot: ReadSnapshot, transaction: Approvable) -> str:
+    """Return the stored reference if the transaction's id is its hash, so that it is signed."""
+    if snapshot.vault is None:
+        return ""
+    key = bytes(transaction.account), bytes(transaction.id)
+    text = payment_references.load_references(snapshot.connection, snapshot.vault, [key]).get(
+        key, ""
+    )
+    return text if is_reference(text) and to_payment_id(text) == transaction.id else ""
+
+
+def _build_actions(page_request: PageRequest) -> ApprovalActions:
+    return ApprovalActions(
+        page_request.pages.books,
+        page_request.request.app.get(SIGNING_RULES),
+        page_request.viewer,
+        page_request.identity.token,
+        page_request.now_ms,
+    )

@@ -1,0 +1,127 @@
+"""The page on which a user signs first, when a form's transaction needs several signatures.
+
+Each form calls `offer_approval` before it renders its own signing page.
+"""
+
+from typing import Any
+
+import structlog
+from aiohttp import web
+from msgspec import json, structs
+
+from tallystick.network.wire.eip712 import Domain, build_typed_data
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.transactions import ManageQueue, Resolve, Transaction
+from tallystick.network.wire.transactions.codec import encode
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Party
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.payments.approvals.actions import SIGNING_RULES
+from tallystick.services.books.queries.name_lookup import parties_by_account
+from tallystick.services.books.queries.payee_names import attach_payee_names
+from tallystick.services.books.queries.payments import get_payment_legs
+from tallystick.services.books.web.browser_signatures import json_safe_typed_data
+from tallystick.services.books.web.formatting import Zone
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.wallet.core.approval_terms import (
+    Approvable,
+    Description,
+    Fact,
+    TransactionDescriber,
+    approval_deadline_ms,
+    list_named_accounts,
+)
+from tallystick.wallet.core.change_description import format_grouped_amount
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.errors import WalletError
+
+log = structlog.get_logger("tallystick.books.pages")
+
+
+async def offer_approval(
+    page_request: PageRequest,
+    draft: Approvable,
+    back: str,
+    reference: str = "",
+    request_until_ms: int | None = None,
+) -> web.Response | None:
+    """Render the page that prepares `draft` for approval, or return None if one signature suffices.
+
+    It also returns None if the nodes cannot say. The ledger then refuses a missing signature.
+    """
+    rules = page_request.request.app.get(SIGNING_RULES)
+    try:
+        token = page_request.identity.token
+        required = 1 if rules is None else await rules.signatures_required(draft, token)
+    except (WalletError, TimeoutError) as error:
+        log.warning("cannot read the account's keys", error=str(error) or "timeout")
+        return None
+    if required == 1:
+        return None
+    terms = Terms.of(page_request.pages.books.genesis)
+    until_ms = approval_deadline_ms(draft, terms, page_request.now_ms, request_until_ms)
+    draft = structs.replace(draft, valid_until_ms=until_ms)
+    return page_request.page(
+        "approval_prepare.html",
+        description=await page_request.ask(describe_for_viewer, draft, page_request.pages.zone),
+        required=required,
+        reference=reference,
+        back=back,
+        transaction=encode(draft).hex(),
+        **build_signing_values(page_request, draft),
+    )
+
+
+def build_signing_values(page_request: PageRequest, draft: Transaction) -> dict[str, Any]:
+    """Return the template values with which a browser wallet signs `draft`."""
+    terms = Terms.of(page_request.pages.books.genesis)
+    typed_data = build_typed_data(Domain(terms.chain, terms.genesis_hash), draft)
+    return {
+        "typed": json.encode(json_safe_typed_data(typed_data)).decode(),
+        "chain": hex(terms.chain),
+    }
+
+
+def describe_for_viewer(
+    snapshot: ReadSnapshot, viewer: Viewer, transaction: Approvable, zone: Zone
+) -> Description:
+    """Describe a transaction with the names of banks and of the viewer's payees."""
+    terms = Terms.of(snapshot.genesis)
+    parties = parties_by_account(snapshot, list_named_accounts(transaction))
+    named = attach_payee_names(snapshot, viewer, dict(enumerate(parties.values())))
+    names = {party.account: _name_party(party, terms) for party in named.values()}
+    describer = TransactionDescriber(terms, lambda account: names.get(account, ""), zone.when)
+    description = describer.describe(transaction)
+    if isinstance(transaction, ManageQueue | Resolve):
+        facts = (*_describe_target(snapshot, viewer, transaction, terms), *description.facts)
+        return Description(description.title, facts)
+    return description
+
+
+def _describe_target(
+    snapshot: ReadSnapshot, viewer: Viewer, action: ManageQueue | Resolve, terms: Terms
+) -> list[Fact]:
+    """Describe the payment that an action names only by its digest."""
+    try:
+        legs = get_payment_legs(snapshot, viewer, (action.payer, action.payment_id))
+    except Refused:
+        return []
+    return [
+        (
+            "Payment",
+            f"{format_grouped_amount(leg.asked_minor, leg.asset.code, terms)} to "
+            + (_name_party(leg.payee, terms) or leg.payee.account.hex()),
+        )
+        for leg in legs
+        if leg.waited is not None and leg.waited.digest == action.payment
+        if leg.asked_minor is not None and leg.asset is not None and leg.payee is not None
+    ]
+
+
+def _name_party(party: Party, terms: Terms) -> str:
+    if party.participant is None:
+        return ""
+    if party.account == terms.root_account(ParticipantId(party.participant)):
+        return party.bank
+    return f"{party.name} ({party.bank})" if party.name else f"an account at {party.bank}"

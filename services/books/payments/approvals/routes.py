@@ -1,0 +1,249 @@
+"""Routes, models and handlers for approvals.
+
+A response contains signatures only once the approval has all of them. The client then submits the
+transaction to the nodes and verifies the receipt itself.
+"""
+
+from dataclasses import asdict
+from typing import Annotated, Any, Final
+
+from aiohttp import hdrs, web
+from pydantic import Field
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import decode, encode
+from tallystick.server.auth.tokens import Scope
+from tallystick.server.http.middleware import Handler
+from tallystick.server.http.route import Route
+from tallystick.server.http.schemas import Hex
+from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
+from tallystick.services.books.api.query_parameters import parse_int_param, read_query_params
+from tallystick.services.books.api.request_bodies import parse_json_body
+from tallystick.services.books.api.schemas import AsOf, Model
+from tallystick.services.books.database.store.approvals import StepAction
+from tallystick.services.books.payments.approvals.actions import (
+    SIGNING_RULES,
+    ApprovalActions,
+    build_signed_transaction,
+)
+from tallystick.services.books.payments.approvals.queries import (
+    ApprovalState,
+    ApprovalView,
+    list_approvals,
+)
+
+
+class ApprovalStep(Model):
+    """One entry in an approval's history."""
+
+    action: StepAction
+    user: str
+    time_ms: int
+    key: Hex | None
+    reason: str | None
+
+
+class Approval(Model):
+    """A transaction that one person prepared for others to sign."""
+
+    id: Hex
+    """The EIP-712 digest that each approver signs."""
+    state: ApprovalState
+    transaction: Hex
+    """The encoded transaction. It has signatures only once it has all of them."""
+    keys: list[Hex]
+    threshold: int
+    missing: int
+    """The number of signatures that are still required."""
+    history: list[ApprovalStep]
+    place: str | None
+    """The position of the ledger's outcome for the transaction's id, if there is one."""
+
+
+class PageOfApprovals(Model):
+    """Approvals, newest first."""
+
+    approvals: list[Approval]
+    next: str | None
+    as_of: AsOf
+
+
+class NewApproval(Model):
+    """A transaction to approve."""
+
+    transaction: Annotated[str, Field(pattern="^([0-9a-fA-F]{2})+$")]
+    """The encoded transaction in hex, with the preparer's signature only."""
+
+
+class ApprovalSignature(Model):
+    """An approver's compressed public key and their signature (r, s) on the approval's id."""
+
+    key: Annotated[str, Field(pattern="^[0-9a-fA-F]{66}$")]
+    signature: Annotated[str, Field(pattern="^[0-9a-fA-F]{128}$")]
+
+
+class ApprovalDecline(Model):
+    """Why an approval is declined."""
+
+    reason: str
+
+
+_READERS: Final = frozenset({Scope.READ_OWN, Scope.READ_ACCOUNTS})
+_SIGNERS: Final = frozenset({Scope.SUBMIT})
+_SCOPE_NOTE: Final = " Also requires read:own or read:accounts."
+_REFUSALS: Final = (RejectReason.BAD_REQUEST, RejectReason.BAD_FIELD, RejectReason.NOT_READY)
+_ITEM_REFUSALS: Final = (*_REFUSALS, RejectReason.NOT_FOUND)
+_LIST_QUERY: Final = (
+    ("ended", "true to list the approvals that no longer accept signatures."),
+    ("cursor", "The value of `next` in the previous page."),
+)
+_NO_STORE: Final = {hdrs.CACHE_CONTROL: "no-store"}
+
+APPROVAL_ROUTES: Final = (
+    Route(
+        "list_approvals",
+        "GET",
+        "/v1/approvals",
+        _READERS,
+        "List the transactions that await approval.",
+        PageOfApprovals,
+        query=_LIST_QUERY,
+        refusals=_REFUSALS,
+    ),
+    Route(
+        "prepare_approval",
+        "POST",
+        "/v1/approvals",
+        _SIGNERS,
+        "Prepare a transaction for approval. Repeating it has no effect." + _SCOPE_NOTE,
+        Approval,
+        request=NewApproval,
+        refusals=(*_ITEM_REFUSALS, RejectReason.FOREIGN_ACCOUNT),
+    ),
+    Route(
+        "get_approval",
+        "GET",
+        "/v1/approvals/{approval}",
+        _READERS,
+        "Get an approval by its id, or by at least 12 digits of it.",
+        Approval,
+        refusals=_ITEM_REFUSALS,
+    ),
+    Route(
+        "sign_approval",
+        "POST",
+        "/v1/approvals/{approval}/signatures",
+        _SIGNERS,
+        "Add your signature. If it is the last, submit the returned transaction." + _SCOPE_NOTE,
+        Approval,
+        request=ApprovalSignature,
+        refusals=_ITEM_REFUSALS,
+    ),
+    Route(
+        "decline_approval",
+        "POST",
+        "/v1/approvals/{approval}/decline",
+        _SIGNERS,
+        "Decline an approval that still lacks signatures." + _SCOPE_NOTE,
+        Approval,
+        request=ApprovalDecline,
+        refusals=_ITEM_REFUSALS,
+    ),
+)
+
+
+async def get_approvals(request: web.Request) -> web.Response:
+    """Return one page of approvals."""
+    query = read_query_params(request, frozenset(dict(_LIST_QUERY)))
+    if query.get("ended", "false") not in ("true", "false"):
+        raise Refused(RejectReason.BAD_REQUEST, "ended must be true or false")
+    cursor = parse_int_param(query["cursor"], "cursor") if "cursor" in query else None
+    is_open, now_ms = query.get("ended") != "true", request.app[BOOKS].now_ms()
+    page = await run_query(request, list_approvals, get_viewer(request), is_open, cursor, now_ms)
+    document = {
+        "approvals": [_serialize_approval(view) for view in page.approvals],
+        "next": None if page.next is None else str(page.next),
+        "as_of": asdict(page.as_of),
+    }
+    return web.json_response(document, headers=_NO_STORE)
+
+
+async def get_approval(request: web.Request) -> web.Response:
+    """Return one approval."""
+    read_query_params(request, frozenset())
+    return _approval_response(await _build_actions(request).get(request.match_info["approval"]))
+
+
+async def prepare_approval(request: web.Request) -> web.Response:
+    """Store a transaction with its first signature."""
+    body = await parse_json_body(request, NewApproval)
+    try:
+        transaction = decode(bytes.fromhex(body.transaction))
+    except Refused as error:
+        raise Refused(RejectReason.BAD_FIELD, f"transaction: {error}") from None
+    if len(transaction.witnesses) != 1:
+        raise Refused(RejectReason.BAD_FIELD, "transaction must have exactly one signature")
+    (witness,) = transaction.witnesses
+    actions = _build_actions(request)
+    return _approval_response(await actions.prepare(transaction, witness.key, witness.signature))
+
+
+async def sign_approval(request: web.Request) -> web.Response:
+    """Store an approver's signature."""
+    body = await parse_json_body(request, ApprovalSignature)
+    view = await _build_actions(request).approve(
+        request.match_info["approval"], bytes.fromhex(body.key), bytes.fromhex(body.signature)
+    )
+    return _approval_response(view)
+
+
+async def decline_approval(request: web.Request) -> web.Response:
+    """Close an approval with a reason."""
+    body = await parse_json_body(request, ApprovalDecline)
+    view = await _build_actions(request).decline(request.match_info["approval"], body.reason)
+    return _approval_response(view)
+
+
+APPROVAL_HANDLERS: Final[dict[str, Handler]] = {
+    "list_approvals": get_approvals,
+    "prepare_approval": prepare_approval,
+    "get_approval": get_approval,
+    "sign_approval": sign_approval,
+    "decline_approval": decline_approval,
+}
+
+
+def _build_actions(request: web.Request) -> ApprovalActions:
+    deps = request.app[BOOKS]
+    token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")[2].strip()
+    rules = request.app.get(SIGNING_RULES)
+    return ApprovalActions(deps.books, rules, get_viewer(request), token, deps.now_ms())
+
+
+def _approval_response(view: ApprovalView) -> web.Response:
+    return web.json_response(_serialize_approval(view), headers=_NO_STORE)
+
+
+def _serialize_approval(view: ApprovalView) -> dict[str, Any]:
+    stored = view.stored
+    raw = encode(build_signed_transaction(stored)) if stored.is_complete else stored.raw
+    return {
+        "id": view.id,
+        "state": view.state,
+        "transaction": raw.hex(),
+        "keys": [key.hex() for key in stored.keys],
+        "threshold": stored.threshold,
+        "missing": stored.threshold - len(stored.signing_steps),
+        "history": [
+            {
+                "action": step.action,
+                "user": view.author_names[step.author],
+                "time_ms": step.time_ms,
+                "key": step.key.hex() or None,
+                "reason": step.reason or None,
+            }
+            for step in stored.steps
+        ],
+        "place": None if view.payment is None else str(view.payment.place),
+    }

@@ -1,0 +1,296 @@
+"""One person prepares a transaction, and it takes effect only after another one signs it."""
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec import structs
+from sqlalchemy import select
+
+from tallystick.network.wire.transactions import ReplaceSeed, Transfer
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.books.database.store.tables import APPROVALS
+from tallystick.services.books.payments.approvals import actions, queries
+from tallystick.wallet.core.tx_builder import build_envelope
+from tests.books.approvers import (
+    ANNA,
+    BEN,
+    CLARA,
+    FUNDS_MINOR,
+    STRANGER,
+    ApprovingBank,
+    key_signer,
+    sign_form,
+)
+from tests.books.ledgers import ALDER, BIRCH, CENTRAL
+from tests.books.visitor import PageClient, PageResponse
+
+DAY_MS = 86_400_000
+
+
+@pytest.fixture
+def bank(tmp_path: Path) -> Iterator[ApprovingBank]:
+    bank = ApprovingBank(tmp_path)
+    with bank.serve():
+        yield bank
+
+
+def build_transfer(bank: ApprovingBank, amount_minor: int = 250_000, number: int = 7) -> Transfer:
+    id_, now_ms = bytes([number]) * 32, bank.pages.clock.ms
+    envelope = build_envelope(bank.terms, bank.root.account, id_, now_ms, 600_000)
+    return Transfer(*envelope, bank.payee.account, "USD", amount_minor)
+
+
+def prepare(bank: ApprovingBank, transaction: Any = None, person: int = ANNA) -> Any:
+    signed = bank.sign(transaction or build_transfer(bank), person)
+    return bank.post("/v1/approvals", person, transaction=signed.hex())
+
+
+def approve(bank: ApprovingBank, id_: str, user: int, key: int = 0, digest: bytes = b"") -> Any:
+    signer = key_signer(key or user)
+    signature = signer.sign(digest or bytes.fromhex(id_), None).hex()
+    path = f"/v1/approvals/{id_}/signatures"
+    return bank.post(path, user, key=signer.key.hex(), signature=signature)
+
+
+def prepare_in_form(bank: ApprovingBank, path: str = "/pay", **fields: str) -> str:
+    """Let Anna fill in and sign a form, and return the path of the approval."""
+    anna = bank.sign_in(ANNA)
+    payment = {"payer": bank.root.account.hex(), "payee": bank.payee.account.hex()}
+    page = anna.send(path, **payment | {"amount": "2500", "asset": "USD"} | fields)
+    assert "This transaction needs 2 signatures." in page.text
+    return anna.post("/approvals", sign_form(page, ANNA)).headers["location"]
+
+
+def approve_in_form(bank: ApprovingBank, path: str, person: int = BEN) -> PageResponse:
+    client = bank.sign_in(person)
+    return client.post(path, sign_form(client.open(path), person))
+
+
+def read_log(bank: ApprovingBank) -> list[tuple[str, str, str]]:
+    token = bank.pages.token("read:own compliance", ALDER)
+    entries = bank.pages.get("/v1/access-log", token).document["entries"]
+    return [(entry["user"], entry["action"], entry["subject"]) for entry in entries]
+
+
+def test_payment_settles_only_after_second_person_approves(tmp_path: Path, url: str) -> None:
+    bank = ApprovingBank(tmp_path, url)
+    with bank.serve():
+        path = prepare_in_form(bank, id="<b>invoice 7</b>")
+        ben, id_ = bank.sign_in(BEN), path.rpartition("/")[2]
+        assert "Pay 2,500.00 USD to Birch & Sons <Bank> anna" in ben.open("/approvals").text
+        assert "Reference <b>invoice 7</b>" in ben.open(path).text
+        assert (bank.state(id_), bank.nodes.received) == ("waiting", [])
+        form = sign_form(ben.open(path), BEN)
+        assert [ben.post(path, form).status for _ in range(2)] == [303, 303]
+        assert (bank.state(id_), bank.paid_minor()) == ("settled", 250_000)
+        assert approve(bank, id_, CLARA).document["state"] == "settled"
+        assert len(set(bank.nodes.received)) == 1
+        assert "Nothing awaits approval." in ben.open("/approvals").text
+        assert {
+            ("anna", "change", f"approval {id_} prepared"),
+            ("ben", "view", path),
+            ("ben", "decision", f"approval {id_} approved"),
+            ("ben", "decision", f"approval {id_} submitted"),
+        } <= set(read_log(bank))
+
+
+@pytest.mark.parametrize(
+    ("user", "key", "status"),
+    [(ANNA, ANNA, 403), (ANNA, BEN, 403), (BEN, ANNA, 403), (BEN, STRANGER, 400)],
+)
+def test_approver_must_be_another_user_with_another_key_of_the_account(
+    bank: ApprovingBank, user: int, key: int, status: int
+) -> None:
+    id_ = prepare(bank).document["id"]
+    assert (approve(bank, id_, user, key).status, bank.state(id_)) == (status, "waiting")
+
+
+def test_threshold_of_three_needs_three_people(tmp_path: Path) -> None:
+    bank = ApprovingBank(tmp_path, threshold=3)
+    with bank.serve():
+        id_ = prepare(bank).document["id"]
+        assert [approve(bank, id_, BEN).document["missing"] for _ in range(2)] == [1, 1]
+        assert approve(bank, id_, BEN, key=CLARA).status == 403
+        bank.ledger.seal(bytes.fromhex(approve(bank, id_, CLARA).document["transaction"]))
+        assert (bank.state(id_), bank.paid_minor()) == ("settled", 250_000)
+
+
+def test_signatures_are_neither_returned_nor_readable_until_complete(bank: ApprovingBank) -> None:
+    transfer = build_transfer(bank)
+    signature = decode(bank.sign(transfer, ANNA)).witnesses[0].signature
+    reply = prepare(bank, transfer)
+    assert decode(bytes.fromhex(reply.document["transaction"])) == transfer
+    assert signature.hex() not in reply.body.decode()
+    read_row = bank.pages.database.read(
+        lambda connection: connection.execute(select(APPROVALS)).one()
+    )
+    assert signature not in bank.pages.run(read_row).sealed
+
+
+def test_declined_approval_shows_reason_and_accepts_no_signature(bank: ApprovingBank) -> None:
+    id_ = prepare(bank).document["id"]
+    path, clara = f"/approvals/{id_}", bank.sign_in(CLARA)
+    form, ben = sign_form(clara.open(path), CLARA), bank.sign_in(BEN)
+    assert ben.send(path, reason=" \u200b ").status == 400
+    assert ben.send(path, reason="Wrong <i>payee</i>").status == 303
+    page = clara.post(path, form)
+    assert (page.status, "ben declined it: Wrong <i>payee</i>" in page.text) == (400, True)
+    assert (bank.state(id_), bank.nodes.received) == ("declined", [])
+    assert ("ben", "decision", f"approval {id_} declined") in read_log(bank)
+
+
+def test_declined_transaction_can_be_prepared_again_without_old_signatures(
+    bank: ApprovingBank,
+) -> None:
+    id_ = prepare(bank).document["id"]
+    bank.post(f"/v1/approvals/{id_}/decline", ANNA, reason="By mistake")
+    again = prepare(bank, person=BEN).document
+    assert (again["id"], again["state"], again["missing"]) == (id_, "waiting", 1)
+    assert approve(bank, id_, BEN).status == 403
+
+
+def test_concurrent_approval_and_decline_cannot_both_succeed(tmp_path: Path, url: str) -> None:
+    bank = ApprovingBank(tmp_path, url)
+    with bank.serve(), ThreadPoolExecutor(2) as pool:
+        for number in range(10, 14):
+            id_ = prepare(bank, build_transfer(bank, number=number)).document["id"]
+            approval = pool.submit(approve, bank, id_, BEN)
+            decline = pool.submit(bank.post, f"/v1/approvals/{id_}/decline", CLARA, reason="No")
+            result = approval.result().status, decline.result().status, bank.state(id_)
+            assert result in {(200, 400, "approved"), (400, 200, "declined")}
+
+
+def test_expired_approval_accepts_no_signature(bank: ApprovingBank) -> None:
+    id_ = prepare(bank).document["id"]
+    bank.pages.clock.ms += 600_000
+    reply = approve(bank, id_, BEN)
+    assert (reply.status, reply.document["detail"]) == (400, "This approval has expired.")
+    assert bank.pages.get("/v1/approvals", bank.token(BEN)).document["approvals"] == []
+
+
+def test_signature_on_other_terms_is_refused(bank: ApprovingBank) -> None:
+    id_ = prepare(bank).document["id"]
+    other_terms = build_transfer(bank, 250_001)
+    assert approve(bank, id_, BEN, digest=bank.ledger.purse.digest(other_terms)).status == 400
+    assert "has the same reference and other terms" in prepare(bank, other_terms).document["detail"]
+    assert bank.state(id_) == "waiting"
+
+
+def test_approval_is_outdated_when_the_keys_change(bank: ApprovingBank) -> None:
+    id_ = prepare(bank).document["id"]
+    bank.replace_keys((BEN, CLARA), 2, signers=(BEN, CLARA))
+    assert (approve(bank, id_, BEN).status, bank.state(id_)) == (400, "outdated")
+
+
+def test_preparing_the_same_payment_twice_lists_it_once(bank: ApprovingBank) -> None:
+    first = prepare(bank).document["id"]
+    bank.pages.clock.ms += 1_000
+    assert prepare(bank, person=BEN).document["id"] == first
+
+
+def test_id_used_by_another_transaction_supersedes_approval(bank: ApprovingBank) -> None:
+    id_ = prepare(bank).document["id"]
+    bank.ledger.seal(bank.sign(build_transfer(bank, 1), BEN, CLARA))
+    assert (bank.state(id_), approve(bank, id_, BEN).status) == ("superseded", 400)
+
+
+@pytest.mark.parametrize(("lost", "final_state"), [("request", "expired"), ("response", "settled")])
+def test_unknown_outcome_is_not_a_failure_until_a_block_proves_it(
+    bank: ApprovingBank, lost: str, final_state: str
+) -> None:
+    path, bank.nodes.lose = prepare_in_form(bank), lost
+    page = approve_in_form(bank, path)
+    assert (page.status, "may still take effect" in page.text) == (202, True)
+    assert bank.sign_in(CLARA).send(path, reason="Too late").status == 400
+    bank.pages.clock.ms += 2 * DAY_MS
+    assert "may still take effect" in bank.sign_in(BEN).open(path).text
+    bank.ledger.now_ms += 2 * DAY_MS
+    bank.ledger.seal()
+    assert bank.state(path.rpartition("/")[2]) == final_state
+
+
+def test_check_again_submits_the_stored_transaction(bank: ApprovingBank) -> None:
+    path, bank.nodes.lose = prepare_in_form(bank), "request"
+    approve_in_form(bank, path)
+    bank.nodes.lose = ""
+    assert bank.sign_in(ANNA).send(path).status == 303
+    assert bank.paid_minor() == 250_000
+
+
+def test_rejection_by_the_ledger_is_shown_with_its_reason(bank: ApprovingBank) -> None:
+    path = prepare_in_form(bank, amount=str(FUNDS_MINOR))
+    approve_in_form(bank, path)
+    assert bank.state(path.rpartition("/")[2]) == "rejected"
+    assert "The ledger did not carry it out." in bank.sign_in(ANNA).open(path).text
+
+
+def test_only_own_bank_and_account_holders_see_approvals(bank: ApprovingBank) -> None:
+    customer, pages = bank.ledger.open(ALDER), bank.pages
+    pages.index_new_blocks()
+    id_ = prepare(bank).document["id"]
+    for token in (pages.token("read:own submit", BIRCH), pages.customer(customer)):
+        assert pages.get("/v1/approvals", token).document["approvals"] == []
+        assert pages.get(f"/v1/approvals/{id_}", token).status == 404
+        assert PageClient(pages).sign_in(token).open(f"/approvals/{id_}").status == 404
+    assert pages.get(f"/v1/approvals/{id_}", pages.supervisor).status == 403
+    assert pages.get(f"/v1/approvals/{id_[:12]}", pages.customer(bank.root)).status == 200
+    foreign = structs.replace(
+        build_transfer(bank), account=bank.payee.account, creditor=customer.account
+    )
+    assert prepare(bank, foreign).status == 403
+
+
+def test_transaction_with_a_secret_is_not_listed(bank: ApprovingBank) -> None:
+    envelope = build_envelope(
+        bank.terms, bank.root.account, bytes([1]) * 32, bank.pages.clock.ms, None
+    )
+    reply = prepare(bank, ReplaceSeed(*envelope, bank.root.account, bytes(range(16))))
+    assert (reply.status, "needs an approval file" in reply.document["detail"]) == (400, True)
+
+
+def test_open_approvals_are_limited_and_paged(
+    bank: ApprovingBank, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(actions, "OPEN_APPROVALS_MAX", 3)
+    monkeypatch.setattr(queries, "PAGE_SIZE", 2)
+    replies = [prepare(bank, build_transfer(bank, number=number)) for number in range(10, 14)]
+    assert [reply.status for reply in replies] == [200, 200, 200, 400]
+    first = bank.pages.get("/v1/approvals", bank.token(BEN)).document
+    second = bank.pages.get(f"/v1/approvals?cursor={first['next']}", bank.token(BEN)).document
+    listed = [approval["id"] for approval in first["approvals"] + second["approvals"]]
+    assert (listed, second["next"]) == ([reply.document["id"] for reply in replies[2::-1]], None)
+
+
+def test_issuance_is_prepared_in_its_form(tmp_path: Path) -> None:
+    bank = ApprovingBank(tmp_path, bank=CENTRAL)
+    with bank.serve():
+        accounts = {"account": bank.root.account.hex(), "creditor": bank.payee.account.hex()}
+        path = prepare_in_form(bank, "/issue", **accounts)
+        assert "Issue 2,500.00 USD to Birch & Sons <Bank>" in bank.sign_in(BEN).open(path).text
+        approve_in_form(bank, path)
+        assert (bank.state(path.rpartition("/")[2]), bank.paid_minor()) == ("settled", 250_000)
+
+
+def test_queued_payment_and_its_cancellation_are_approved(bank: ApprovingBank) -> None:
+    for level in range(2, 7):
+        bank.ledger.raise_level(level)
+    bank.pages.index_new_blocks()
+    bank.pages.clock.ms = bank.ledger.now_ms
+    payment_path = prepare_in_form(bank, amount="20000", priority="high")
+    approve_in_form(bank, payment_path)
+    digest = payment_path.rpartition("/")[2]
+    assert bank.state(digest) == "pending"
+    for action, title in (
+        ("urgent", "Give a queued payment urgent priority"),
+        ("cancel", "Cancel a pending payment of 20,000.00 USD"),
+    ):
+        fields = {"action": action, "account": bank.root.account.hex()}
+        path = prepare_in_form(bank, f"/queue/{digest}", **fields)
+        text = bank.sign_in(BEN).open(path).text
+        assert (title in text, "Payment 20,000.00 USD to Birch" in text) == (True, True)
+        approve_in_form(bank, path)
+        assert bank.state(path.rpartition("/")[2]) == "settled"
+    assert bank.state(digest) == "rejected"

@@ -1,0 +1,209 @@
+"""The terms of a transaction that awaits approval: its description and its deadline.
+
+An approver must see what they sign, so the description is derived from the transaction alone. The
+books service's pages and the command line share it.
+"""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Final, TypeAlias, assert_never
+
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.transactions import (
+    Decide,
+    Instruction,
+    Issue,
+    ManageQueue,
+    Payment,
+    Priority,
+    Redeem,
+    ReplaceKeys,
+    Resolve,
+    Ruling,
+    Transaction,
+    Transfer,
+)
+from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
+from tallystick.network.wire.transactions.queues import QueueAction
+from tallystick.wallet.core.change_description import format_grouped_amount
+from tallystick.wallet.core.tx_builder import Terms
+
+Approvable: TypeAlias = (
+    Transfer | Payment | Instruction | Issue | Redeem | ManageQueue | Resolve | Decide | ReplaceKeys
+)
+"""The transactions that the books service lists for approval. Others need an approval file:
+restrictions and seeds, for example, must not be shown to all of a bank's staff.
+"""
+Fact: TypeAlias = tuple[str, str]
+"""A label and its value."""
+
+CLOCK_SKEW_MARGIN_MS: Final = 60_000
+"""Margin for clock skew, subtracted from the network's maximum validity period."""
+
+_RESOLVE_TITLES: Final = {
+    ResolveAction.RELEASE: "Release a held payment of {}",
+    ResolveAction.DENY: "Deny a pending payment of {}",
+    ResolveAction.CANCEL: "Cancel a pending payment of {}",
+    ResolveAction.CAPTURE: "Capture {} of an authorization",
+    ResolveAction.VOID: "Void an authorization of {}",
+}
+_RULING_VERBS: Final = {Ruling.LET_GO: "Release", Ruling.DENY: "Deny", Ruling.CANCEL: "Cancel"}
+
+
+def approval_validity_ms(max_validity_ms: int) -> int:
+    """Return how long a transaction stays valid while its signatures are being collected: the
+    network's maximum validity period, minus a safety margin.
+
+    If the network's maximum is under two minutes, the period is half of that maximum.
+    """
+    return max_validity_ms - min(CLOCK_SKEW_MARGIN_MS, max_validity_ms // 2)
+
+
+def approval_deadline_ms(
+    transaction: Transaction, terms: Terms, now_ms: int, request_until_ms: int | None = None
+) -> int:
+    """Return the latest `valid_until_ms` that a transaction can have while it awaits approval.
+
+    `request_until_ms` is the expiry of the payment request that the transaction pays, if any.
+    """
+    deadlines = [now_ms + approval_validity_ms(terms.max_validity_ms)]
+    if isinstance(transaction, Transfer | Instruction) and transaction.settle_by_ms:
+        deadlines.append(transaction.settle_by_ms)
+    if request_until_ms is not None:
+        deadlines.append(request_until_ms)
+    return min(deadlines)
+
+
+def list_named_accounts(transaction: Approvable) -> set[bytes]:
+    """Return the accounts that a transaction's description mentions."""
+    parts = transaction, *(transaction.legs if isinstance(transaction, Instruction) else ())
+    fields = "account", "creditor", "debtor", "payer", "holder", "capturer"
+    return {getattr(part, name) for part in parts for name in fields if hasattr(part, name)}
+
+
+@dataclass(frozen=True, slots=True)
+class Description:
+    """A transaction in words: a one-line title, and every term that affects what it does."""
+
+    title: str
+    facts: tuple[Fact, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class TransactionDescriber:
+    """Describes transactions with the caller's account names and time format."""
+
+    terms: Terms
+    name_account: Callable[[bytes], str]
+    """Returns an account's name, or an empty string if it has none."""
+    format_time: Callable[[int], str]
+
+    def describe(self, transaction: Approvable) -> Description:
+        """Return a transaction in words."""
+        title, *facts = self._title(transaction), *self._facts(transaction)
+        if transaction.payload_root != ZERO:
+            facts.append(("Request or message", transaction.payload_root.hex()))
+        facts += [
+            ("ID", transaction.id.hex()),
+            ("Valid until", self.format_time(transaction.valid_until_ms)),
+        ]
+        return Description(title, tuple(facts))
+
+    def _title(self, transaction: Approvable) -> str:
+        if isinstance(transaction, Instruction):
+            return self._instruction_title(transaction)
+        if isinstance(transaction, ManageQueue):
+            if transaction.action == QueueAction.SET_PRIORITY:
+                return f"Give a queued payment {_priority_name(transaction.priority)} priority"
+            end = "front" if transaction.action == QueueAction.MOVE_TO_FRONT else "end"
+            return f"Move a queued payment to the {end} of its priority"
+        if isinstance(transaction, ReplaceKeys):
+            return f"Replace the keys of {self._short_name(transaction.holder)}"
+        amount = self._amount(transaction.amount_minor, transaction.asset)
+        match transaction:
+            case Transfer() | Payment():
+                return f"Pay {amount} to {self._short_name(transaction.creditor)}"
+            case Issue():
+                return f"Issue {amount} to {self._short_name(transaction.creditor)}"
+            case Redeem():
+                return f"Redeem {amount}"
+            case Resolve():
+                return _RESOLVE_TITLES[ResolveAction(transaction.action)].format(amount)
+            case Decide():
+                return f"{_RULING_VERBS[Ruling(transaction.verdict)]} a held payment of {amount}"
+            case _:
+                assert_never(transaction)
+
+    def _instruction_title(self, instruction: Instruction) -> str:
+        totals: dict[str, int] = {}
+        for leg in instruction.legs:
+            if leg.debtor == instruction.account:
+                totals[leg.asset] = totals.get(leg.asset, 0) + leg.amount_minor
+        amounts = " and ".join(self._amount(total, asset) for asset, total in totals.items())
+        if any(leg.debtor != instruction.account for leg in instruction.legs):
+            return f"Commit {amounts or 'nothing'} to a deal"
+        payees = {leg.creditor for leg in instruction.legs}
+        payee = f"{len(payees)} payees" if len(payees) > 1 else self._short_name(*payees)
+        if instruction.is_authorization:
+            return f"Authorize {amounts} for {payee}"
+        return f"Pay {amounts} to {payee}"
+
+    def _facts(self, transaction: Approvable) -> Iterator[Fact]:
+        is_payer = isinstance(transaction, Transfer | Payment | Instruction | Redeem)
+        yield "From" if is_payer else "On behalf of", self._full_name(transaction.account)
+        if isinstance(transaction, Transfer | Payment | Issue | Decide):
+            yield "To", self._full_name(transaction.creditor)
+        if isinstance(transaction, ManageQueue | Resolve):
+            yield "Payer", self._full_name(transaction.payer)
+        if isinstance(transaction, ManageQueue | Resolve | Decide):
+            yield "Payment digest", transaction.payment.hex()
+        if isinstance(transaction, Instruction):
+            yield from self._instruction_facts(transaction)
+        if isinstance(transaction, Payment):
+            yield "Manual review", "The payment may be held, with its funds reserved"
+            if transaction.priority:
+                yield "Priority", _priority_name(transaction.priority)
+        if isinstance(transaction, Payment | Instruction) and transaction.request != ZERO:
+            yield "Payment request", transaction.request.hex()
+        if isinstance(transaction, Transfer | Instruction) and transaction.settle_by_ms:
+            yield "Settle by", self.format_time(transaction.settle_by_ms)
+        if isinstance(transaction, ReplaceKeys):
+            yield "Account", self._full_name(transaction.holder)
+            yield from (
+                (f"New key {number}", key.hex()) for number, key in enumerate(transaction.keys, 1)
+            )
+            yield "Signatures required", f"{transaction.threshold} of {len(transaction.keys)}"
+
+    def _instruction_facts(self, instruction: Instruction) -> Iterator[Fact]:
+        for number, leg in enumerate(instruction.legs, 1):
+            is_own = leg.debtor == instruction.account
+            source = "" if is_own else f" from {self._full_name(leg.debtor)}"
+            amount = self._amount(leg.amount_minor, leg.asset)
+            if is_own and len(instruction.legs) == 1:
+                yield "To", self._full_name(leg.creditor)
+            else:
+                yield f"Leg {number}", f"{amount}{source} to {self._full_name(leg.creditor)}"
+        if instruction.is_authorization:
+            yield "May be captured by", self._full_name(instruction.capturer)
+        if instruction.options & InstructionOption.MAY_HOLD:
+            yield "Manual review", "The payment may be held, with its funds reserved"
+        if instruction.options & InstructionOption.MAY_QUEUE:
+            yield "Queue", f"May be queued with {_priority_name(instruction.priority)} priority"
+        if instruction.options & InstructionOption.FOR_CUSTOMER:
+            yield "Cut-off", "The cut-off for customer payments applies"
+        if instruction.earliest_ms:
+            yield "Not before", self.format_time(instruction.earliest_ms)
+
+    def _amount(self, amount_minor: int, asset: str) -> str:
+        return format_grouped_amount(amount_minor, asset, self.terms)
+
+    def _short_name(self, account: bytes) -> str:
+        return self.name_account(account) or f"account {account.hex()[:12]}…"
+
+    def _full_name(self, account: bytes) -> str:
+        name = self.name_account(account)
+        return f"{name}, account {account.hex()}" if name else account.hex()
+
+
+def _priority_name(priority: int) -> str:
+    return Priority(priority).name.lower()
