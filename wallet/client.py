@@ -18,6 +18,7 @@ from typing import Self, TypeVar
 
 from msgspec import structs
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.errors import Refused
@@ -26,6 +27,7 @@ from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet._api.approvals import REQUEST_EXPIRIES_MAX, ApprovalsMixin
 from tallystick.wallet._api.authorizations import AuthorizationsMixin
 from tallystick.wallet._api.calendars import CalendarsMixin
 from tallystick.wallet._api.control_queries import ControlQueriesMixin
@@ -97,6 +99,7 @@ _OVERRIDABLE_EARLIER_NAMES = (
 
 
 class Wallet(
+    ApprovalsMixin,
     AuthorizationsMixin,
     CalendarsMixin,
     ControlQueriesMixin,
@@ -174,6 +177,7 @@ class Wallet(
         self.badges = Badges(self.endpoints, self.checker, self.digester, now_ms)
         self._idempotency_check = IdempotencyCheck(self.reader, self.checker, self.used_ids)
         self._merger = SubmissionMerger(self.endpoints, self.checker)
+        self._request_expiries = BoundedCache(limit=REQUEST_EXPIRIES_MAX)
 
     def __init_subclass__(cls, **kwargs: object) -> None:
         """Make an override of a method's earlier name also override its current name."""

@@ -1,5 +1,6 @@
-"""The `tallystick approval` commands, which collect several signatures for one transaction in a
-file.
+"""The `tallystick approval` commands, which collect several signatures for one transaction.
+
+This module collects them in a file, and `listed` in the books service.
 
 Each signer is shown the transaction before signing. Any signing command writes an approval file
 instead of sending when it is given `--approvals FILE`. `wallet.core.approvals` validates the file.
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from tallystick.cli.approval import listed
 from tallystick.cli.change.commands import describe_transaction_change
 from tallystick.cli.change.replay import (
     DEFAULT_REPLAY_DAYS,
@@ -44,7 +46,13 @@ from tallystick.cli.wallet_support.output import (
 from tallystick.cli.wallet_support.submission import send_and_report
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.atomic_files import check_writable, write_output
-from tallystick.network.wire.transactions import Instruction, RaiseLevel, ReplaceSeed
+from tallystick.network.wire.transactions import (
+    Instruction,
+    Payment,
+    RaiseLevel,
+    ReplaceSeed,
+    Transfer,
+)
 from tallystick.wallet.errors import BadFile
 
 if TYPE_CHECKING:
@@ -54,8 +62,12 @@ if TYPE_CHECKING:
     from tallystick.wallet.submission.retry import Wait
 
 app = typer.Typer(
-    no_args_is_help=True, help="Collect several signatures for one transaction in a file."
+    no_args_is_help=True, help="Approve or decline transactions that need several signatures."
 )
+app.command("list")(listed.list_approvals)
+app.command("status")(listed.show_status)
+app.command("approve")(listed.approve)
+app.command("decline")(listed.decline)
 
 File = Annotated[
     Path,
@@ -107,6 +119,7 @@ def send_(file: File, reader: Reader, timeout: Timeout = TIMEOUT_S, json: Json =
 
     async def call(wallet: "Wallet") -> "Outcome":
         from tallystick.wallet.core import approvals
+        from tallystick.wallet.core.signed_transaction import encode_signed
 
         signed = approvals.build_signed_transaction(_read_approval(file, wallet))
         await wallet.check_endorsement(signed)
@@ -114,6 +127,11 @@ def send_(file: File, reader: Reader, timeout: Timeout = TIMEOUT_S, json: Json =
         wait: Wait = "ordered" if isinstance(signed, Instruction) else "final"
         if isinstance(signed, RaiseLevel):
             await warn_of_outdated_clients(wallet, signed.level)
+        if isinstance(signed, Transfer | Payment | Instruction) and _has_commitment(signed):
+            # A request can outlive the ledger's memory of the id that paid it.
+            return await wallet.send_idempotent(
+                encode_signed(signed, wallet.digester), timeout, wait=wait
+            )
         outcome = await wallet.send(signed, wait=wait, timeout_s=timeout)
         if outcome and isinstance(signed, RaiseLevel):
             await report_next_steps(wallet, signed.level)
@@ -168,6 +186,10 @@ def review(
                     map(escape_controls, (*document["sentences"], *format_replay_lines(document)))
                 )
             )
+
+
+def _has_commitment(payment: Transfer | Payment | Instruction) -> bool:
+    return any(payment.payload_root if isinstance(payment, Transfer) else payment.request)
 
 
 def _read_approval(file: Path, wallet: "Wallet") -> "Approval":

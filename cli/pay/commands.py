@@ -29,7 +29,7 @@ from tallystick.wallet.errors import WalletError
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import Outcome
+    from tallystick.wallet.core.outcomes import Outcome, Reference
     from tallystick.wallet.core.payment_request import PaymentRequest
 
 
@@ -104,7 +104,7 @@ def pay(
       0 settled
       1 rejected or expired, with a receipt
       2 invalid command line or file; nothing was sent
-      3 not final yet: retry with the same id, never with a new one
+      3 not final yet, or awaits approval: retry with the same id, never with a new one
       4 refused before ordering: there is no receipt
       5 no node could be reached
       6 a node returned an invalid proof
@@ -128,10 +128,9 @@ def pay(
         )
         return
     if _is_request(creditor, asset):
-        if asset or keep or valid_for or wait != "final" or who.approvals:
+        if asset or keep or valid_for or wait != "final":
             raise typer.BadParameter(
-                "a payment request cannot be combined with ASSET, --keep, --valid-for, --wait or "
-                "--approvals"
+                "a payment request cannot be combined with ASSET, --keep, --valid-for or --wait"
             )
         _pay_request(
             who, creditor, amount, id_, timeout, json, not yes, allow_hold, review_period, again
@@ -144,24 +143,34 @@ def pay(
     async def call(wallet: "Wallet") -> "Outcome":
         from tallystick.cli.pay.payment_file.journal import Journal
         from tallystick.cli.pay.reference_upload import upload_references
+        from tallystick.wallet.history.approvals import ApprovalPending
 
         with convert_refusals():
             refuse_card_numbers([id_], "a payment's id")
         journal = None if keep is None else Journal.open(keep, wallet.digester)
-        outcome = await wallet.pay(
-            creditor,
-            amount,
-            asset,
-            id=sender.id,
-            valid_for_s=valid_for,
-            wait=wait,
-            timeout_s=sender.timeout_s,
-            keep=None if journal is None else lambda signed: journal.note([signed]),
-            allow_hold=allow_hold,
-            review_until=review_period,
-        )
-        reference = outcome.reference
-        await upload_references(wallet, [(reference.account, reference.id, id_)] if id_ else [])
+        if keep or valid_for:  # an approval has other bytes and a later deadline
+            wallet.prepares_approvals = False
+
+        async def save_reference(reference: "Reference") -> None:
+            await upload_references(wallet, [(reference.account, reference.id, id_)] if id_ else [])
+
+        try:
+            outcome = await wallet.pay(
+                creditor,
+                amount,
+                asset,
+                id=sender.id,
+                valid_for_s=valid_for,
+                wait=wait,
+                timeout_s=sender.timeout_s,
+                keep=None if journal is None else lambda signed: journal.note([signed]),
+                allow_hold=allow_hold,
+                review_until=review_period,
+            )
+        except ApprovalPending as pending:
+            await save_reference(pending.reference)
+            raise
+        await save_reference(outcome.reference)
         return outcome
 
     sender.send(call)

@@ -15,20 +15,6 @@ from tallystick.network.wire.transactions import RaiseLevel, Transaction
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
 
-CLOCK_SKEW_MARGIN_MS = 60_000
-"""Margin for clock skew, subtracted from the network's maximum validity period for approval
-requests.
-"""
-
-
-def approval_validity_ms(max_validity_ms: int) -> int:
-    """Return how long a transaction stays valid while its signatures are being collected: the
-    network's maximum validity period, minus a safety margin.
-
-    If the network's maximum is under two minutes, the period is half of that maximum.
-    """
-    return max_validity_ms - min(CLOCK_SKEW_MARGIN_MS, max_validity_ms // 2)
-
 
 class ApprovalRequired(Exception):
     """Raised in place of signing when `--approvals` is given. Carries the unsigned transaction and
@@ -61,7 +47,7 @@ async def write_approval_request(wallet: "Wallet", required: ApprovalRequired, j
     from tallystick.wallet.core import approvals
 
     account_balance = await wallet.balance(required.transaction.account)
-    until_ms = wallet.now_ms() + approval_validity_ms(wallet.terms.max_validity_ms)
+    until_ms = wallet._approval_deadline_ms(required.transaction, wallet.now_ms())
     # the validators' readiness signatures expire sooner
     if isinstance(required.transaction, RaiseLevel):
         until_ms = min(until_ms, *(statement.until_ms for statement in required.transaction.ready))

@@ -45,7 +45,8 @@ def send_and_report(
     callback, and print the outcome.
 
     Exits with the outcome's code unless the transaction settled. If `options.approvals` is set,
-    writes an approval file and sends nothing.
+    writes an approval file and sends nothing. Otherwise a transaction that needs more signatures is
+    listed for approval in the books service.
 
     Args:
         id_: The transaction id, reported if the command is interrupted.
@@ -56,10 +57,15 @@ def send_and_report(
         ApprovalRequired,
         write_approval_request,
     )
+    from tallystick.cli.wallet_support.approval_output import report_pending_approval
+    from tallystick.wallet.history.approvals import ApprovalPending
 
     async def send_with_terms(wallet: "Wallet") -> "tuple[Outcome | None, Terms]":
+        wallet.prepares_approvals = needs_key and bool(wallet.network.books_instances)
         try:
             return await call(wallet), wallet.terms
+        except ApprovalPending as pending:
+            report_pending_approval(pending, wallet, json)
         except ApprovalRequired as approval:
             await write_approval_request(wallet, approval, json)
             return None, wallet.terms

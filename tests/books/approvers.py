@@ -74,6 +74,7 @@ class ApprovingBank:
         self.payee = self.ledger.get_root_holder(BIRCH)
         self.terms, self.nodes = Terms.of(self.ledger.genesis), LedgerNodes(self)
         self.ledger.seal(self.ledger.make_issue(self.root, FUNDS_MINOR))
+        self.customer = self.ledger.open(bank)
         self.replace_keys((ANNA, BEN, CLARA), threshold, signers=(bank,))
 
     def serve(self) -> PagesHarness:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeAlias, TypeVar
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.proofs.governance_records import ASSETS
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire import bounds
@@ -80,6 +81,12 @@ class WalletBase:
     used_ids: UsedIds
     _idempotency_check: IdempotencyCheck
     _merger: SubmissionMerger
+    _request_expiries: BoundedCache[bytes, int]
+    """When the requests of recent payments expire, by payment id. An approval ends by then."""
+    prepares_approvals = False
+    """Whether a transaction that needs more signatures is listed for approval instead of being
+    sent. The method that signed it then raises `ApprovalPending`.
+    """
     _reported_level = 0
     """A protocol level that a node has reported. The level never decreases."""
 
@@ -308,3 +315,21 @@ class WalletBase:
         self, pending: PendingInstructions, request: PaymentRequest | None
     ) -> list[Authorization]:
         """Implemented by `AuthorizationsMixin`."""
+
+    @abstractmethod
+    async def _sign_and_notify(
+        self, transaction: Transaction, on_signed: Callable[[Signed], None] | None
+    ) -> Signed: ...
+
+    @abstractmethod
+    async def send_idempotent(
+        self, signed: Signed, timeout_s: float | None = None, *, wait: Wait = "final"
+    ) -> Outcome: ...
+
+    @abstractmethod
+    async def signatures_required(self, transaction: Transaction) -> int: ...
+
+    @abstractmethod
+    async def _redirect_to_approval(
+        self, signed: Signed, timeout_s: float | None
+    ) -> Outcome | None: ...

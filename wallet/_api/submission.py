@@ -262,6 +262,10 @@ class SubmissionMixin(WalletBase):
                 f"wait must be one of {', '.join(get_args(Wait))}, not {wait!r}; nothing was sent"
             )
             raise NotSent(RejectReason.BAD_REQUEST, detail)
+        if self.prepares_approvals:
+            outcome = await self._redirect_to_approval(signed, timeout_s)
+            if outcome is not None:
+                return outcome
         submission = RetryingSubmission(
             self.endpoints,
             self.checker,

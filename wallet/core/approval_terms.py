@@ -20,6 +20,7 @@ from tallystick.network.wire.transactions import (
     ReplaceKeys,
     Resolve,
     Ruling,
+    SetSigningLimits,
     Transaction,
     Transfer,
 )
@@ -29,7 +30,16 @@ from tallystick.wallet.core.change_description import format_grouped_amount
 from tallystick.wallet.core.tx_builder import Terms
 
 Approvable: TypeAlias = (
-    Transfer | Payment | Instruction | Issue | Redeem | ManageQueue | Resolve | Decide | ReplaceKeys
+    Transfer
+    | Payment
+    | Instruction
+    | Issue
+    | Redeem
+    | ManageQueue
+    | Resolve
+    | Decide
+    | ReplaceKeys
+    | SetSigningLimits
 )
 """The transactions that the books service lists for approval. Others need an approval file:
 restrictions and seeds, for example, must not be shown to all of a bank's staff.
@@ -119,6 +129,8 @@ class TransactionDescriber:
             return f"Move a queued payment to the {end} of its priority"
         if isinstance(transaction, ReplaceKeys):
             return f"Replace the keys of {self._short_name(transaction.holder)}"
+        if isinstance(transaction, SetSigningLimits):
+            return f"Change what one person can pay from {self._short_name(transaction.account)}"
         amount = self._amount(transaction.amount_minor, transaction.asset)
         match transaction:
             case Transfer() | Payment():
@@ -173,6 +185,12 @@ class TransactionDescriber:
                 (f"New key {number}", key.hex()) for number, key in enumerate(transaction.keys, 1)
             )
             yield "Signatures required", f"{transaction.threshold} of {len(transaction.keys)}"
+        if isinstance(transaction, SetSigningLimits):
+            for limit in transaction.limits:
+                per_payment = self._amount(limit.per_payment_minor, limit.asset)
+                per_day = self._amount(limit.per_day_minor, limit.asset)
+                yield f"Limit in {limit.asset}", f"{per_payment} per payment, {per_day} in 24 hours"
+            yield "Everything else", "Requires the account's full number of signatures"
 
     def _instruction_facts(self, instruction: Instruction) -> Iterator[Fact]:
         for number, leg in enumerate(instruction.legs, 1):

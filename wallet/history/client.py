@@ -108,6 +108,11 @@ class BooksClient:
         """The known payment requests, used to add order references to entries."""
 
     @property
+    def endpoints(self) -> Endpoints:
+        """The instances of the books service."""
+        return self._endpoints
+
+    @property
     def known_ms(self) -> int:
         """The timestamp of the latest indexed block as of the last response, or 0 before the
         first.

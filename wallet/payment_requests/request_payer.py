@@ -17,6 +17,7 @@ from typing import Final, Protocol
 
 from msgspec import structs
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
@@ -89,6 +90,7 @@ class PayingWallet(Protocol):
     endpoints: Endpoints
     checker: Checker
     looks_before_repeating: bool
+    _request_expiries: BoundedCache[bytes, int]
 
     @property
     def account(self) -> AccountId: ...
@@ -268,6 +270,7 @@ async def _attempt_payment(
         if is_instruction
         else _build_payment(wallet, request, amount_minor, attempt_id, now_ms, allow_hold)
     )
+    wallet._request_expiries.put(attempt_id, request.until_ms)
     outcome = await wallet.send_once(payment, timeout_s, "ordered" if allow_hold else "final")
     if isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN:
         # The earlier attempt had a different amount or type.

@@ -219,7 +219,8 @@ class PaymentSubmitter:
 
     async def signatures_required(self, transaction: Transaction, token: str) -> int:
         """Return how many signatures the ledger now requires for a transaction."""
-        return (await self.account_keys(transaction.account, token)).threshold
+        async with Wallet(self.network, token=token) as wallet, asyncio.timeout(KEYS_TIMEOUT_S):
+            return await wallet.signatures_required(transaction)
 
     async def send(self, signed: Signed, token: str) -> Outcome:
         """Submit a signed transaction and return its outcome.

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from tallystick.cli.wallet_support.approval_option import approval_validity_ms
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import BlockProof
 from tallystick.network.proofs.state_proof import StateProof
@@ -20,6 +19,7 @@ from tallystick.network.wire.ids import NodeId, PaymentId
 from tallystick.network.wire.transactions import Change
 from tallystick.wallet._api.governance import ChangeSource, PlannedChange
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.approval_terms import approval_validity_ms
 from tallystick.wallet.core.change_description import NameFormatter, describe_change
 from tallystick.wallet.core.change_file import read_entries
 from tallystick.wallet.core.tx_builder import has_same_intent

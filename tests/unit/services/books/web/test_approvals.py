@@ -228,8 +228,7 @@ def test_rejection_by_the_ledger_is_shown_with_its_reason(bank: ApprovingBank) -
 
 
 def test_only_own_bank_and_account_holders_see_approvals(bank: ApprovingBank) -> None:
-    customer, pages = bank.ledger.open(ALDER), bank.pages
-    pages.index_new_blocks()
+    customer, pages = bank.customer, bank.pages
     id_ = prepare(bank).document["id"]
     for token in (pages.token("read:own submit", BIRCH), pages.customer(customer)):
         assert pages.get("/v1/approvals", token).document["approvals"] == []

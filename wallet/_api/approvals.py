@@ -1,0 +1,217 @@
+"""`Wallet` methods with which one person prepares a transaction and others approve or decline it.
+
+The books service holds the signatures until there are enough. The last approver's wallet submits
+the transaction, and verifies its receipt.
+"""
+
+import asyncio
+from typing import Final
+
+from msgspec import structs
+
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Instruction, Payment, Transaction
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet.core.approval_terms import Approvable, approval_deadline_ms
+from tallystick.wallet.core.held_error import Held
+from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.core.signed_transaction import Signed, encode_signed
+from tallystick.wallet.core.tx_builder import has_same_intent
+from tallystick.wallet.errors import (
+    DecisionUnknown,
+    NotAccepted,
+    OutcomeUnknown,
+    Untrusted,
+    WalletError,
+)
+from tallystick.wallet.history.approvals import ApprovalPending, ApprovalsClient, ListedApproval
+from tallystick.wallet.submission.retry import Wait
+
+LOOKUP_TIMEOUT_S: Final = 3.0
+"""How long a wallet that prepares approvals waits to learn how many signatures are required."""
+REQUEST_EXPIRIES_MAX: Final = 10_000
+"""Maximum number of request expiries that a wallet remembers, each for the length of one call."""
+_CLOSED_MESSAGES: Final = {
+    "declined": "the approval was declined",
+    "expired": "the approval has expired",
+    "outdated": "the account's keys changed after the approval was prepared",
+}
+
+
+class ApprovalsMixin(WalletBase):
+    """The `Wallet` methods for approvals."""
+
+    @property
+    def _approvals(self) -> ApprovalsClient:
+        self._check_open()
+        return ApprovalsClient(self.books.endpoints, self.digester)
+
+    async def prepare_approval(self, transaction: Transaction) -> ListedApproval:
+        """Sign a transaction of a multi-signature account, and list it for others to approve.
+
+        Its deadline becomes the latest that the network allows, normally a day from now. To
+        prepare whatever `pay`, `pay_request` or another method would send, set
+        `prepares_approvals` instead.
+
+        Args:
+            transaction: The unsigned transaction.
+
+        Returns:
+            The approval. If the same operation is already listed with this id, that approval.
+
+        Raises:
+            BadFile: The wallet has no signer, or `network.json` lists no books service.
+            NotAccepted: The key is not the account's, or this kind of transaction cannot be listed.
+            OutcomeUnknown: The response was lost. Repeat the call with the same id.
+            Denied: The token is invalid or does not permit this request.
+            Unreachable: The books service could not be reached.
+        """
+        until_ms = self._approval_deadline_ms(transaction, self._reference_time_ms())
+        signed = await self._sign_and_notify(
+            structs.replace(transaction, valid_until_ms=until_ms, witnesses=()), None
+        )
+        try:
+            approval = await self._approvals.prepare(signed.raw)
+        except DecisionUnknown as error:
+            raise OutcomeUnknown(error.message, signed.reference, hint=error.hint) from None
+        if not has_same_intent(approval.transaction, transaction):
+            raise Untrusted("the books service listed other terms than the prepared ones")
+        return approval
+
+    async def list_approvals(
+        self, *, ended: bool = False, limit: int = 100
+    ) -> list[ListedApproval]:
+        """List the approvals of the token's bank, or of the accounts that it is bound to.
+
+        Args:
+            ended: List those that no longer accept signatures, instead of the open ones.
+            limit: The maximum number of approvals.
+
+        Returns:
+            The approvals, newest first.
+
+        Raises:
+            BadFile: `network.json` lists no books service.
+            Denied: The token is invalid or does not permit this request.
+            Unreachable: The books service did not respond.
+        """
+        return await self._approvals.fetch_list(ended, limit)
+
+    async def fetch_approval(self, approval_id: str) -> ListedApproval:
+        """Return one approval.
+
+        Args:
+            approval_id: The approval's id, or at least its first 12 digits.
+
+        Returns:
+            The approval, whose transaction is verified against the id.
+
+        Raises:
+            NotFound: The token may see no approval with this id.
+            Untrusted: The returned transaction does not have this id.
+            Unreachable: The books service did not respond.
+        """
+        return await self._approvals.fetch(approval_id)
+
+    async def approve(self, approval: ListedApproval, *, timeout_s: float | None = None) -> Outcome:
+        """Sign an approval with the wallet's key, and submit it if it then has all signatures.
+
+        Approving again resends the same transaction, which takes effect at most once.
+
+        Args:
+            approval: The approval that the user has reviewed.
+            timeout_s: The maximum time to wait for the outcome, in seconds.
+
+        Returns:
+            The verified outcome, which is `Interim` for a queued, held or reserved payment.
+
+        Raises:
+            ApprovalPending: The signature was added, and more are required.
+            NotAccepted: The approval was declined, has expired or is outdated, or the key is not
+                the account's.
+            Denied: The user or the key prepared this approval.
+            OutcomeUnknown: The transaction may still settle. Repeat the call.
+            Unreachable: The books service could not be reached. Nothing was signed.
+        """
+        if approval.missing and approval.state == "waiting":
+            signed = await self._sign_and_notify(approval.transaction, None)
+            (witness,) = decode(signed.raw).witnesses
+            body = {"key": witness.key.hex(), "signature": witness.signature.hex()}
+            try:
+                approval = await self._approvals.post_step(approval.id, "signatures", body)
+            except DecisionUnknown as error:
+                raise OutcomeUnknown(error.message, approval.reference, hint=error.hint) from None
+        return await self._submit_approval(approval, timeout_s)
+
+    async def decline_approval(self, approval: ListedApproval, reason: str) -> ListedApproval:
+        """Close an approval that still lacks signatures. Its preparer can also do so.
+
+        Args:
+            approval: The approval.
+            reason: Why it is declined, for the preparer to read.
+
+        Returns:
+            The declined approval.
+
+        Raises:
+            NotAccepted: The reason is empty, or the approval no longer awaits signatures.
+            DecisionUnknown: The response was lost.
+            Denied: The token is invalid or does not permit this request.
+            Unreachable: The books service could not be reached.
+        """
+        return await self._approvals.post_step(approval.id, "decline", {"reason": reason})
+
+    def _approval_deadline_ms(self, transaction: Transaction, now_ms: int) -> int:
+        request_until_ms = self._request_expiries.get(transaction.id)
+        return approval_deadline_ms(transaction, self.terms, now_ms, request_until_ms)
+
+    async def _submit_approval(self, approval: ListedApproval, timeout_s: float | None) -> Outcome:
+        """Submit an approval that has all its signatures."""
+        if approval.missing and approval.state == "waiting":
+            raise ApprovalPending(approval)
+        if approval.missing and approval.state in _CLOSED_MESSAGES:
+            message = _CLOSED_MESSAGES[approval.state]
+            raise NotAccepted(RejectReason.BAD_FIELD, message, hint="Nothing was signed or sent.")
+        if approval.missing:  # the ledger has a transaction with this id from another source
+            earlier = await self._idempotency_check.outcome(approval.transaction)
+            if earlier is not None:
+                return earlier
+            if approval.state == "superseded":
+                raise NotAccepted(RejectReason.ID_TAKEN, "another transaction has used this id")
+            raise OutcomeUnknown(f"The approval is {approval.state}.", approval.reference)
+        signed = encode_signed(approval.transaction, self.digester)
+        wait: Wait = (
+            "ordered" if isinstance(approval.transaction, Instruction | Payment) else "final"
+        )
+        try:
+            return await self.send_idempotent(signed, timeout_s, wait=wait)
+        except Held as error:
+            return error.outcome
+        except OutcomeUnknown:
+            raise
+        except WalletError as error:  # any user of the books service can still submit it
+            raise OutcomeUnknown(
+                f"It is approved and may still settle, but this submission failed: {error.message}",
+                signed.reference,
+                hint=f"Send it again with `tallystick approval approve {approval.id[:16]}`.",
+            ) from None
+
+    async def _redirect_to_approval(
+        self, signed: Signed, timeout_s: float | None
+    ) -> Outcome | None:
+        """Prepare an approval if a transaction's one signature is not enough, and raise
+        `ApprovalPending`. Return None if it should be sent as it is.
+        """
+        transaction = decode(signed.raw)
+        if not isinstance(transaction, Approvable) or len(transaction.witnesses) != 1:
+            return None
+        try:
+            async with asyncio.timeout(LOOKUP_TIMEOUT_S):
+                if await self.signatures_required(transaction) == 1:
+                    return None
+        except (WalletError, TimeoutError):
+            return None  # the ledger refuses a missing signature anyway
+        if (earlier := await self._idempotency_check.outcome(transaction)) is not None:
+            return earlier
+        return await self._submit_approval(await self.prepare_approval(transaction), timeout_s)

@@ -1,0 +1,209 @@
+"""Client for the books service's list of approvals.
+
+The service is not trusted with the terms. An approval's id must be the digest of its transaction,
+and descriptions are derived from that transaction locally.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final, TypeVar
+from urllib.parse import quote, urlencode
+
+import msgspec
+from msgspec import Struct
+
+from tallystick.network.wire.eip712 import Digester
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet.core.approval_terms import Approvable
+from tallystick.wallet.errors import (
+    BadFile,
+    DecisionUnknown,
+    Denied,
+    NotAccepted,
+    NotFound,
+    OutcomeUnknown,
+    Unreachable,
+    Untrusted,
+    WalletError,
+)
+from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT
+from tallystick.wallet.transaction_ref import Reference
+from tallystick.wallet.transport.endpoints import Endpoints, HttpAnswer, Silent
+from tallystick.wallet.transport.responses import problem_of, read_json
+
+T = TypeVar("T")
+
+REQUEST_TIMEOUT_S: Final = 30.0
+_UNKNOWN_HINT: Final = "See `tallystick approval list --all`. Repeating the same step is safe."
+
+
+class ApprovalStep(Struct, frozen=True):
+    """One entry in an approval's history.
+
+    Attributes:
+        action: "prepared", "approved", "declined", or "outdated" if the account's keys had changed.
+        user: The subject of the user's token.
+        time_ms: When it happened, in milliseconds since the Unix epoch.
+        key: The public key that signed, in hex.
+        reason: Why the approval was declined.
+    """
+
+    action: str
+    user: str
+    time_ms: int
+    key: str | None = None
+    reason: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ListedApproval:
+    """A transaction that one person prepared for others to sign.
+
+    Attributes:
+        id: The transaction's digest, in hex.
+        state: As reported by the books service, without proof: "waiting" for signatures,
+            "approved" with no known outcome, "pending", "settled", "rejected", "expired",
+            "declined", "outdated" after a change of keys, or "superseded" by another transaction
+            with the same id.
+        transaction: The transaction. It has signatures only once it has all of them.
+        threshold: The number of signatures required.
+        missing: The number of signatures still required.
+        history: The steps so far, oldest first.
+    """
+
+    id: str
+    state: str
+    transaction: Approvable
+    threshold: int
+    missing: int
+    history: tuple[ApprovalStep, ...]
+
+    @property
+    def reference(self) -> Reference:
+        """The identifiers with which the transaction's outcome can be looked up."""
+        account, id_ = AccountId(self.transaction.account), PaymentId(self.transaction.id)
+        return Reference(account, id_, TxDigest(bytes.fromhex(self.id)), BodyId(b""))
+
+
+class ApprovalPending(OutcomeUnknown):
+    """The transaction awaits another person's approval, and may still settle."""
+
+    code = "APPROVAL_PENDING"
+
+    approval: ListedApproval
+    """The approval as the books service lists it."""
+
+    def __init__(self, approval: ListedApproval) -> None:
+        super().__init__(
+            f"Not sent yet: it has {approval.threshold - approval.missing} of "
+            f"{approval.threshold} signatures.",
+            approval.reference,
+            hint="Do not prepare it again with a new id. Another person approves it on the "
+            f"Approvals page, or with `tallystick approval approve {approval.id[:16]}`.",
+        )
+        self.approval = approval
+
+
+class _ApprovalResponse(Struct, frozen=True):
+    id: str
+    state: str
+    transaction: str
+    threshold: int
+    missing: int
+    history: tuple[ApprovalStep, ...]
+
+
+class _ApprovalPage(Struct, frozen=True):
+    approvals: tuple[_ApprovalResponse, ...]
+    next: str | None
+
+
+class ApprovalsClient:
+    """Calls the approval routes. A write whose result is lost raises `DecisionUnknown`."""
+
+    def __init__(self, books: Endpoints, digester: Digester) -> None:
+        self._books, self._digester = books, digester
+
+    async def fetch_list(self, ended: bool, limit: int) -> list[ListedApproval]:
+        """Return up to `limit` approvals, newest first."""
+        approvals: list[ListedApproval] = []
+        query = {"ended": "true" if ended else "false"}
+        for _ in range(limit):
+            page = await self._request(f"/v1/approvals?{urlencode(query)}", _ApprovalPage)
+            approvals += map(self._verify_approval, page.approvals)
+            if page.next is None or len(approvals) >= limit:
+                break
+            query["cursor"] = page.next
+        return approvals[:limit]
+
+    async def fetch(self, id_text: str) -> ListedApproval:
+        """Return the approval whose id starts with `id_text`."""
+        prefix = id_text.strip().lower().removeprefix("0x")
+        path = f"/v1/approvals/{quote(prefix, safe='') or '-'}"
+        approval = self._verify_approval(await self._request(path, _ApprovalResponse))
+        return _require_id(approval, prefix)
+
+    async def prepare(self, raw: bytes) -> ListedApproval:
+        """List a transaction that has one signature."""
+        body = {"transaction": raw.hex()}
+        return self._verify_approval(await self._request("/v1/approvals", _ApprovalResponse, body))
+
+    async def post_step(self, id_: str, step: str, body: Mapping[str, str]) -> ListedApproval:
+        """Add a signature or a decline to an approval."""
+        response = await self._request(f"/v1/approvals/{id_}/{step}", _ApprovalResponse, body)
+        return _require_id(self._verify_approval(response), id_)
+
+    def _verify_approval(self, response: _ApprovalResponse) -> ListedApproval:
+        try:
+            transaction = decode(bytes.fromhex(response.transaction))
+        except (Refused, ValueError):
+            transaction = None
+        if not isinstance(transaction, Approvable):
+            raise Untrusted("the books service listed a transaction that this release cannot show")
+        if self._digester.digest(transaction).hex() != response.id:
+            raise Untrusted("the books service returned other terms than the approval's id covers")
+        return ListedApproval(**msgspec.structs.asdict(response) | {"transaction": transaction})
+
+    async def _request(
+        self, path: str, response_type: type[T], fields: Mapping[str, str] | None = None
+    ) -> T:
+        if not self._books.all:
+            raise BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
+        method, body = ("GET", None) if fields is None else ("POST", msgspec.json.encode(fields))
+        for endpoint in self._books.ordered():
+            try:
+                response = await self._books.call(
+                    endpoint, method, path, body=body, timeout_s=REQUEST_TIMEOUT_S
+                )
+            except Silent as failure:
+                if body is not None and failure.sent:
+                    raise DecisionUnknown(
+                        f"the step may have been recorded: {failure}", hint=_UNKNOWN_HINT
+                    ) from None
+                continue
+            if response.status != 200:
+                raise _error_from_response(response, is_write=body is not None)
+            return read_json(response, response_type)
+        raise Unreachable("the books service did not respond")
+
+
+def _require_id(approval: ListedApproval, prefix: str) -> ListedApproval:
+    if not approval.id.startswith(prefix):
+        raise Untrusted("the books service returned another approval than the requested one")
+    return approval
+
+
+def _error_from_response(response: HttpAnswer, is_write: bool) -> WalletError:
+    """Return the error in a response, replacing the default hints that concern payments."""
+    error = problem_of(response)
+    if is_write and response.status >= 500:
+        return DecisionUnknown(f"the step may have been recorded: {error}", hint=_UNKNOWN_HINT)
+    if isinstance(error, NotFound):
+        return NotFound(error.message, hint="Copy the id from `tallystick approval list --all`.")
+    if isinstance(error, NotAccepted):
+        return NotAccepted(error.reason, error.detail, hint="No signature was added.")
+    if isinstance(error, Denied):
+        error.hint = "Each person needs their own key, and their own token with the scope submit."
+    return error
