@@ -142,7 +142,6 @@ def pay(
 
     async def call(wallet: "Wallet") -> "Outcome":
         from tallystick.cli.pay.payment_file.journal import Journal
-        from tallystick.cli.pay.reference_upload import upload_references
         from tallystick.wallet.history.approvals import ApprovalPending
 
         with convert_refusals():
@@ -150,9 +149,6 @@ def pay(
         journal = None if keep is None else Journal.open(keep, wallet.digester)
         if keep or valid_for:  # an approval has other bytes and a later deadline
             wallet.prepares_approvals = False
-
-        async def save_reference(reference: "Reference") -> None:
-            await upload_references(wallet, [(reference.account, reference.id, id_)] if id_ else [])
 
         try:
             outcome = await wallet.pay(
@@ -168,12 +164,18 @@ def pay(
                 review_until=review_period,
             )
         except ApprovalPending as pending:
-            await save_reference(pending.reference)
+            await _save_reference(wallet, pending.reference, id_)
             raise
-        await save_reference(outcome.reference)
+        await _save_reference(wallet, outcome.reference, id_)
         return outcome
 
     sender.send(call)
+
+
+async def _save_reference(wallet: "Wallet", reference: "Reference", id_: str) -> None:
+    from tallystick.cli.pay.reference_upload import upload_references
+
+    await upload_references(wallet, [(reference.account, reference.id, id_)] if id_ else [])
 
 
 def _is_request(creditor: str, asset: str) -> bool:
