@@ -127,11 +127,11 @@ class ApprovalsMixin(WalletBase):
             The verified outcome, which is `Interim` for a queued, held or reserved payment.
 
         Raises:
-            ApprovalPending: The signature was added, and more are required.
             NotAccepted: The approval was declined, has expired or is outdated, or the key is not
                 the account's.
             Denied: The user or the key prepared this approval.
-            OutcomeUnknown: The transaction may still settle. Repeat the call.
+            OutcomeUnknown: The transaction may still settle. Repeat the call, unless this is an
+                `ApprovalPending`, which means that more signatures are required.
             Unreachable: The books service could not be reached. Nothing was signed.
         """
         if approval.missing and approval.state == "waiting":

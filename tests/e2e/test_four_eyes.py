@@ -1,0 +1,223 @@
+"""Two people with their own keys and tokens pay from one account, on a real network: with the
+command line, the SDK, and a browser on a desktop and a phone.
+"""
+
+import json
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+from playwright.sync_api import Browser, Page, expect, sync_playwright
+from typer.testing import CliRunner
+
+from tallystick import ApprovalPending, BlockingWallet, LocalSigner
+from tallystick.cli.bootstrap.tokens import issue_token, load_issuer
+from tallystick.network.wire.ids import AccountId
+from tallystick.server.auth.tokens import Scope
+from tallystick.testing import RunningNetwork, running_network
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.keys import keystore
+from tests.e2e.test_books_pages import AXE, DESKTOP, PHONE, find_axe_violations
+from tests.e2e.test_books_paying import WALLET_SCRIPT, BrowserWallet
+from tests.unit.wallet.desk import make_wallet_app
+from tests.verifier.conftest import chromium
+
+__all__ = ["chromium"]
+
+pytestmark = pytest.mark.campaign
+
+SECRETS = {"anna": bytes([21]) * 32, "ben": bytes([22]) * 32}
+
+
+@dataclass
+class Treasury:
+    """An account of bank-b from which Anna or Ben can pay 100 USD alone, and more together."""
+
+    network: RunningNetwork
+    folder: Path
+    account: AccountId
+
+    def token(self, person: str) -> str:
+        genesis = self.network.file.genesis
+        bank = next(entry.id for entry in genesis.participants if entry.name == "bank-b")
+        issuer, scopes = load_issuer(self.network.folder / "tokens"), (Scope.SUBMIT, Scope.READ_OWN)
+        chain = Terms.of(genesis).chain
+        return issue_token(issuer, chain, person, scopes, bank, int(time.time()) + 3_600)
+
+    def wallet(self, person: str) -> BlockingWallet:
+        signer = LocalSigner(SECRETS[person])
+        return BlockingWallet.connect(self.network.folder, signer, self.account, self.token(person))
+
+    def run(self, person: str, *args: str, code: int = 0, has_key: bool = True) -> str:
+        token_file = self.folder / f"{person}.jwt"
+        token_file.write_text(self.token(person))
+        options = ["--network", str(self.network.folder), "--token-file", str(token_file)]
+        if has_key:
+            options += ["--keystore", str(self.folder / f"{person}.json")]
+            options += ["--password-file", str(self.folder / "password")]
+            options += ["--account", self.account.hex()]
+        result = CliRunner().invoke(make_wallet_app(), [*args, *options])
+        assert result.exit_code == code, (result.output, result.exception)
+        return result.output
+
+    def prepare(self, *args: str) -> str:
+        document = json.loads(self.run("anna", *args, "--json", code=3))
+        assert document["error"]["code"] == "APPROVAL_PENDING", document
+        return document["approval"]
+
+    def balance_minor(self) -> int:
+        with self.wallet("anna") as wallet:
+            return wallet.balance(confirmed=True).minor["USD"]
+
+
+@pytest.fixture(scope="module")
+def treasury(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Treasury]:
+    folder = tmp_path_factory.mktemp("four-eyes")
+    (folder / "password").write_text("four eyes")
+    for person, secret in SECRETS.items():
+        keystore.save(folder / f"{person}.json", keystore.encrypt(secret, "four eyes", fast=True))
+    with running_network(folder / "network", members=1, latest_level=True) as network:
+        network.start_books()
+        keys = [LocalSigner(secret).key for secret in SECRETS.values()]
+        with network.blocking_wallet("bank-b") as bank:
+            account = AccountId(bank.open_account(keys, threshold=2, tier=3).opened)
+        network.fund(account, "9000.00")
+        treasury = Treasury(network, folder, account)
+        change = treasury.prepare("account", "set-signing-limits", "USD", "100", "1000")
+        output = treasury.run("ben", "approval", "approve", change)
+        assert "100.00 USD per payment, 1,000.00 USD in 24 hours" in output
+        yield treasury
+
+
+def test_command_pays_alone_below_the_limit_and_after_approval_above_it(treasury: Treasury) -> None:
+    payee, before_minor = treasury.network.account("bank-a").hex(), treasury.balance_minor()
+    treasury.run("anna", "pay", payee, "100.00", "USD")
+    payment = "pay", payee, "100.01", "USD", "--id", "invoice-1"
+    approval = treasury.prepare(*payment)
+    assert f"tallystick approval approve {approval[:16]}" in treasury.run("anna", *payment, code=3)
+    (listed,) = json.loads(treasury.run("ben", "approval", "list", "--json", has_key=False))[
+        "approvals"
+    ]
+    assert (listed["id"], listed["title"]) == (approval, "Pay 100.01 USD to bank-a")
+    assert "The preparer cannot approve" in treasury.run(
+        "anna", "approval", "approve", approval, code=4
+    )
+    assert treasury.balance_minor() == before_minor - 10_000
+    for _ in range(2):
+        treasury.run("ben", "approval", "approve", approval[:16])
+    treasury.run("anna", *payment)
+    assert treasury.balance_minor() == before_minor - 20_001
+
+
+def test_declined_approval_is_not_signed(treasury: Treasury) -> None:
+    approval = treasury.prepare("pay", treasury.network.account("bank-a").hex(), "500", "USD")
+    treasury.run("ben", "approval", "decline", approval, "--reason", "Wrong payee", has_key=False)
+    status = treasury.run("anna", "approval", "status", approval, has_key=False)
+    assert "declined by ben: Wrong payee" in status
+    assert "Nothing was signed" in treasury.run("ben", "approval", "approve", approval, code=4)
+
+
+@pytest.mark.parametrize("capture", ["automatic", "manual"])
+def test_payment_request_is_paid_once_after_approval(treasury: Treasury, capture: Any) -> None:
+    before_minor = treasury.balance_minor()
+    with treasury.network.blocking_wallet("bank-a") as shop:
+        credential = shop.sign_payee_credential(shop.account, "Shop")
+        request = shop.request(
+            "250.00",
+            "USD",
+            reference=f"order-{capture}",
+            badge=credential,
+            capture=capture,
+            until=timedelta(hours=1),
+        )
+    with treasury.wallet("anna") as anna, treasury.wallet("ben") as ben:
+        anna.wallet.prepares_approvals = True
+        with pytest.raises(ApprovalPending) as pending:
+            anna.pay_request(request)
+        approval = ben.fetch_approval(pending.value.approval.id)
+        assert approval.transaction.valid_until_ms == request.until_ms
+        assert treasury.prepare("pay", str(request), "--yes") == approval.id
+        ben.approve(approval)
+        if capture == "automatic":
+            assert anna.pay_request(request).settled_before
+    assert treasury.balance_minor() == before_minor - 25_000
+
+
+def test_payment_request_is_paid_with_an_approval_file(treasury: Treasury, tmp_path: Path) -> None:
+    with treasury.network.blocking_wallet("bank-a") as shop:
+        credential = shop.sign_payee_credential(shop.account, "Shop")
+        request = shop.request("150.00", "USD", reference="order-file", badge=credential)
+    file, before_minor = str(tmp_path / "approval.json"), treasury.balance_minor()
+    treasury.run("anna", "pay", str(request), "--approvals", file)
+    for person in SECRETS:
+        key = "--keystore", str(treasury.folder / f"{person}.json")
+        password = "--password-file", str(treasury.folder / "password")
+        network = "--network", str(treasury.network.folder)
+        assert (
+            not CliRunner()
+            .invoke(make_wallet_app(), ["approval", "sign", file, *key, *password, *network])
+            .exit_code
+        )
+    for _ in range(2):
+        treasury.run("ben", "approval", "send", file, has_key=False)
+    assert treasury.balance_minor() == before_minor - 15_000
+
+
+def open_tab(browser: Browser, treasury: Treasury, person: str, viewport: Any, path: str) -> Page:
+    wallet = BrowserWallet(SECRETS[person], hex(Terms.of(treasury.network.file.genesis).chain))
+    tab = browser.new_context(ignore_https_errors=True, viewport=viewport).new_page()
+    tab.expose_function("walletAsked", wallet.handle_request)
+    tab.add_init_script(WALLET_SCRIPT)
+    tab.goto(f"{treasury.network.file.books[0].url}/sign-in?next={path}")
+    tab.fill("#token", treasury.token(person))
+    tab.click("main button")
+    return tab
+
+
+def check_layout(tab: Page, screenshot: Path) -> None:
+    tab.screenshot(path=screenshot, full_page=True)
+    assert tab.evaluate("document.documentElement.scrollWidth <= window.innerWidth"), tab.url
+    assert not AXE.exists() or find_axe_violations(tab) == []
+
+
+@pytest.mark.control("PCI 3.7.6", "a large payment settles only after a second person signs it")
+@pytest.mark.parametrize(("device", "viewport"), [("desktop", DESKTOP), ("phone", PHONE)])
+def test_large_payment_is_approved_in_browser(
+    treasury: Treasury, chromium: str, tmp_path: Path, device: str, viewport: Any
+) -> None:
+    before_minor = treasury.balance_minor()
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"])
+        anna = open_tab(browser, treasury, "anna", viewport, "/pay")
+        anna.select_option("#payer", treasury.account.hex())
+        anna.fill("#payee", treasury.network.account("bank-a").hex())
+        anna.select_option("#asset", "USD")
+        anna.fill("#amount", "2,500.00")
+        anna.fill("#id", f"Invoice {device}")
+        anna.click("text=Review payment")
+        expect(anna.locator("#said")).to_be_empty()
+        check_layout(anna, tmp_path / f"{device}-1-prepare.png")
+        anna.click("text=Sign and request approval")
+        expect(anna.locator("main")).to_contain_text("another person must approve it")
+        expect(anna.get_by_role("button", name="Sign and approve")).to_have_count(0)
+
+        ben = open_tab(browser, treasury, "ben", viewport, "/approvals")
+        link = ben.get_by_label("Awaiting approval").get_by_role(
+            "link", name="Pay 2,500.00 USD to bank-a"
+        )
+        expect(link).to_be_visible()
+        check_layout(ben, tmp_path / f"{device}-2-list.png")
+        link.click()
+        expect(ben.locator("#said")).to_be_empty()
+        expect(ben.get_by_label("Terms")).to_contain_text(f"Invoice {device}")
+        check_layout(ben, tmp_path / f"{device}-3-review.png")
+        expect(ben.locator("main")).to_contain_text("Nothing has been sent yet")
+        ben.click("text=Sign and approve")
+        expect(ben.locator("main")).to_contain_text("It settled in block")
+        check_layout(ben, tmp_path / f"{device}-4-settled.png")
+        browser.close()
+    assert treasury.balance_minor() == before_minor - 250_000
