@@ -94,6 +94,7 @@ nav:
       - operations/validators.md
       - operations/authentication.md
       - operations/keys.md
+      - guides/delegate-and-limit-keys.md
       - operations/signers.md
       - operations/monitoring.md
       - operations/logs.md
