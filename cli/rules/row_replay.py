@@ -12,6 +12,7 @@ from tallystick.cli.rules.limit_simulation import LimitsReplayResult
 from tallystick.contracts.aml.what_if import Verdict
 from tallystick.network.proofs.aml_findings import DECISIONS
 from tallystick.network.proofs.control_records import StoredLimitSet
+from tallystick.network.proofs.history_entries import Party
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
@@ -37,7 +38,6 @@ from tallystick.wallet.core.replay_report import build_replay_fields, result_lin
 from tallystick.wallet.core.rule_plan import RulePlanner
 from tallystick.wallet.core.tx_builder import ChangeParts, Terms
 from tallystick.wallet.history import limit_replay as reported
-from tallystick.wallet.history.entries import PartyAnswer
 
 OPERATOR: Final = Viewer("operator", everything=True)
 """The caller has opened the database, and so can read all of it."""
@@ -143,7 +143,7 @@ def _to_api_replay(replay: Replay) -> reported.LimitReplay:
             str(payment.place),
             payment.time_ms,
             payment.id.hex(),
-            PartyAnswer(payment.payer.account.hex()),
+            Party(payment.payer.account.hex()),
             payment.asset.code,
             str(amount_minor),
             DECISIONS[before.action],

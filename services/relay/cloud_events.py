@@ -8,14 +8,17 @@ The format is stable for a given `EVENT_TYPE`. `services.relay.event_reader` dec
 consumers may see.
 """
 
+import ast
+import inspect
 from datetime import UTC, datetime
 from functools import lru_cache
-from typing import Annotated, Any, Final
+from itertools import pairwise
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
 import msgspec
-from msgspec import UNSET, Meta, UnsetType
 
+from tallystick.network.proofs.history_entries import Line, OutcomeFields, Party
 from tallystick.services.books.queries.pending_events import PendingEvent
 
 EVENT_TYPE: Final = "tallystick.entry.v1"
@@ -24,92 +27,58 @@ EVENT_TYPE: Final = "tallystick.entry.v1"
 Header = tuple[str, bytes]
 
 
-Hex = Annotated[str, Meta(pattern="^([0-9a-f]{2})*$")]
-Minor = Annotated[str, Meta(pattern="^-?[0-9]{1,38}$")]
+ENTRY_FIELDS: Final = (
+    "account",
+    "other",
+    "asset",
+    "exponent",
+    "moved_minor",
+    "balance_minor",
+    "amount_minor",
+    "place",
+    "time_ms",
+    "status",
+    "reason",
+    "id",
+    "findings",
+    "request",
+    "refunds",
+    "is_marker",
+    "kind",
+    "leg",
+    "side",
+    "reserved_change_minor",
+)
+"""The fields of a history entry that an event carries, in order. An event is immutable, so it omits
+`advice` and `reference`, which can change later.
+"""
 
 
-class Party(msgspec.Struct, frozen=True):
-    """An account with its bank's number and name. These are null and empty if the account does not
-    exist.
-    """
-
-    account: Hex
-    participant: int | None
-    bank: str
-
-
-class Finding(msgspec.Struct, frozen=True):
-    """One AML rule's observation and decision for a payment."""
-
-    rule: str
-    version: int
-    decision: str
-    observed_minor: Minor
-    threshold_minor: Minor
-    headroom_minor: Minor
-    measure: str | UnsetType = UNSET
-    unit: str | UnsetType = UNSET
-    source: str | UnsetType | None = UNSET
-    per_customer: bool | UnsetType = UNSET
-    window_s: int | UnsetType = UNSET
+def _define_entry() -> Any:
+    """Return a struct with the `ENTRY_FIELDS` of the books API's history entry."""
+    fields = {field.name: field for field in msgspec.structs.fields(Line)}
+    first_optional = ENTRY_FIELDS.index("findings")
+    return msgspec.defstruct(
+        "Entry",
+        [
+            *((name, fields[name].type) for name in ENTRY_FIELDS[:first_optional]),
+            *(
+                (name, fields[name].type, fields[name].default)
+                for name in ENTRY_FIELDS[first_optional:]
+            ),
+        ],
+        module=__name__,
+        namespace={
+            "__doc__": "A payment from the perspective of one of its accounts. Amounts are strings, in minor units."
+        },
+        frozen=True,
+    )
 
 
-class Entry(msgspec.Struct, frozen=True):
-    """A payment from the perspective of one of its accounts. Amounts are strings, in minor
-    units.
-    """
-
-    # The fields match an entry in the books API, except for `advice` and `reference`. Those can
-    # change later, and an event is immutable.
-    account: Annotated[Hex, Meta(description="The account of this entry; also the message key.")]
-    other: Annotated[
-        Party | None, Meta(description="The counterparty; null for an issuance or a redemption.")
-    ]
-    asset: Annotated[str, Meta(description="The asset code, such as USD.")]
-    exponent: Annotated[int, Meta(description="The asset's number of decimal places.")]
-    moved_minor: Annotated[
-        Minor,
-        Meta(description="The change in balance: negative for a debit, 0 if no funds moved."),
-    ]
-    balance_minor: Annotated[Minor, Meta(description="The account's balance after the payment.")]
-    amount_minor: Annotated[Minor, Meta(description="The amount of the payment.")]
-    place: Annotated[
-        str, Meta(description="The ledger position as height-index, such as 48210-17.")
-    ]
-    time_ms: Annotated[int, Meta(description="The time of the block that contains the payment.")]
-    status: Annotated[str, Meta(description="settled, rejected, expired, queued, held or unknown.")]
-    reason: Annotated[
-        str | None,
-        Meta(
-            description="Why the payment did not settle; null if it settled or the topic's audience may "
-            "not see the reason."
-        ),
-    ]
-    id: Annotated[Hex, Meta(description="The payment's idempotency key, chosen by the payer.")]
-    findings: Annotated[
-        tuple[Finding, ...], Meta(description='AML findings; empty unless readers = "bank".')
-    ] = ()
-    request: Annotated[
-        Hex | None,
-        Meta(description="The commitment of the payment request that this payment pays."),
-    ] = None
-    refunds: Annotated[
-        str | None,
-        Meta(description="The ledger position of the payment that this payment refunds."),
-    ] = None
-    is_marker: Annotated[
-        bool | UnsetType,
-        Meta(description="True for a marker of the ISO 20022 gateway; absent for a payment."),
-    ] = UNSET
-    kind: Annotated[
-        str | UnsetType,
-        Meta(description="instruction, seize or redeem; absent for a plain payment."),
-    ] = UNSET
-    leg: Annotated[int | UnsetType, Meta(description="With `kind`, the index of the leg.")] = UNSET
-    side: Annotated[str | UnsetType, Meta(description="With `kind`, payer or payee.")] = UNSET
-    reserved_change_minor: Annotated[
-        Minor | UnsetType, Meta(description="With side payer, the change in reserved funds.")
-    ] = UNSET
+if TYPE_CHECKING:
+    Entry = Line
+else:
+    Entry = _define_entry()
 
 
 class Event(msgspec.Struct, frozen=True):
@@ -165,11 +134,25 @@ def encode_event(event: Event | PendingEvent, shared_headers: tuple[Header, ...]
 def build_json_schema() -> dict[str, Any]:
     """Return the JSON Schema of the events' data."""
     entry_schema = msgspec.json.schema(Entry)
+    descriptions = _read_field_docstrings(OutcomeFields) | _read_field_docstrings(Line)
+    for name, field_schema in entry_schema["$defs"]["Entry"]["properties"].items():
+        field_schema["description"] = descriptions[name]
+    entry_schema["$defs"]["Party"]["required"] = list(Party.__struct_fields__)
     return {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": EVENT_TYPE,
         **entry_schema,
     }
+
+
+def _read_field_docstrings(struct: type) -> dict[str, str]:
+    """Return the docstring that follows each field in a struct's source."""
+    descriptions = {}
+    for statements in pairwise(ast.walk(ast.parse(inspect.getsource(struct)))):
+        match statements:
+            case ast.AnnAssign(target=ast.Name(name)), ast.Expr(ast.Constant(str(text))):
+                descriptions[name] = " ".join(text.split())
+    return descriptions
 
 
 _encode: Final = msgspec.json.Encoder().encode

@@ -15,7 +15,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 from sqlalchemy import select, true
 
-from tallystick.network.proofs.aml_findings import DECISIONS
+from tallystick.network.proofs.history_entries import Finding, Party
 from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
@@ -52,7 +52,7 @@ from tallystick.services.books.queries.index_ranges import (
     side_range,
 )
 from tallystick.services.books.queries.index_scan import PositionSpan
-from tallystick.services.books.queries.limit_findings import finding_document
+from tallystick.services.books.queries.limit_findings import serialize_findings
 from tallystick.services.books.queries.name_lookup import assets_by_number, parties_by_number
 from tallystick.services.books.queries.payment_refs import find_refund_originals, get_request_hash
 from tallystick.services.books.queries.pending_events import (
@@ -62,7 +62,7 @@ from tallystick.services.books.queries.pending_events import (
     list_pending_events,
 )
 from tallystick.services.books.queries.row_mapping import DETAILED_KINDS
-from tallystick.services.relay.cloud_events import Entry, Event, Finding, Party
+from tallystick.services.relay.cloud_events import Entry, Event
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,8 +204,8 @@ def _build_events(
 ) -> list[Event]:
     numbers = {row[2] for row in rows} | {row[3] for row in rows}
     people = {
-        status_number: Party(party.account.hex(), party.participant, party.bank)
-        for status_number, party in parties_by_number(snapshot, numbers).items()
+        number: Party(party.account.hex(), party.participant, party.bank)
+        for number, party in parties_by_number(snapshot, numbers).items()
     }
     codes = assets_by_number(snapshot, {row[4] for row in rows})
     events, refunds = (
@@ -276,17 +276,4 @@ def _format_position(position: int) -> str:
 
 
 def _decode_findings(encoded: bytes) -> tuple[Finding, ...]:
-    rule_findings = (
-        Finding(
-            rule=f"R{finding.rule:02}",
-            version=finding.version,
-            decision=DECISIONS[finding.outcome],
-            observed_minor=str(finding.observed_minor),
-            threshold_minor=str(finding.threshold_minor),
-            headroom_minor=str(finding.headroom_minor),
-        )
-        for finding in decode_known_findings(encoded)
-    )
-    return *rule_findings, *(
-        Finding(**finding_document(finding)) for finding in decode_limit_findings(encoded)
-    )
+    return serialize_findings(decode_known_findings(encoded), decode_limit_findings(encoded))

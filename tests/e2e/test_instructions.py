@@ -31,6 +31,7 @@ from tallystick import (
 )
 from tallystick.cli.wallet_commands import register_commands
 from tallystick.errors import Archived, NotFound, NotSent, RefundTooLarge, Unreachable, Untrusted
+from tallystick.network.proofs.history_entries import Party
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions.codec import decode
@@ -39,7 +40,7 @@ from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core import instruction_builder
 from tallystick.wallet.core.deal import to_wire_legs
 from tallystick.wallet.core.payment_request import Share
-from tallystick.wallet.history.entries import LineAnswer, PartyAnswer
+from tallystick.wallet.history.entries import LineAnswer
 from tallystick.wallet.history.receipt_checks import verify_history_line
 from tallystick.wallet.submission.used_ids import NoOutcome, Word
 
@@ -432,7 +433,7 @@ async def test_deal_legs_in_two_assets_are_refunded_separately(
             amount_minor="300",
             status="settled",
             id=bond.id.hex(),
-            other=PartyAnswer(party_a.account.hex()),
+            other=Party(party_a.account.hex()),
             leg=bond.leg,
             receipt=json.loads(receipt_to_bytes(bond.receipt)),
         )

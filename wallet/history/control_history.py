@@ -6,8 +6,8 @@ from urllib.parse import urlencode
 
 from msgspec import Meta, Struct
 
+from tallystick.network.proofs.history_entries import Party
 from tallystick.network.wire.transactions import AssetCode
-from tallystick.wallet.history.entries import PartyAnswer
 from tallystick.wallet.history.limit_replay import MinorText, call_books
 from tallystick.wallet.transport.endpoints import Endpoints
 
@@ -36,7 +36,7 @@ class SetOrigin(Struct, frozen=True):
 
     place: str
     time_ms: _TimeMs
-    signed_by: PartyAnswer
+    signed_by: Party
     rows_before: tuple[RowAnswer, ...]
 
 
@@ -57,7 +57,7 @@ class RestrictionChange(Struct, frozen=True):
     place: str
     time_ms: _TimeMs
     cause: str
-    signed_by: PartyAnswer | None
+    signed_by: Party | None
     customer: str | None
     accounts: tuple[str, ...]
     by_authority: bool

@@ -8,21 +8,17 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import Annotated, Any
+from typing import Any, TypeAlias
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Struct
 
 from tallystick.network.proofs.hex_repr import format_repr
+from tallystick.network.proofs.history_entries import Event, Exponent, Minor, Party, PlaceText
 from tallystick.network.proofs.payment_details import Payment
 from tallystick.network.proofs.receipts import Receipt
-from tallystick.network.wire import bounds
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.wallet.history.cursors import Cursor, parse_cursor
 from tallystick.wallet.transport.responses import HexText, Text
-
-Minor = Annotated[str, Meta(pattern="^-?[0-9]{1,38}$")]
-Place = Annotated[str, Meta(pattern="^[0-9]{1,13}-[0-9]{1,7}$")]
-Exponent = Annotated[int, Meta(ge=0, le=18)]
 
 OPEN_STATUSES = ("queued", "held")
 """The statuses of a payment that is ordered but not final."""
@@ -32,37 +28,8 @@ UNKNOWN = "unknown"
 """Status of an entry that this release cannot decode or verify, such as a later kind of payment."""
 
 
-class PartyAnswer(Struct, frozen=True):
-    account: HexText
-    participant: int | None = None
-    bank: Text = ""
-
-
-class LineAnswer(Struct, frozen=True):
-    """A history line as returned by the books service. Unknown fields are ignored."""
-
-    place: Place
-    time_ms: int
-    account: HexText
-    asset: Text
-    exponent: Exponent
-    moved_minor: Minor
-    balance_minor: Minor
-    amount_minor: Minor
-    status: Text
-    id: HexText
-    other: PartyAnswer | None = None
-    reason: Text | None = None
-    advice: Text | None = None
-    reference: Text | None = None
-    request: HexText | None = None
-    refunds: Place | None = None
-    receipt: dict[str, Any] | None = None
-    kind: Text = ""
-    leg: Annotated[int, Meta(ge=0, lt=bounds.LEGS_MAX)] = 0
-    side: Text = ""
-    is_marker: bool = False
-    cursor: Text | None = None
+LineAnswer: TypeAlias = Event
+"""A history line from any route of the books service, with its receipt if one was attached."""
 
 
 class AsOfAnswer(Struct, frozen=True):
@@ -76,7 +43,7 @@ class PageAnswer(Struct, frozen=True):
     lines: tuple[dict[str, Any], ...]
     """The raw lines, which `decode_line` decodes individually."""
     as_of: AsOfAnswer
-    next: Place | None = None
+    next: PlaceText | None = None
 
 
 class PaymentAnswer(Struct, frozen=True):
@@ -84,7 +51,7 @@ class PaymentAnswer(Struct, frozen=True):
     status.
     """
 
-    place: Place
+    place: PlaceText
     status: Text
     reason: Text | None = None
 
@@ -123,9 +90,9 @@ class DecisionAnswer(Struct, frozen=True):
 class ChangeAnswer(Struct, frozen=True):
     """A signed governance change, as reported by the books service."""
 
-    place: Place
+    place: PlaceText
     time_ms: int
-    account: PartyAnswer
+    account: Party
     keys: tuple[HexText, ...]
     id: HexText
     decisions: tuple[DecisionAnswer, ...]
@@ -134,7 +101,7 @@ class ChangeAnswer(Struct, frozen=True):
 class ChangesAnswer(Struct, frozen=True):
     changes: tuple[ChangeAnswer, ...]
     as_of: AsOfAnswer
-    next: Place | None = None
+    next: PlaceText | None = None
 
 
 class ProofJobResult(Struct, frozen=True):
@@ -334,12 +301,12 @@ def line_to_entry(line: LineAnswer, receipt: Receipt | None = None) -> Entry:
         request=bytes.fromhex(line.request or ""),
         refunds=line.refunds or "",
         receipt=receipt,
-        kind=line.kind,
-        leg=line.leg,
-        side=line.side,
-        is_marker=line.is_marker,
+        kind=line.kind or "",
+        leg=line.leg or 0,
+        side=line.side or "",
+        is_marker=bool(line.is_marker),
     )
-    return entry if line.cursor is None else with_sibling_cursor(entry)
+    return entry if line.cursor is UNSET else with_sibling_cursor(entry)
 
 
 def with_sibling_cursor(entry: Entry) -> Entry:

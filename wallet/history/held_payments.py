@@ -11,10 +11,11 @@ from decimal import Decimal
 from msgspec import Struct
 
 from tallystick.network.proofs.hex_repr import format_repr
+from tallystick.network.proofs.history_entries import Exponent, Minor, Party, PlaceText
 from tallystick.network.proofs.payment_details import Payment
 from tallystick.network.wire.ids import TxDigest
 from tallystick.wallet.core.outcomes import Interim
-from tallystick.wallet.history.entries import Exponent, Minor, PartyAnswer, Place, minor_to_decimal
+from tallystick.wallet.history.entries import minor_to_decimal
 from tallystick.wallet.transport.responses import HexText, Text
 
 
@@ -22,12 +23,12 @@ class NamedAnswer(Struct, frozen=True):
     """The fields that identify a payment in a response of the books service."""
 
     id: HexText
-    payer: PartyAnswer
+    payer: Party
     reference: Text | None = None
 
 
 class RuledAnswer(Struct, frozen=True):
-    officer: PartyAnswer
+    officer: Party
 
 
 class UsualAnswer(Struct, frozen=True):
@@ -60,7 +61,7 @@ class CaseAnswer(Struct, frozen=True):
 
 class CasesAnswer(Struct, frozen=True):
     cases: tuple[CaseAnswer, ...]
-    next: Place | None = None
+    next: PlaceText | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,11 +5,11 @@ from typing import Annotated, Final, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
+from tallystick.network.proofs.history_entries import Party
 from tallystick.network.wire.transactions import AssetCode, Change, ChangePolicy
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.wallet.errors import BadFile, Unreachable, WalletError
 from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT, REQUEST_TIMEOUT_S
-from tallystick.wallet.history.entries import PartyAnswer
 from tallystick.wallet.transport.endpoints import Endpoints, Silent
 from tallystick.wallet.transport.responses import read_json
 
@@ -40,7 +40,7 @@ class ReplayDifference(Struct, frozen=True):
     place: str
     time_ms: Annotated[int, Meta(ge=0, lt=2**47)]
     id: str
-    payer: PartyAnswer
+    payer: Party
     asset: AssetCode
     amount_minor: MinorText
     before: str

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import msgspec
 from msgspec import Struct
 
+from tallystick.network.proofs.history_entries import Party
 from tallystick.network.wire.ids import AccountId
 from tallystick.wallet.errors import BadFile, Unreachable
 from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT
-from tallystick.wallet.history.entries import PartyAnswer
 from tallystick.wallet.transport.endpoints import Endpoints, Silent
 from tallystick.wallet.transport.responses import HexText, Text, problem_of, read_json
 
@@ -33,7 +33,7 @@ class KnownPayee(Struct, frozen=True):
 
     id: HexText
     name: Text
-    party: PartyAnswer
+    party: Party
     iban: Text = ""
     bic: Text = ""
     number: Text = ""

@@ -7,14 +7,15 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from tallystick.network.proofs.history_entries import Party, PlaceText
 from tallystick.network.wire.transactions import Instruction
 from tallystick.wallet.core.outcomes import Interim
-from tallystick.wallet.history.entries import AsOfAnswer, PartyAnswer, Place
+from tallystick.wallet.history.entries import AsOfAnswer
 from tallystick.wallet.transport.responses import HexText
 
 
 class PendingAnswer(Struct, frozen=True):
-    payer: PartyAnswer
+    payer: Party
     id: HexText
     digest: HexText
 
@@ -22,7 +23,7 @@ class PendingAnswer(Struct, frozen=True):
 class PendingPageAnswer(Struct, frozen=True):
     pending: tuple[PendingAnswer, ...]
     as_of: AsOfAnswer
-    next: Place | None = None
+    next: PlaceText | None = None
 
 
 class PendingInstructions(NamedTuple):

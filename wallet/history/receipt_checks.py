@@ -90,7 +90,7 @@ def verify_history_line(checker: "Checker", account: "AccountId", line: LineAnsw
     """
     if line.receipt is None and line.status in OPEN_STATUSES and int(line.moved_minor) <= 0:
         return line_to_entry(line)
-    entry = _verify_line(checker, account, msgspec.structs.replace(line, cursor=None))
+    entry = _verify_line(checker, account, msgspec.structs.replace(line, cursor=msgspec.UNSET))
     # An outcome covers the legs that its sender pays.
     sender = entry.counterparty if entry.side == "payee" else account
     account_legs = [

@@ -5,7 +5,8 @@ from typing import Any
 
 from msgspec import Struct
 
-from tallystick.wallet.history.entries import AsOfAnswer, Entry, Minor, Place
+from tallystick.network.proofs.history_entries import Minor, PlaceText
+from tallystick.wallet.history.entries import AsOfAnswer, Entry
 from tallystick.wallet.transport.responses import Text
 
 
@@ -22,7 +23,7 @@ class RequestPaymentsAnswer(Struct, frozen=True):
     lines: tuple[dict[str, Any], ...]
     processing: tuple[ProcessingAnswer, ...]
     as_of: AsOfAnswer
-    next: Place | None = None
+    next: PlaceText | None = None
 
 
 @dataclass(frozen=True, slots=True)

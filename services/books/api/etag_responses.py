@@ -10,6 +10,7 @@ from hashlib import sha256
 from typing import Any, Final
 
 from aiohttp import ETag, hdrs, web
+from msgspec import UNSET, Struct, structs
 from pydantic import BaseModel
 
 from tallystick.services.books.api.serializers import json_text
@@ -22,7 +23,7 @@ PRIVATE_CACHE_CONTROL: Final = "private, no-cache"
 
 
 def etag_response(
-    request: web.Request, model: BaseModel | Mapping[str, Any], as_of: AsOf
+    request: web.Request, model: BaseModel | Struct | Mapping[str, Any], as_of: AsOf
 ) -> web.Response:
     """Return a JSON response with an ETag, or a 304 if the client already has the same result.
 
@@ -31,6 +32,8 @@ def etag_response(
     """
     if isinstance(model, BaseModel):
         text = model.model_dump_json(exclude={"as_of"})
+    elif isinstance(model, Struct):
+        text = json_text(structs.replace(model, as_of=UNSET))
     else:
         text = json_text(model)
     tag = ETag(sha256(text.encode()).hexdigest()[:32], is_weak=True)

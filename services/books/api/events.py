@@ -11,7 +11,7 @@ import msgspec
 from tallystick.network.proofs.json_format import receipt_to_document
 from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
 from tallystick.services.books.api import bounds
-from tallystick.services.books.api.serializers import event_document, json_text
+from tallystick.services.books.api.serializers import json_text, serialize_line
 from tallystick.services.books.database.cursor import INDEX_MAX, Cursor, Place
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.shard_access import require_viewer
@@ -126,7 +126,7 @@ def encode_event_page(
         if isinstance(event, PendingEvent):
             event_field, text, is_known = "event: pending\n", json_text(event.document), True
         else:
-            event_field, text = "", json_text(event_document(event))
+            event_field, text = "", json_text(serialize_line(event))
             is_known = event.status is not UnknownStatus.UNKNOWN
         include_receipt = subscription.receipts and is_known
         receipt = (

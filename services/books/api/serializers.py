@@ -9,135 +9,148 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import msgspec
+from msgspec import UNSET, Struct, UnsetType, structs
 
-from tallystick.network.proofs import receipts
-from tallystick.network.proofs.aml_findings import DECISIONS
+from tallystick.network.proofs import history_entries, receipts
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
-from tallystick.services.books.api import schemas
+from tallystick.services.books.api import documents, schemas
 from tallystick.services.books.database import view_models
 from tallystick.services.books.database.cursor import Place
+from tallystick.services.books.database.payment_messages import PaymentMessage
 from tallystick.services.books.database.unknown_entries import STATUS_NAMES
 from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
 from tallystick.services.books.queries.entry_advice import advice_for_entry
-from tallystick.services.books.queries.limit_findings import finding_document
+from tallystick.services.books.queries.limit_findings import serialize_findings
 from tallystick.services.books.queries.message_details import message_asset
 from tallystick.services.books.queries.turnover import Turnover
 
 
-def json_text(document: Mapping[str, Any]) -> str:
-    """Serialize a document to the same JSON as the models in `schemas` would, about ten times
-    faster.
-    """
+def json_text(document: Struct | Mapping[str, Any]) -> str:
+    """Encode a document as compact JSON."""
     return msgspec.json.encode(document).decode()
 
 
-def event_document(line: view_models.Line) -> dict[str, Any]:
-    """Serialize a history entry for streams, webhooks and histories, with the fields and order of
-    `schemas.Line`.
-    """
-    document = _outcome_fields(line) | {
-        "account": line.account.hex(),
-        "other": party_document(line.other),
-        "asset": line.asset.code,
-        "exponent": line.asset.exponent,
-        "moved_minor": str(line.moved_minor),
-        "balance_minor": str(line.balance_minor),
-        "amount_minor": str(line.asked_minor),
-    }
+def serialize_line(line: view_models.Line) -> history_entries.Line:
+    """Serialize a history entry for streams, webhooks and histories."""
+    document = history_entries.Line(
+        **_outcome_fields(line),
+        account=line.account.hex(),
+        other=party_document(line.other),
+        asset=line.asset.code,
+        exponent=line.asset.exponent,
+        moved_minor=str(line.moved_minor),
+        balance_minor=str(line.balance_minor),
+        amount_minor=str(line.asked_minor),
+    )
     if line.detail is None:
         return document
-    document |= line.detail.fields(line.moved_minor, line.paid_minor)
-    return document | {"cursor": str(line.cursor)} if line.shares_place else document
+    return structs.replace(
+        document,
+        **line.detail.fields(line.moved_minor, line.paid_minor),
+        cursor=str(line.cursor) if line.shares_place else UNSET,
+    )
+
+
+def serialize_payment(payment: view_models.KnownPayment) -> documents.Payment:
+    """Serialize a transaction of any kind, or one leg of an instruction."""
+    asset, amount = payment.asset, payment.asked_minor
+    return documents.Payment(
+        **_outcome_fields(payment),
+        kind=ALL_KIND_NAMES.get(payment.kind, "unknown").lower(),
+        payer=serialize_party(payment.payer),
+        payee=party_document(payment.payee),
+        asset=None if asset is None else asset.code,
+        exponent=None if asset is None else asset.exponent,
+        amount_minor=None if amount is None else str(amount),
+        leg=payment.leg if payment.kind == INSTRUCTION else UNSET,
+    )
 
 
 def payment_document(payment: view_models.KnownPayment) -> dict[str, Any]:
-    """Serialize a payment with the fields and order of `schemas.Payment`."""
-    asset, amount = payment.asset, payment.asked_minor
-    document = _outcome_fields(payment) | {
-        "kind": ALL_KIND_NAMES.get(payment.kind, "unknown").lower(),
-        "payer": party_document(payment.payer),
-        "payee": party_document(payment.payee),
-        "asset": None if asset is None else asset.code,
-        "exponent": None if asset is None else asset.exponent,
-        "amount_minor": None if amount is None else str(amount),
-    }
-    return document | {"leg": payment.leg} if payment.kind == INSTRUCTION else document
+    """Serialize a payment as a dictionary, for the standard library's JSON encoder."""
+    document: dict[str, Any] = msgspec.to_builtins(serialize_payment(payment))
+    return document
 
 
-def gateway_fields(payment: view_models.KnownPayment) -> dict[str, Any]:
-    """Return the fields that `schemas.FoundPayment` adds. They never include the parties' names."""
-    fields: dict[str, Any] = {}
-    if (parsed := parse_uetr_id(payment.id)) is not None:
-        fields["uetr"] = parsed.uetr
-    if payment.gateway_reason is not None:
-        fields["gateway_reason"] = payment.gateway_reason
-    if (message := payment.message) is not None:
-        fields["message"] = {
-            "name": message.name,
-            "message_id": message.message_id,
-            "end_to_end_id": message.end_to_end_id,
-            "reference": message.reference,
-            "asset": message.asset,
-            "exponent": message_asset(message).exponent,
-            "amount_minor": str(message.amount_minor),
-        }
-    return fields
+def serialize_found_payment(payment: view_models.KnownPayment) -> documents.FoundPayment:
+    """Serialize a payment with what the gateway knows about it, except for the parties' names."""
+    uetr_id, message = parse_uetr_id(payment.id), payment.message
+    return documents.FoundPayment(
+        **structs.asdict(serialize_payment(payment)),
+        uetr=UNSET if uetr_id is None else uetr_id.uetr,
+        gateway_reason=payment.gateway_reason or UNSET,
+        message=UNSET if message is None else _serialize_message(message),
+    )
 
 
-def legs_field(legs: Sequence[view_models.KnownPayment]) -> dict[str, Any]:
-    """Return the field `legs` for the legs of an instruction, and no field for any other kind."""
+def _serialize_message(message: PaymentMessage) -> documents.PaymentMessage:
+    return documents.PaymentMessage(
+        name=message.name,
+        message_id=message.message_id,
+        end_to_end_id=message.end_to_end_id,
+        reference=message.reference,
+        asset=message.asset,
+        exponent=message_asset(message).exponent,
+        amount_minor=str(message.amount_minor),
+    )
+
+
+def serialize_legs(legs: Sequence[view_models.KnownPayment]) -> list[documents.Payment] | UnsetType:
+    """Serialize the legs of an instruction. Return `UNSET` for any other kind."""
     is_instruction = bool(legs) and legs[0].kind == INSTRUCTION
-    return {"legs": list(map(payment_document, legs))} if is_instruction else {}
+    return list(map(serialize_payment, legs)) if is_instruction else UNSET
 
 
-def case_document(case: view_models.Case) -> dict[str, Any]:
-    """Serialize a current or past held payment with the fields of `schemas.Case`."""
-    usual = case.usual
-    return {
-        "payment": payment_document(case.payment),
-        "digest": case.digest.hex(),
-        "until_ms": case.until_ms,
-        "ended": None if case.ended is None else payment_document(case.ended),
-        "decisions": [
-            {
-                "place": str(decision.place),
-                "time_ms": decision.time_ms,
-                "officer": party_document(decision.officer),
-            }
-            for decision in case.decisions
-        ],
-        "usual": None
-        if usual is None
-        else {
-            "payments": usual.payments,
-            "days": usual.days,
-            "largest_minor": str(usual.largest_minor),
-            "typical_minor": str(usual.typical_minor),
-            "to_this_payee": usual.to_this_payee,
-        },
-        "since_held": None
-        if case.since_held is None
-        else list(map(_activity_document, case.since_held)),
-        **legs_field(case.legs),
-    }
+def serialize_case(case: view_models.Case) -> documents.Case:
+    """Serialize a current or past held payment."""
+    activity = case.since_held
+    return documents.Case(
+        payment=serialize_payment(case.payment),
+        digest=case.digest.hex(),
+        until_ms=case.until_ms,
+        ended=None if case.ended is None else serialize_payment(case.ended),
+        decisions=list(map(_serialize_decision, case.decisions)),
+        usual=None if case.usual is None else _serialize_typical_activity(case.usual),
+        since_held=None if activity is None else list(map(_serialize_activity, activity)),
+        legs=serialize_legs(case.legs),
+    )
 
 
-def _activity_document(activity: view_models.PayerActivity) -> dict[str, Any]:
-    return {
-        "asset": activity.asset.code,
-        "exponent": activity.asset.exponent,
-        "payments": activity.payments,
-        "total_minor": str(activity.total_minor),
-        "to_this_payee": activity.to_this_payee,
-        "to_this_payee_minor": str(activity.to_this_payee_minor),
-        "is_partial": activity.is_partial,
-        "held": activity.held,
-        "held_minor": str(activity.held_minor),
-    }
+def _serialize_decision(decision: view_models.ReviewDecision) -> documents.Ruled:
+    return documents.Ruled(
+        place=str(decision.place),
+        time_ms=decision.time_ms,
+        officer=serialize_party(decision.officer),
+    )
+
+
+def _serialize_typical_activity(activity: view_models.TypicalActivity) -> documents.Usual:
+    return documents.Usual(
+        payments=activity.payments,
+        days=activity.days,
+        largest_minor=str(activity.largest_minor),
+        typical_minor=str(activity.typical_minor),
+        to_this_payee=activity.to_this_payee,
+    )
+
+
+def _serialize_activity(activity: view_models.PayerActivity) -> documents.PayerActivity:
+    return documents.PayerActivity(
+        asset=activity.asset.code,
+        exponent=activity.asset.exponent,
+        payments=activity.payments,
+        total_minor=str(activity.total_minor),
+        to_this_payee=activity.to_this_payee,
+        to_this_payee_minor=str(activity.to_this_payee_minor),
+        is_partial=activity.is_partial,
+        held=activity.held,
+        held_minor=str(activity.held_minor),
+    )
 
 
 def _outcome_fields(entry: view_models.Line | view_models.KnownPayment) -> dict[str, Any]:
+    """Return the arguments for `history_entries.OutcomeFields`."""
     return {
         "place": str(entry.place),
         "time_ms": entry.time_ms,
@@ -148,11 +161,8 @@ def _outcome_fields(entry: view_models.Line | view_models.KnownPayment) -> dict[
         "reference": entry.reference,
         "request": None if entry.request is None else entry.request.hex(),
         "refunds": format_position(entry.refunds),
-        "findings": [
-            *map(_aml_finding_document, entry.findings),
-            *map(finding_document, entry.limit_findings),
-        ],
-        **({"is_marker": True} if entry.is_marker else {}),
+        "findings": serialize_findings(entry.findings, entry.limit_findings),
+        "is_marker": entry.is_marker or UNSET,
     }
 
 
@@ -163,26 +173,19 @@ def _format_advice(entry: view_models.Line | view_models.KnownPayment) -> str | 
     return f"{advice.title}. {advice.do}"
 
 
-def _aml_finding_document(finding: receipts.Finding) -> dict[str, Any]:
-    return {
-        "rule": f"R{finding.rule:02}",
-        "version": finding.version,
-        "decision": DECISIONS[finding.outcome],
-        "observed_minor": str(finding.observed_minor),
-        "threshold_minor": str(finding.threshold_minor),
-        "headroom_minor": str(finding.headroom_minor),
-    }
+def serialize_party(party: view_models.Party) -> history_entries.Party:
+    """Serialize an account with its bank, and without its name in the payee directory."""
+    return history_entries.Party(party.account.hex(), party.participant, party.bank)
 
 
-def party_document(party: view_models.Party | None) -> dict[str, Any] | None:
-    """Serialize an account with the fields of `schemas.Party`."""
-    if party is None:
-        return None
-    return {
-        "account": party.account.hex(),
-        "participant": party.participant,
-        "bank": party.bank,
-    }
+def party_document(party: view_models.Party | None) -> history_entries.Party | None:
+    """Serialize an account that may be missing."""
+    return None if party is None else serialize_party(party)
+
+
+def serialize_party_model(party: view_models.Party) -> schemas.Party:
+    """Serialize an account as a field of a pydantic model."""
+    return schemas.Party.model_validate(structs.asdict(serialize_party(party)))
 
 
 def serialize_as_of(as_of: view_models.AsOf) -> schemas.AsOf:

@@ -188,7 +188,7 @@ class KnownPayment(_GatewayDetails):
 
 @dataclass(frozen=True, slots=True)
 class AsOf:
-    """The height and time of the block that a query result reflects."""
+    """The latest block that the response reflects."""
 
     height: int
     time_ms: int

@@ -50,9 +50,7 @@ def _serialize_change(change: SignedChange) -> schemas.SignedChange:
     return schemas.SignedChange(
         place=str(change.place),
         time_ms=change.time_ms,
-        account=schemas.Party(
-            account=party.account.hex(), participant=party.participant, bank=party.bank
-        ),
+        account=serializers.serialize_party_model(party),
         keys=[key.hex() for key in change.keys],
         id=change.id.hex(),
         decisions=[_serialize_decision(decision) for decision in change.decisions],

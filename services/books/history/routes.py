@@ -7,12 +7,13 @@ from typing import Any, Final
 from urllib.parse import urlencode
 
 from aiohttp import hdrs, web
+from msgspec import structs
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.parameters import parse_path_bytes
 from tallystick.services.books import queries
-from tallystick.services.books.api import schemas, serializers
+from tallystick.services.books.api import documents, schemas, serializers
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.etag_responses import etag_response
 from tallystick.services.books.api.query_parameters import (
@@ -110,11 +111,11 @@ async def get_history(request: web.Request) -> web.Response:
     )
     page = await run_query(request, queries.history, get_viewer(request), account, payment_query)
     lines = [
-        serializers.event_document(line)
+        serializers.serialize_line(line)
         for line in page.lines
         if (after is None or line.cursor > after) and (before is None or line.cursor < before)
     ]
-    document = {"lines": lines, **_cursor_fields(page)}
+    document = documents.PageOfLines(lines=lines, **_paging_fields(page))
     return _add_next_link(
         request, etag_response(request, document, page.as_of), page, payment_query
     )
@@ -133,7 +134,8 @@ async def payments(request: web.Request) -> web.Response:
         return replace(page, lines=attach_messages(snapshot, viewer, page.lines))
 
     page = await run_query(request, search_payments, get_viewer(request))
-    document = {"payments": list(map(_search_result_document, page.lines)), **_cursor_fields(page)}
+    matches = list(map(serializers.serialize_found_payment, page.lines))
+    document = documents.PageOfPayments(payments=matches, **_paging_fields(page))
     return _add_next_link(
         request, etag_response(request, document, page.as_of), page, payment_query
     )
@@ -164,18 +166,19 @@ async def _respond_with_payment(
         ), snapshot.as_of
 
     legs, as_of = await run_query(request, read_legs, get_viewer(request))
-    document = _search_result_document(legs[0]) | serializers.legs_field(legs)
+    document = documents.OnePayment(
+        **structs.asdict(serializers.serialize_found_payment(legs[0])),
+        legs=serializers.serialize_legs(legs),
+        as_of=as_of,
+    )
     return etag_response(request, document, as_of)
 
 
-def _search_result_document(payment: view_models.KnownPayment) -> dict[str, Any]:
-    return serializers.payment_document(payment) | serializers.gateway_fields(payment)
-
-
-def _cursor_fields(
+def _paging_fields(
     page: view_models.Page[view_models.Line] | view_models.Page[view_models.KnownPayment],
 ) -> dict[str, Any]:
     return {
+        "as_of": page.as_of,
         "next": serializers.format_position(page.next),
         "searched_to": serializers.format_position(page.searched_to),
     }

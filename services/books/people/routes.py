@@ -17,6 +17,7 @@ from tallystick.server.http.schemas import Hex
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.request_bodies import parse_json_body
 from tallystick.services.books.api.schemas import Model, Party
+from tallystick.services.books.api.serializers import serialize_party_model
 from tallystick.services.books.people import payee_directory
 from tallystick.services.books.people.payee_directory import DirectoryPayee
 from tallystick.services.books.people.user_data_routes import Removed
@@ -264,7 +265,7 @@ def _serialize_payee(directory_payee: DirectoryPayee) -> Payee:
     return Payee(
         id=entry.id.hex(),
         name=payee.name,
-        party=Party(account=party.account.hex(), participant=party.participant, bank=party.bank),
+        party=serialize_party_model(party),
         iban=payee.iban,
         bic=payee.bic,
         number=payee.number,

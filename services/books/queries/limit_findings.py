@@ -3,7 +3,9 @@
 Callers remove the findings that the viewer may not see before they use this module.
 """
 
-from typing import Any
+from collections.abc import Iterable
+
+from msgspec import structs
 
 from tallystick.contracts.aml.explanations import (
     AmountText,
@@ -12,32 +14,53 @@ from tallystick.contracts.aml.explanations import (
     format_quantity,
 )
 from tallystick.contracts.aml.measures import MEASURES, RESTRICTION_RULE, decode_rule_number
+from tallystick.network.proofs import history_entries
 from tallystick.network.proofs.aml_findings import DECISIONS, Finding2, Unit
+from tallystick.network.proofs.receipts import Finding
 from tallystick.network.wire.transactions.controls import LimitRow, RestrictionFlag
 from tallystick.services.books.database.view_models import Asset
 from tallystick.services.books.queries.rejection_advice import format_money
 
 
-def finding_document(finding: Finding2) -> dict[str, Any]:
-    """Serialize a finding for the API and the Kafka relay. Its numbers are in `unit`."""
+def serialize_findings(
+    basic_findings: Iterable[Finding], limit_findings: Iterable[Finding2]
+) -> tuple[history_entries.Finding, ...]:
+    """Serialize a payment's findings for the API and the Kafka relay, the basic limits first."""
+    return *map(_serialize_basic_finding, basic_findings), *map(finding_document, limit_findings)
+
+
+def _serialize_basic_finding(finding: Finding) -> history_entries.Finding:
+    return history_entries.Finding(
+        rule=f"R{finding.rule:02}",
+        version=finding.version,
+        decision=DECISIONS[finding.outcome],
+        observed_minor=str(finding.observed_minor),
+        threshold_minor=str(finding.threshold_minor),
+        headroom_minor=str(finding.headroom_minor),
+    )
+
+
+def finding_document(finding: Finding2) -> history_entries.Finding:
+    """Serialize the finding of a limit row or restriction. Its numbers are in `unit`."""
     rule = decode_rule_number(finding.rule)
-    document = {
-        "rule": f"R{finding.rule:02}",
-        "version": finding.version,
-        "decision": DECISIONS[finding.outcome],
-        "observed_minor": str(finding.observed),
-        "threshold_minor": str(finding.threshold),
-        "headroom_minor": str(finding.headroom),
-    }
+    document = history_entries.Finding(
+        rule=f"R{finding.rule:02}",
+        version=finding.version,
+        decision=DECISIONS[finding.outcome],
+        observed_minor=str(finding.observed),
+        threshold_minor=str(finding.threshold),
+        headroom_minor=str(finding.headroom),
+    )
     if rule is None and finding.rule != RESTRICTION_RULE:
         return document
-    return document | {
-        "measure": "restriction" if rule is None else rule.measure.name,
-        "unit": (Unit.COUNT if rule is None else rule.measure.unit).name.lower(),
-        "source": None if rule is None else rule.source.name.lower(),
-        "per_customer": rule is not None and rule.per_customer,
-        "window_s": finding.window_s,
-    }
+    return structs.replace(
+        document,
+        measure="restriction" if rule is None else rule.measure.name,
+        unit=(Unit.COUNT if rule is None else rule.measure.unit).name.lower(),
+        source=None if rule is None else rule.source.name.lower(),
+        per_customer=rule is not None and rule.per_customer,
+        window_s=finding.window_s,
+    )
 
 
 def flag_names(flags: int) -> list[str]:

@@ -181,7 +181,7 @@ async def _stream_json(head: StatementHead, lines: LinePages) -> AsyncIterator[s
     text, separator = document.model_dump_json().removesuffix("]}"), ""
     async for page in lines:
         for line in page:
-            text += separator + serializers.json_text(serializers.event_document(line))
+            text += separator + serializers.json_text(serializers.serialize_line(line))
             separator = ","
         yield text
         text = ""
@@ -191,5 +191,5 @@ async def _stream_json(head: StatementHead, lines: LinePages) -> AsyncIterator[s
 async def _stream_json_lines(lines: LinePages) -> AsyncIterator[str]:
     async for page in lines:
         yield "".join(
-            f"{serializers.json_text(serializers.event_document(line))}\n" for line in page
+            f"{serializers.json_text(serializers.serialize_line(line))}\n" for line in page
         )

@@ -5,8 +5,10 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Final
 
+import msgspec
+
 from tallystick.services.books.api.events import StreamSubscription, read_subscribed_events
-from tallystick.services.books.api.serializers import event_document
+from tallystick.services.books.api.serializers import serialize_line
 from tallystick.services.books.database.cursor import INDEX_MAX, Place, decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.view_models import Line, Page
@@ -83,7 +85,7 @@ def _build_events(sources: Sequence[Line | PendingEvent]) -> list[Event]:
         if isinstance(source, PendingEvent):
             event_type, data, side = source.type, source.document, source.cursor.number
         else:
-            event_type, data = PAYMENT_EVENT_TYPE, event_document(source)
+            event_type, data = PAYMENT_EVENT_TYPE, msgspec.to_builtins(serialize_line(source))
             side = events[-1].side + 1 if events and events[-1].position == position else 0
         document = {"type": event_type, **event_time_fields(source.time_ms), "data": data}
         events.append(Event(position, side, json.dumps(document, ensure_ascii=False).encode()))

@@ -13,10 +13,11 @@ import msgspec
 import pytest
 from msgspec.structs import fields
 
+from tallystick.network.proofs.history_entries import Party
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Denied, Unreachable, Untrusted
 from tallystick.wallet.history import entries
-from tallystick.wallet.history.entries import Entry, LineAnswer, PartyAnswer
+from tallystick.wallet.history.entries import Entry, LineAnswer
 from tallystick.wallet.transport.endpoints import Patience
 from tests.books.ledgers import EverydayScenario, build_everyday_scenario
 from tests.books.liar import TamperingProxy, falsify_at_path, leave_unchanged
@@ -74,7 +75,7 @@ TRUSTED_FIELDS = {
 
 def history_line_fields() -> list[str]:
     """Return the field names of a history line, with the counterparty's fields in dotted form."""
-    party = [f"other.{field.name}" for field in fields(PartyAnswer)]
+    party = [f"other.{field.name}" for field in fields(Party)]
     return [field.name for field in fields(LineAnswer) if field.name != "other"] + party
 
 
@@ -85,7 +86,6 @@ def test_every_books_response_field_is_classified() -> None:
         if issubclass(struct, msgspec.Struct) and struct.__module__ == entries.__name__
     ]
     structs = {struct.__name__: {field.name for field in fields(struct)} for struct in struct_types}
-    del structs["LineAnswer"], structs["PartyAnswer"]  # see `history_line_fields`
     assert structs == TRUSTED_FIELDS
 
 

@@ -6,7 +6,7 @@ from aiohttp import web
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.api import serializers
+from tallystick.services.books.api import documents, serializers
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.etag_responses import etag_response
 from tallystick.services.books.api.query_parameters import (
@@ -74,11 +74,12 @@ async def list_held_payments(request: web.Request) -> web.Response:
         ), snapshot.as_of
 
     page, as_of = await run_query(request, read_page, get_viewer(request))
-    document = {
-        "cases": [serializers.case_document(case) for case in page.cases],
-        "total": page.total,
-        "next": None if page.next is None else str(page.next),
-    }
+    document = documents.Cases(
+        cases=list(map(serializers.serialize_case, page.cases)),
+        total=page.total,
+        next=serializers.format_position(page.next),
+        as_of=as_of,
+    )
     return etag_response(request, document, as_of)
 
 

@@ -1,16 +1,17 @@
 """Schemas, route and handler for listing open authorizations, deals and queued payments."""
 
-from typing import Any, Final, Literal
+from typing import Annotated, Final
 
 from aiohttp import web
+from msgspec import Struct
 
+from tallystick.network.proofs.history_entries import Hex, Minor, Party, PlaceText, one_of
 from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.route import Route
-from tallystick.server.http.schemas import Hex
 from tallystick.services.books.api.dependencies import get_viewer, run_query
 from tallystick.services.books.api.etag_responses import etag_response
 from tallystick.services.books.api.query_parameters import (
@@ -19,15 +20,20 @@ from tallystick.services.books.api.query_parameters import (
     parse_int_param,
     read_query_params,
 )
-from tallystick.services.books.api.schemas import AsOf, Minor, Model, Party, PlaceText
-from tallystick.services.books.api.serializers import format_position, party_document
+from tallystick.services.books.api.serializers import (
+    format_position,
+    party_document,
+    serialize_party,
+)
+from tallystick.services.books.api.struct_models import derive_model
 from tallystick.services.books.database.cursor import parse_position
+from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.queries import pending
 
 _STATES: Final = {name: state for state, name in pending.STATE_NAMES.items()}
 
 
-class PendingLeg(Model):
+class PendingLeg(Struct, frozen=True, kw_only=True):
     """One leg of a pending payment."""
 
     leg: int
@@ -38,28 +44,28 @@ class PendingLeg(Model):
     amount_minor: Minor
 
 
-class TermDifference(Model):
+class TermDifference(Struct, frozen=True, kw_only=True):
     """One difference between the committed terms and those that the counterparty offered."""
 
-    field: Literal["settle_by_ms", "leg", "payer", "payee", "asset", "amount_minor"]
+    field: Annotated[str, one_of("settle_by_ms", "leg", "payer", "payee", "asset", "amount_minor")]
     leg: int | None
     committed: str | None
     offered: str | None
 
 
-class Mismatch(Model):
+class Mismatch(Struct, frozen=True, kw_only=True):
     """The counterparty's latest attempt that was rejected with TERMS_DIFFER."""
 
     place: PlaceText
     differences: list[TermDifference]
 
 
-class PendingPayment(Model):
+class PendingPayment(Struct, frozen=True, kw_only=True):
     """An open authorization, the first side of a deal, or a queued payment."""
 
     place: PlaceText
     time_ms: int
-    type: Literal["authorization", "deal", "queued"]
+    type: Annotated[str, one_of("authorization", "deal", "queued")]
     digest: Hex
     id: Hex
     payer: Party
@@ -76,7 +82,7 @@ class PendingPayment(Model):
     mismatch: Mismatch | None
 
 
-class PendingPayments(Model):
+class PendingPayments(Struct, frozen=True, kw_only=True):
     """One page of pending payments, oldest first."""
 
     pending: list[PendingPayment]
@@ -100,7 +106,7 @@ PENDING_ROUTES: Final = (
         "/v1/pending",
         frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_ACCOUNTS}),
         "List the open authorizations, deals and queued payments to which you are a party.",
-        PendingPayments,
+        derive_model(PendingPayments),
         query=_QUERY_PARAMS,
         refusals=(
             RejectReason.BAD_REQUEST,
@@ -128,45 +134,48 @@ async def list_pending_payments(request: web.Request) -> web.Response:
     page = await run_query(
         request, pending.list_pending_payments, get_viewer(request), pending_query
     )
-    document = {
-        "pending": list(map(pending_document, page.lines)),
-        "next": format_position(page.next),
-    }
+    document = PendingPayments(
+        pending=list(map(serialize_pending_payment, page.lines)),
+        next=format_position(page.next),
+        as_of=page.as_of,
+    )
     return etag_response(request, document, page.as_of)
 
 
-def pending_document(payment: pending.PendingPayment) -> dict[str, Any]:
-    """Serialize a pending payment with the fields of `PendingPayment`."""
-    instruction, mismatch = payment.instruction, payment.mismatch
-    return {
-        "place": str(payment.place),
-        "time_ms": payment.time_ms,
-        "type": pending.STATE_NAMES[payment.state],
-        "digest": payment.digest.hex(),
-        "id": instruction.id.hex(),
-        "payer": party_document(payment.payer),
-        "capturer": party_document(payment.capturer),
-        "counterparty": party_document(payment.counterparty),
-        "request": get_payment_reference(instruction).hex() or None,
-        "until_ms": instruction.settle_by_ms,
-        "legs": [
-            {
-                "leg": number,
-                "payer": party_document(leg.payer),
-                "payee": party_document(leg.payee),
-                "asset": leg.asset.code,
-                "exponent": leg.asset.exponent,
-                "amount_minor": str(leg.amount_minor),
-            }
-            for number, leg in enumerate(payment.legs)
-        ],
-        "transaction": encode(instruction).hex(),
-        "mismatch": mismatch
-        and {
-            "place": str(mismatch.place),
-            "differences": [difference._asdict() for difference in mismatch.differences],
-        },
-    }
+def serialize_pending_payment(payment: pending.PendingPayment) -> PendingPayment:
+    """Serialize an open authorization, the first side of a deal, or a queued payment."""
+    instruction = payment.instruction
+    return PendingPayment(
+        place=str(payment.place),
+        time_ms=payment.time_ms,
+        type=pending.STATE_NAMES[payment.state],
+        digest=payment.digest.hex(),
+        id=instruction.id.hex(),
+        payer=serialize_party(payment.payer),
+        capturer=party_document(payment.capturer),
+        counterparty=party_document(payment.counterparty),
+        request=get_payment_reference(instruction).hex() or None,
+        until_ms=instruction.settle_by_ms,
+        legs=[_serialize_leg(number, leg) for number, leg in enumerate(payment.legs)],
+        transaction=encode(instruction).hex(),
+        mismatch=None if payment.mismatch is None else _serialize_mismatch(payment.mismatch),
+    )
+
+
+def _serialize_leg(number: int, leg: pending.PendingLeg) -> PendingLeg:
+    return PendingLeg(
+        leg=number,
+        payer=serialize_party(leg.payer),
+        payee=serialize_party(leg.payee),
+        asset=leg.asset.code,
+        exponent=leg.asset.exponent,
+        amount_minor=str(leg.amount_minor),
+    )
+
+
+def _serialize_mismatch(mismatch: pending.Mismatch) -> Mismatch:
+    differences = [TermDifference(**difference._asdict()) for difference in mismatch.differences]
+    return Mismatch(place=str(mismatch.place), differences=differences)
 
 
 def _parse_request_hash(text: str) -> bytes:

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from datetime import date
-from typing import Any, Final
+from typing import Final
 
 from aiohttp import web
 from msgspec.structs import asdict
@@ -21,17 +21,16 @@ from tallystick.services.books.api.query_parameters import (
     parse_int_param,
     read_query_params,
 )
-from tallystick.services.books.api.serializers import party_document
+from tallystick.services.books.api.serializers import serialize_party
+from tallystick.services.books.api.struct_models import derive_model
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.queries.business_dates import (
     business_days,
     get_current_business_date,
     load_current_calendar,
 )
-from tallystick.services.books.treasury.queues import liquidity
+from tallystick.services.books.treasury.queues import liquidity, schemas
 from tallystick.services.books.treasury.queues import queries as queues
-from tallystick.services.books.treasury.queues import schemas as queue_schemas
 
 _INSTITUTION_SCOPES: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL})
 _ASSET_PARAM: Final = ("asset", "An asset code, such as USD. Required.")
@@ -46,7 +45,7 @@ QUEUE_ROUTES: Final = (
         "/v1/queue",
         _INSTITUTION_SCOPES,
         "List a bank's queued payments in one asset, front first.",
-        queue_schemas.PaymentQueue,
+        derive_model(schemas.PaymentQueue),
         query=(_ASSET_PARAM, _BANK_PARAM, _MIN_HEIGHT_PARAM),
         refusals=_REFUSALS,
     ),
@@ -56,7 +55,7 @@ QUEUE_ROUTES: Final = (
         "/v1/liquidity",
         _INSTITUTION_SCOPES,
         "Get a bank's position, its liquidity curve and the funds that would release its queue.",
-        queue_schemas.Liquidity,
+        derive_model(schemas.Liquidity),
         query=(
             _ASSET_PARAM,
             _BANK_PARAM,
@@ -71,7 +70,7 @@ QUEUE_ROUTES: Final = (
         "/v1/gridlock",
         frozenset({Scope.READ_ALL}),
         "List the queued value that netting cannot settle, and each bank's shortfall.",
-        queue_schemas.Gridlocks,
+        derive_model(schemas.Gridlocks),
         query=(_MIN_HEIGHT_PARAM,),
         refusals=_REFUSALS,
     ),
@@ -81,7 +80,7 @@ QUEUE_ROUTES: Final = (
         "/v1/calendar",
         _INSTITUTION_SCOPES | {Scope.READ_ACCOUNTS},
         "Get an asset's business date and phase, and its past or planned business days.",
-        queue_schemas.BusinessCalendar,
+        derive_model(schemas.BusinessCalendar),
         query=(
             _ASSET_PARAM,
             ("period", "A year, month or day. Default: the current and all planned days."),
@@ -91,8 +90,6 @@ QUEUE_ROUTES: Final = (
     ),
 )
 
-_QueryResult = tuple[dict[str, Any], AsOf]
-
 
 async def get_queue(request: web.Request) -> web.Response:
     """Return a bank's whole queue, which the ledger limits to 1,000 payments."""
@@ -101,19 +98,18 @@ async def get_queue(request: web.Request) -> web.Response:
         get_viewer(request),
     )
 
-    def read_queue(snapshot: ReadSnapshot) -> _QueryResult:
+    def read_queue(snapshot: ReadSnapshot) -> schemas.PaymentQueue:
         queued_payments = queues.get_bank_queue(
             snapshot, viewer, _require_asset_param(query), _parse_bank_param(query)
         )
         asset = queues.require_asset(snapshot, _require_asset_param(query))
-        payments = list(map(_payment_document, queued_payments))
-        return {
-            "asset": asset.code,
-            "exponent": asset.exponent,
-            "payments": payments,
-        }, snapshot.as_of
+        payments = list(map(_serialize_payment, queued_payments))
+        return schemas.PaymentQueue(
+            asset=asset.code, exponent=asset.exponent, payments=payments, as_of=snapshot.as_of
+        )
 
-    return etag_response(request, *await run_query(request, read_queue))
+    document = await run_query(request, read_queue)
+    return etag_response(request, document, document.as_of)
 
 
 async def get_liquidity(request: web.Request) -> web.Response:
@@ -121,22 +117,24 @@ async def get_liquidity(request: web.Request) -> web.Response:
     query = read_query_params(request, frozenset({"asset", "bank", "date", MIN_HEIGHT}))
     viewer, zone = get_viewer(request), request.app[BOOKS].zone
 
-    def read_liquidity(snapshot: ReadSnapshot) -> _QueryResult:
+    def read_liquidity(snapshot: ReadSnapshot) -> schemas.Liquidity:
         day = _parse_date(query["date"]) if "date" in query else None
         report = liquidity.get_bank_liquidity(
             snapshot, viewer, _require_asset_param(query), zone, _parse_bank_param(query), day
         )
-        return {
-            "asset": report.asset.code,
-            "exponent": report.asset.exponent,
-            "date": report.date.isoformat(),
-            "first_height": report.period.first_height,
-            "last_height": report.period.last_height,
-            "has_ended": report.period.has_ended,
-            "accounts": list(map(_account_document, report.accounts)),
-        }, snapshot.as_of
+        return schemas.Liquidity(
+            asset=report.asset.code,
+            exponent=report.asset.exponent,
+            date=report.date.isoformat(),
+            first_height=report.period.first_height,
+            last_height=report.period.last_height,
+            has_ended=report.period.has_ended,
+            accounts=list(map(_serialize_account, report.accounts)),
+            as_of=snapshot.as_of,
+        )
 
-    return etag_response(request, *await run_query(request, read_liquidity))
+    document = await run_query(request, read_liquidity)
+    return etag_response(request, document, document.as_of)
 
 
 async def get_gridlocks(request: web.Request) -> web.Response:
@@ -144,11 +142,14 @@ async def get_gridlocks(request: web.Request) -> web.Response:
     read_query_params(request, frozenset({MIN_HEIGHT}))
     viewer = get_viewer(request)
 
-    def read_gridlocks(snapshot: ReadSnapshot) -> _QueryResult:
+    def read_gridlocks(snapshot: ReadSnapshot) -> schemas.Gridlocks:
         gridlocks = liquidity.list_gridlocks(snapshot, viewer)
-        return {"assets": list(map(_gridlock_document, gridlocks))}, snapshot.as_of
+        return schemas.Gridlocks(
+            assets=list(map(_serialize_gridlock, gridlocks)), as_of=snapshot.as_of
+        )
 
-    return etag_response(request, *await run_query(request, read_gridlocks))
+    document = await run_query(request, read_gridlocks)
+    return etag_response(request, document, document.as_of)
 
 
 async def get_calendar(request: web.Request) -> web.Response:
@@ -156,25 +157,29 @@ async def get_calendar(request: web.Request) -> web.Response:
     query = read_query_params(request, frozenset({"asset", "period", MIN_HEIGHT}))
     zone = request.app[BOOKS].zone
 
-    def read_calendar(snapshot: ReadSnapshot) -> _QueryResult:
+    def read_calendar(snapshot: ReadSnapshot) -> schemas.BusinessCalendar:
         code = queues.require_asset(snapshot, _require_asset_param(query)).code
         record, today = (
             load_current_calendar(snapshot, code),
             get_current_business_date(snapshot, code, zone),
         )
         span = parse_period(query["period"]) if "period" in query else (today, date.max)
-        return {
-            "asset": code,
-            "date": today.isoformat(),
-            "phase": record.phase_at(snapshot.as_of.time_ms).value,
-            "until_ms": record.until_ms or None,
-            "days": [
-                asdict(day) | {"date": date_from_number(day.date).isoformat()}
+        return schemas.BusinessCalendar(
+            asset=code,
+            date=today.isoformat(),
+            phase=record.phase_at(snapshot.as_of.time_ms).value,
+            until_ms=record.until_ms or None,
+            days=[
+                schemas.BusinessDay(
+                    **asdict(day) | {"date": date_from_number(day.date).isoformat()}
+                )
                 for day in business_days(snapshot, code, *span)
             ],
-        }, snapshot.as_of
+            as_of=snapshot.as_of,
+        )
 
-    return etag_response(request, *await run_query(request, read_calendar))
+    document = await run_query(request, read_calendar)
+    return etag_response(request, document, document.as_of)
 
 
 QUEUE_HANDLERS: Final[Mapping[str, Handler]] = {
@@ -202,80 +207,79 @@ def _parse_date(text: str) -> date:
         raise Refused(RejectReason.BAD_REQUEST, "date must be a day such as 2026-12-23.") from None
 
 
-def _minor_fields(**amounts: int | None) -> dict[str, str | None]:
-    return {
-        f"{name}_minor": None if amount is None else str(amount) for name, amount in amounts.items()
-    }
+def _serialize_payment(payment: queues.QueuedPayment) -> schemas.QueuedPayment:
+    return schemas.QueuedPayment(
+        place=str(payment.place),
+        time_ms=payment.time_ms,
+        digest=payment.digest.hex(),
+        id=payment.id.hex(),
+        reference=payment.reference,
+        payer=serialize_party(payment.payer),
+        payee=serialize_party(payment.payee),
+        amount_minor=str(payment.amount_minor),
+        priority=payment.priority.name.lower(),
+        earliest_ms=payment.earliest_ms,
+        settle_by_ms=payment.settle_by_ms,
+        waiting_for=payment.waiting_for.value,
+    )
 
 
-def _payment_document(payment: queues.QueuedPayment) -> dict[str, Any]:
-    return {
-        "place": str(payment.place),
-        "time_ms": payment.time_ms,
-        "digest": payment.digest.hex(),
-        "id": payment.id.hex(),
-        "reference": payment.reference,
-        "payer": party_document(payment.payer),
-        "payee": party_document(payment.payee),
-        "amount_minor": str(payment.amount_minor),
-        "priority": payment.priority.name.lower(),
-        "earliest_ms": payment.earliest_ms,
-        "settle_by_ms": payment.settle_by_ms,
-        "waiting_for": payment.waiting_for.value,
-    }
-
-
-def _account_document(position: liquidity.AccountLiquidity) -> dict[str, Any]:
-    totals, turnover = position.totals, position.turnover
-    return {
-        "account": party_document(position.account),
-        **_minor_fields(opening=totals.opening_minor, received=turnover.received_minor),
-        **_minor_fields(
-            paid=turnover.paid_minor, balance=totals.closing_minor, lowest=totals.lowest_minor
-        ),
-        "curve": [
-            {"time_ms": point.time_ms, **_minor_fields(balance=point.balance_minor)}
+def _serialize_account(position: liquidity.AccountLiquidity) -> schemas.AccountLiquidity:
+    return schemas.AccountLiquidity(
+        account=serialize_party(position.account),
+        opening_minor=str(position.totals.opening_minor),
+        received_minor=str(position.turnover.received_minor),
+        paid_minor=str(position.turnover.paid_minor),
+        balance_minor=str(position.totals.closing_minor),
+        lowest_minor=str(position.totals.lowest_minor),
+        curve=[
+            schemas.CurvePoint(time_ms=point.time_ms, balance_minor=str(point.balance_minor))
             for point in position.curve
         ],
-        "queue": position.needs and _needs_document(position.needs),
-    }
+        queue=None if position.needs is None else _serialize_needs(position.needs),
+    )
 
 
-def _needs_document(needs: liquidity.QueueNeeds) -> dict[str, Any]:
-    return {
-        "due": needs.due,
-        "timed": needs.timed,
-        **_minor_fields(
-            due=needs.due_minor, timed=needs.timed_minor, blocked=needs.funds.blocked_minor
-        ),
-        "is_restricted": needs.funds.is_stopped,
-        "release_next": _minor_fields(gross=needs.next.gross_minor, netted=needs.next.netted_minor),
-        "release_all": _minor_fields(gross=needs.all.gross_minor, netted=needs.all.netted_minor),
-    }
+def _serialize_needs(needs: liquidity.QueueNeeds) -> schemas.QueueSummary:
+    release_next, release_all = (
+        schemas.FundsNeeded(
+            gross_minor=str(funds.gross_minor),
+            netted_minor=None if funds.netted_minor is None else str(funds.netted_minor),
+        )
+        for funds in (needs.next, needs.all)
+    )
+    return schemas.QueueSummary(
+        due=needs.due,
+        timed=needs.timed,
+        due_minor=str(needs.due_minor),
+        timed_minor=str(needs.timed_minor),
+        blocked_minor=str(needs.funds.blocked_minor),
+        is_restricted=needs.funds.is_stopped,
+        release_next=release_next,
+        release_all=release_all,
+    )
 
 
-def _gridlock_document(gridlock: liquidity.Gridlock) -> dict[str, Any]:
-    return {
-        "asset": gridlock.asset.code,
-        "exponent": gridlock.asset.exponent,
-        "payments": gridlock.payments,
-        "settling": gridlock.settling,
-        **_minor_fields(
-            amount=gridlock.amount_minor,
-            short=gridlock.short_minor,
-            settling=gridlock.settling_minor,
-        ),
-        "accounts": [
-            {
-                "account": party_document(shortfall.account),
-                "payments": shortfall.payments,
-                **_minor_fields(
-                    outgoing=shortfall.outgoing_minor, incoming=shortfall.incoming_minor
-                ),
-                **_minor_fields(funds=shortfall.funds_minor, short=shortfall.short_minor),
-                "oldest_ms": shortfall.oldest_ms,
-                "is_restricted": shortfall.is_stopped,
-            }
+def _serialize_gridlock(gridlock: liquidity.Gridlock) -> schemas.Gridlock:
+    return schemas.Gridlock(
+        asset=gridlock.asset.code,
+        exponent=gridlock.asset.exponent,
+        payments=gridlock.payments,
+        settling=gridlock.settling,
+        amount_minor=str(gridlock.amount_minor),
+        short_minor=str(gridlock.short_minor),
+        settling_minor=str(gridlock.settling_minor),
+        accounts=[
+            schemas.Shortfall(
+                account=serialize_party(shortfall.account),
+                payments=shortfall.payments,
+                outgoing_minor=str(shortfall.outgoing_minor),
+                incoming_minor=str(shortfall.incoming_minor),
+                funds_minor=str(shortfall.funds_minor),
+                short_minor=str(shortfall.short_minor),
+                oldest_ms=shortfall.oldest_ms,
+                is_restricted=shortfall.is_stopped,
+            )
             for shortfall in gridlock.accounts
         ],
-    }
+    )

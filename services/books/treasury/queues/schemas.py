@@ -1,16 +1,18 @@
-"""Response models for queues, liquidity, gridlock and business calendars."""
+"""The responses about queues, liquidity, gridlock and business calendars."""
 
-from typing import Literal, TypeAlias
+from typing import Annotated, TypeAlias
 
-from tallystick.server.http.schemas import Hex
-from tallystick.services.books.api.schemas import AsOf, Minor, Model, Party, PlaceText
+from msgspec import Struct
 
-PhaseName: TypeAlias = Literal[
-    "continuous", "open", "after_customer_cutoff", "after_interbank_cutoff", "closed"
+from tallystick.network.proofs.history_entries import Hex, Minor, Party, PlaceText, one_of
+from tallystick.services.books.database.view_models import AsOf
+
+PhaseName: TypeAlias = Annotated[
+    str, one_of("continuous", "open", "after_customer_cutoff", "after_interbank_cutoff", "closed")
 ]
 
 
-class QueuedPayment(Model):
+class QueuedPayment(Struct, frozen=True, kw_only=True):
     """A payment in a bank's queue. `Resolve` and `ManageQueue` name it by payer, id and digest."""
 
     place: PlaceText
@@ -21,13 +23,13 @@ class QueuedPayment(Model):
     payer: Party
     payee: Party
     amount_minor: Minor
-    priority: Literal["normal", "high", "urgent"]
+    priority: Annotated[str, one_of("normal", "high", "urgent")]
     earliest_ms: int | None
     settle_by_ms: int
-    waiting_for: Literal["earliest_time", "restriction", "earlier_payment", "funds"]
+    waiting_for: Annotated[str, one_of("earliest_time", "restriction", "earlier_payment", "funds")]
 
 
-class PaymentQueue(Model):
+class PaymentQueue(Struct, frozen=True, kw_only=True):
     """A bank's whole queue in one asset, front first."""
 
     asset: str
@@ -36,7 +38,7 @@ class PaymentQueue(Model):
     as_of: AsOf
 
 
-class FundsNeeded(Model):
+class FundsNeeded(Struct, frozen=True, kw_only=True):
     """The additional funds with which queued payments would settle, without and with netting."""
 
     gross_minor: Minor
@@ -44,12 +46,12 @@ class FundsNeeded(Model):
     """Null in a shard, which does not know the other banks' queues."""
 
 
-class QueueSummary(Model):
+class QueueSummary(Struct, frozen=True, kw_only=True):
     """An account's queued payments. Timed payments are not due before their earliest time."""
 
     due: int
-    due_minor: Minor
     timed: int
+    due_minor: Minor
     timed_minor: Minor
     blocked_minor: Minor
     is_restricted: bool
@@ -58,14 +60,14 @@ class QueueSummary(Model):
     release_all: FundsNeeded
 
 
-class CurvePoint(Model):
+class CurvePoint(Struct, frozen=True, kw_only=True):
     """A step of the balance. A netting pass is one step."""
 
     time_ms: int
     balance_minor: Minor
 
 
-class AccountLiquidity(Model):
+class AccountLiquidity(Struct, frozen=True, kw_only=True):
     """A settlement account's position on a business date."""
 
     account: Party
@@ -79,7 +81,7 @@ class AccountLiquidity(Model):
     """Null for a past date."""
 
 
-class Liquidity(Model):
+class Liquidity(Struct, frozen=True, kw_only=True):
     """The positions of a bank's settlement accounts in one asset."""
 
     asset: str
@@ -92,7 +94,7 @@ class Liquidity(Model):
     as_of: AsOf
 
 
-class Shortfall(Model):
+class Shortfall(Struct, frozen=True, kw_only=True):
     """An account whose due payments netting cannot settle."""
 
     account: Party
@@ -106,28 +108,28 @@ class Shortfall(Model):
     is_restricted: bool
 
 
-class Gridlock(Model):
+class Gridlock(Struct, frozen=True, kw_only=True):
     """The due payments in one asset that netting cannot settle."""
 
     asset: str
     exponent: int
     payments: int
-    amount_minor: Minor
-    short_minor: Minor
     settling: int
     """The number of other queued payments, which netting can settle."""
+    amount_minor: Minor
+    short_minor: Minor
     settling_minor: Minor
     accounts: list[Shortfall]
 
 
-class Gridlocks(Model):
+class Gridlocks(Struct, frozen=True, kw_only=True):
     """One item per asset that has due payments queued."""
 
     assets: list[Gridlock]
     as_of: AsOf
 
 
-class BusinessDay(Model):
+class BusinessDay(Struct, frozen=True, kw_only=True):
     """A business day, including any extension."""
 
     date: str
@@ -137,7 +139,7 @@ class BusinessDay(Model):
     close_ms: int
 
 
-class BusinessCalendar(Model):
+class BusinessCalendar(Struct, frozen=True, kw_only=True):
     """An asset's current business date and phase, and its business days in a period."""
 
     asset: str

@@ -5,11 +5,11 @@ import pytest
 from cloudevents.core.bindings.kafka import KafkaMessage, from_binary
 from cloudevents.core.formats.json import JSONFormat
 
+from tallystick.network.proofs.history_entries import Party
 from tallystick.services.relay.cloud_events import (
     EVENT_TYPE,
     Entry,
     Event,
-    Party,
     build_json_schema,
     common_headers,
     encode_event,

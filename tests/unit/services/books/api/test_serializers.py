@@ -1,9 +1,9 @@
-"""The fast serializers produce exactly the same bytes as the models."""
+"""A struct encodes to exactly the same bytes as the model that is derived from it."""
 
 from pathlib import Path
 
 from tallystick.services.books.api.schemas import Line, Payment
-from tallystick.services.books.api.serializers import event_document, json_text, payment_document
+from tallystick.services.books.api.serializers import json_text, serialize_line, serialize_payment
 from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import PaymentQuery, list_entries, payments
@@ -22,7 +22,16 @@ async def test_fast_serializers_match_model_output(
     payment_lines = (await books.ask(payments, viewer, PaymentQuery(limit=200))).lines
     await database.close()
     assert any(line.findings for line in lines)
-    for text in [json_text(event_document(line)) for line in lines]:
+    for text in [json_text(serialize_line(line)) for line in lines]:
         assert Line.model_validate_json(text).model_dump_json() == text
-    for text in [json_text(payment_document(line)) for line in payment_lines]:
+    for text in [json_text(serialize_payment(line)) for line in payment_lines]:
         assert Payment.model_validate_json(text).model_dump_json() == text
+
+
+def test_derived_model_requires_every_field_that_cannot_be_unset() -> None:
+    schema = Line.model_json_schema(mode="serialization")
+    optional = schema["properties"].keys() - set(schema["required"])
+    assert optional == {"is_marker", "kind", "leg", "side", "reserved_change_minor", "cursor"}
+    assert schema["properties"]["side"]["anyOf"][0]["enum"] == ["payer", "payee"]
+    assert schema["properties"]["amount_minor"]["pattern"] == "^-?[0-9]{1,38}$"
+    assert schema["additionalProperties"] is False

@@ -11,6 +11,7 @@ from tallystick.network.wire.transactions import NO_ACCOUNT
 from tallystick.network.wire.transactions.controls import LimitSet
 from tallystick.services.books.api import schemas
 from tallystick.services.books.api.events import StreamSubscription, encode_event_page
+from tallystick.services.books.api.struct_models import derive_model
 from tallystick.services.books.compliance.controls import schemas as control_schemas
 from tallystick.services.books.database.cursor import Place
 from tallystick.services.books.database.visibility import Viewer
@@ -150,7 +151,9 @@ def test_payee_sees_own_legs_and_authorizations(stage, scenario):
     assert [(leg.leg, leg.amount_minor) for leg in split.legs] == [(1, "1000"), (2, "500")]
     request = stage.get(f"/v1/accounts/{shop}/requests/{REQUEST.hex()}", token).document
     assert (request["lines"], request["processing"], len(request["authorized"])) == ([], [], 1)
-    (pending_payment,) = pending.PendingPayments(**stage.get("/v1/pending", token).document).pending
+    (pending_payment,) = derive_model(pending.PendingPayments)(
+        **stage.get("/v1/pending", token).document
+    ).pending
     path = f"/v1/receipts/{pending_payment.payer.account}/{pending_payment.id}"
     assert [
         stage.get(path, caller_token).status

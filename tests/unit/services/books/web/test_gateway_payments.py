@@ -5,6 +5,7 @@ payments.
 import json
 from collections.abc import Iterator
 from types import SimpleNamespace
+from typing import Any
 from urllib.parse import quote
 
 import pytest
@@ -80,7 +81,7 @@ def search_page(visitor: PageClient, query: str):
     return visitor.open(page.headers["location"]) if page.status == 303 else page
 
 
-def search_api(harness: PagesHarness, token: str, query: str) -> list[schemas.FoundPayment]:
+def search_api(harness: PagesHarness, token: str, query: str) -> list[Any]:
     body = harness.get(f"/v1/payments?order=oldest&id={quote(query)}", token).body
     return schemas.PageOfPayments.model_validate_json(body).payments
 

@@ -13,6 +13,7 @@ from msgspec import json
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.api import schemas
+from tallystick.services.books.api.struct_models import derive_model
 from tallystick.services.books.treasury.queues import schemas as queue_schemas
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import OutcomeUnknown
@@ -80,15 +81,19 @@ def test_queue_api_matches_schemas(pages, nodes):
     def get(model, path, token=pages.bank(nodes.made.alder)):  # noqa: B008  # a constant
         return model.model_validate_json(pages.get(path, token).body)
 
-    queue = get(queue_schemas.PaymentQueue, "/v1/queue?asset=usd")
+    queue = get(derive_model(queue_schemas.PaymentQueue), "/v1/queue?asset=usd")
     assert [payment.priority for payment in queue.payments] == ["urgent", "high", *["normal"] * 3]
-    (today,) = get(queue_schemas.Liquidity, "/v1/liquidity?asset=USD").accounts
+    (today,) = get(derive_model(queue_schemas.Liquidity), "/v1/liquidity?asset=USD").accounts
     assert today.queue.release_all.netted_minor == str(60 * MILLION)
-    (monday,) = get(queue_schemas.Liquidity, "/v1/liquidity?asset=USD&date=2026-01-05").accounts
+    (monday,) = get(
+        derive_model(queue_schemas.Liquidity), "/v1/liquidity?asset=USD&date=2026-01-05"
+    ).accounts
     assert (monday.balance_minor, monday.queue) == (str(4 * MILLION), None)
-    (gridlock,) = get(queue_schemas.Gridlocks, "/v1/gridlock", pages.supervisor).assets
+    (gridlock,) = get(
+        derive_model(queue_schemas.Gridlocks), "/v1/gridlock", pages.supervisor
+    ).assets
     assert gridlock.short_minor == str(78 * MILLION)
-    calendar = get(queue_schemas.BusinessCalendar, "/v1/calendar?asset=USD")
+    calendar = get(derive_model(queue_schemas.BusinessCalendar), "/v1/calendar?asset=USD")
     assert (calendar.date, calendar.phase, len(calendar.days)) == ("2026-01-07", "open", 2)
     for bad_query in ("asset=USD", f"asset=USD&bank={ALDER}&date=2027-01-01", "bank=2&date=monday"):
         assert pages.get(f"/v1/liquidity?{bad_query}", pages.supervisor).status == 400
