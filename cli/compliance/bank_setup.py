@@ -10,7 +10,7 @@ import json
 import secrets
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 import typer
 
@@ -22,7 +22,7 @@ from tallystick.cli.compliance.setup_options import KEYSTORE, PASSWORD_FILE, Set
 from tallystick.cli.wallet_support.wallet_factory import read_secret
 from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
-from tallystick.network.wire.errors import OperationalError, require_present
+from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.compliance.screening.lists import list_versions
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.fraud import model_builder
@@ -33,7 +33,11 @@ from tallystick.services.fraud.config import (
     open_books_database,
 )
 from tallystick.services.fraud.features import VERSION
-from tallystick.services.fraud.model_approval import read_approval_state, record_decision
+from tallystick.services.fraud.model_approval import (
+    SigningKey,
+    read_approval_state,
+    record_decision,
+)
 from tallystick.services.fraud.monitoring.workspace import Workspace
 from tallystick.services.fraud.screening.administration import check_tables
 from tallystick.services.fraud.screening.embargoes import parse_countries, replace_embargoes
@@ -58,7 +62,7 @@ class BankSetup:
         self._lists = {name.lower(): _read_list(name, path) for name, path in options.lists.items()}
         self._embargoes = parse_countries(options.embargoes) if options.embargoes else []
         self._wallet = options.wallet.create_wallet(key=True)
-        self._signer = require_present(self._wallet.signer, "the wallet has no key")
+        self._signer = cast(SigningKey, self._wallet.signer)  # a keystore or an external key
         self._bank, self._bank_name = _find_own_bank(self._wallet)
 
     def run(self) -> list[str]:
@@ -162,9 +166,11 @@ class BankSetup:
             for warning in sanctions_list.warnings:
                 self._report(f"warning: {warning}")
             if is_new:
-                self._report(f"Imported the list {name}, with {version.entries:,} entries.")
-        if self._embargoes and await write(replace_embargoes, self._bank, self._embargoes, now_ms):
-            self._report(f"Set the embargoed countries: {', '.join(self._embargoes)}.")
+                self._report(f"Imported the list {name}. Entries: {version.entries:,}.")
+        if countries := self._embargoes:
+            is_new = await write(replace_embargoes, self._bank, countries, now_ms)
+            if is_new:
+                self._report(f"Set the embargoed countries: {', '.join(countries)}.")
 
     async def _create_config(self, ledger: LedgerSetup) -> FraudConfig:
         path = self._options.config

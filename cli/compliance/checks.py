@@ -118,6 +118,12 @@ class _BankChecks:
                 f"At protocol level {level}, a hit does not stop a payment that is already pending.",
                 f"Ask the governor to upgrade the network to level {PAUSING_LEVEL}.",
             )
+        elif self._config.token is None:
+            yield error_finding(
+                "pending payments",
+                "The service has no token with which to pause payments or freeze a customer.",
+                "Set `token` in fraud.toml to your bank's token, with submit and read:own.",
+            )
 
     async def check_connection(self) -> Finding:
         listen = self._config.listen

@@ -87,7 +87,7 @@ class LedgerSetup:
         ]
         outcome = await self._wallet.set_reviewers(accounts, timeout_s=TIMEOUT_S)
         _require_settled(outcome, "appointing the reviewers")
-        self._report(f"Appointed {', '.join(officers)} as reviewers of held payments.")
+        self._report(f"Appointed the reviewers of held payments: {', '.join(officers)}.")
 
     async def assign_attester(self, account: bytes) -> None:
         """Give the attester role to the fraud service's account."""

@@ -115,10 +115,9 @@ def render_config(
         raise OperationalError(f"--officer: {bank_name!r} is the bank's name; use the person's")
     own_token = wallet.token_file or wallet.folder / "tokens" / f"{wallet.name}.jwt"
     token = options.service_token or own_token
-    if token.suffix == ".toml" or not token.is_file():
+    if not token.is_file():
         raise OperationalError(
-            f"{token} is not a file with a bearer token; pass the fraud service's token with "
-            "--service-token FILE"
+            f"{token} does not exist; pass the fraud service's token with --service-token FILE"
         )
     paths = {
         "books": options.books or wallet.folder / "books" / "books.toml",
