@@ -89,6 +89,14 @@ FRAUD_ALARMS: Final = (
         "A list cannot be loaded, or a database is unavailable. See the log for the cause.",
     ),
     AlertRule(
+        "FraudValidatorsDisconnected",
+        Severity.TICKET,
+        "tallystick_fraud_validators_disconnected > 0",
+        300,
+        "{{ $labels.node }} is not connected to every validator",
+        "Payments that those validators receive are not assessed. See the log for the reason.",
+    ),
+    AlertRule(
         "ScoresMissing",
         Severity.PAGE,
         f"({_MISSING} >= 10) / {_ASKED} > 0.1",

@@ -75,8 +75,8 @@ class MessageScreening:
     async def _wait_until_screened(self, keys: Sequence[bytes]) -> None:
         """Wait until the fraud service has screened these requests, unless it is down.
 
-        A node waits only milliseconds for an attestation, which is too short to match the names of
-        a whole file.
+        This fills the service's cache, so that a large file does not delay the bank's other
+        payments in the nodes' queues.
         """
         pending, deadline_s = len(keys), time.monotonic() + STALL_S
         while pending and time.monotonic() < deadline_s:

@@ -1,6 +1,7 @@
 """Passes the parties that ISO 20022 payments name from the gateway to the fraud service.
 
-The names cannot travel with the payment, because they must never reach a node.
+These names must never reach a node, so they cannot travel with the payment. The fraud service also
+keeps the name in a payee credential here while its payment may be pending.
 """
 
 from collections.abc import Collection, Iterable, Sequence

@@ -134,6 +134,7 @@ TRIGGERS = {
     "FraudFeaturesDrift": ("tallystick_fraud_feature_drift{}", "1"),
     "SanctionsListStale": ("tallystick_fraud_sanctions_list_age_seconds{}", "259201"),
     "ScreeningFailing": ("tallystick_fraud_screening_error{}", "1"),
+    "FraudValidatorsDisconnected": ("tallystick_fraud_validators_disconnected{}", "1"),
     "FraudModelsFault": ("tallystick_fraud_models_fault{}", "1"),
     "MonitoringRulesInvalid": ("tallystick_fraud_rule_errors{}", "1"),
     "ScoresMissing": ('tallystick_scores_total{result="missing"}', "0+11x30"),
