@@ -54,6 +54,7 @@ from tallystick.wallet.errors import (
 from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.reads.node_reader import Reader
+from tallystick.wallet.submission.attached_credential import attach_payee_credential
 from tallystick.wallet.submission.retry import Wait
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedIds
 from tallystick.wallet.transport.endpoints import Endpoints
@@ -271,7 +272,8 @@ async def _attempt_payment(
         else _build_payment(wallet, request, amount_minor, attempt_id, now_ms, allow_hold)
     )
     wallet._request_expiries.put(attempt_id, request.until_ms)
-    outcome = await wallet.send_once(payment, timeout_s, "ordered" if allow_hold else "final")
+    with attach_payee_credential(request.badge):
+        outcome = await wallet.send_once(payment, timeout_s, "ordered" if allow_hold else "final")
     if isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN:
         # The earlier attempt had a different amount or type.
         first_outcome = await fetch_final_outcome_by_id(wallet, attempt_id, timeout_s)

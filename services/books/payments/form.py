@@ -52,10 +52,11 @@ from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.core.outcomes import Expired, Outcome
 from tallystick.wallet.core.payee_credential import PayeeCredential
-from tallystick.wallet.core.payment_request import PaymentRequest2
+from tallystick.wallet.core.payment_request import PaymentRequest, PaymentRequest2
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import OutcomeUnknown, WalletError
+from tallystick.wallet.submission.attached_credential import attach_payee_credential
 
 PAYER_OPTIONS_MAX: Final = 50
 """Maximum number of accounts in the payer drop-down. With more accounts, the user types the id."""
@@ -239,9 +240,9 @@ async def submit_payment(page_request: PageRequest) -> web.StreamResponse:
     form_input = _to_form_input(Terms.of(genesis), transfer)
     await save_reference(page_request, transfer, form_data.get("reference", ""))
     try:
-        outcome = await page_request.request.app[SUBMITTER].send(
-            signed, page_request.identity.token
-        )
+        with attach_payee_credential(_read_payee_credential(form_data)):
+            submitter = page_request.request.app[SUBMITTER]
+            outcome = await submitter.send(signed, page_request.identity.token)
     except OutcomeUnknown as unknown_error:
         return _render_outcome_unknown(
             page_request, form_input, transfer, form_data, unknown_error.sentence
@@ -281,6 +282,14 @@ async def submit_payment(page_request: PageRequest) -> web.StreamResponse:
     # "Check again" is not a duplicate payment
     page_url = payment_page_url(position, before=is_repeat and "again" not in form_data)
     return web.Response(status=303, headers={hdrs.LOCATION: page_url})
+
+
+def _read_payee_credential(form_data: dict[str, str]) -> str:
+    """Return the payee credential of the request that the form pays, or an empty string."""
+    try:
+        return str(PaymentRequest.read(form_data.get("request", "")).badge)
+    except WalletError:
+        return ""
 
 
 def _to_form_input(terms: Terms, payment: Transfer | Instruction) -> PaymentFormInput:
