@@ -84,6 +84,12 @@ _PENDING_TEXTS: Final[dict[RejectReason | None, str | None]] = {
     RejectReason.AWAITING_COUNTERPARTY: RejectReason.AWAITING_COUNTERPARTY.sentence,
 }
 """The explanation of each pending state other than a review."""
+NEEDS_SECOND_SIGNATURE: Final = Verdict(
+    REJECTED,
+    "AM14",
+    "The payment exceeds what the gateway's key may pay alone. Two people must approve it on the "
+    "Approvals page or with the command line.",
+)
 RECALLED: Final = Verdict(REJECTED, "DS02", "The payment was recalled before it was made.")
 DATE_WITHDRAWN: Final = Verdict(
     REJECTED,

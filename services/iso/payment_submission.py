@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.duplicate_check import (
@@ -15,6 +16,7 @@ from tallystick.services.iso.duplicate_check import (
 from tallystick.services.iso.ledger_status import LedgerStatus
 from tallystick.services.iso.payment_routes import Paid, Report, Verdicts
 from tallystick.services.iso.payment_status import (
+    NEEDS_SECOND_SIGNATURE,
     PENDING,
     TOO_LATE,
     Verdict,
@@ -85,13 +87,19 @@ class PaymentSubmitter:
         """Convert the results of submitted transactions to payment statuses."""
         verdicts: Verdicts = {}
         duplicates, abandoned = [], []
+        refusals: dict[bytes, Verdict] = {}
         for payment, outcome in outcomes:
             row, _ = payment
             reason = outcome.reason if isinstance(outcome, Rejected) else None
             is_void = reason in _NOT_AUTHORISED or (
                 isinstance(outcome, Expired) and not outcome.receipt
             )
-            if (is_void or isinstance(outcome, NotAccepted)) and self.is_overdue(row):
+            if isinstance(outcome, NotAccepted) and await self._needs_second_signature(
+                row, outcome
+            ):
+                abandoned.append(payment)
+                refusals[row.key] = NEEDS_SECOND_SIGNATURE
+            elif (is_void or isinstance(outcome, NotAccepted)) and self.is_overdue(row):
                 abandoned.append(payment)
             elif isinstance(outcome, Held):
                 verdicts[row.number] = pending_status(outcome.outcome.reason)
@@ -114,10 +122,24 @@ class PaymentSubmitter:
         too_late = gateway_rejection_status(
             TOO_LATE, "The payment did not reach the ledger in time."
         )
-        used = await self.refusals.refuse_unused({row.key: too_late for row, _ in abandoned})
+        used = await self.refusals.refuse_unused(
+            {row.key: refusals.get(row.key, too_late) for row, _ in abandoned}
+        )
         used |= await self.before.find_earlier_transactions([row.key for row, _ in duplicates])
         on_ledger = [payment for payment in (*abandoned, *duplicates) if payment[0].key in used]
         return verdicts | await self.statuses.verdicts(on_ledger, used)
+
+    async def _needs_second_signature(self, row: store.MessageRow, refusal: NotAccepted) -> bool:
+        """Return whether a payment was refused because it exceeds the account's signing limits.
+
+        A bulk response has only the reason code, which is the same after a change of keys.
+        """
+        if refusal.reason is not RejectReason.WRONG_KEYS:
+            return False
+        try:
+            return await self.wallet.signatures_required(decode(row.signed or b"")) > 1
+        except WalletError:
+            return False
 
     def is_overdue(self, row: store.MessageRow) -> bool:
         """Return whether a payment that cannot reach the ledger should now be rejected."""

@@ -19,6 +19,7 @@ from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import Terms, build_envelope
 from tallystick.wallet.errors import OutcomeUnknown
 from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.submission.attached_credential import get_attached_credential
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger
 from tests.books.visitor import PageClient, PageResponse, PagesHarness
 from tests.sim.crypto import derive_spend_key, derive_spend_public_key
@@ -39,6 +40,7 @@ class LedgerNodes:
     bank: "ApprovingBank"
     lose: str = ""
     received: list[bytes] = field(default_factory=list)
+    credential: str = ""
 
     async def account_keys(self, account: bytes, _token: str) -> AccountKeys:
         record = self.bank.ledger.ledger.account(account)
@@ -54,6 +56,7 @@ class LedgerNodes:
         return ()
 
     async def send(self, signed: Signed, _token: str) -> Any:
+        self.credential = get_attached_credential()
         is_new = signed.raw not in self.received
         if self.lose != "request":
             self.received.append(signed.raw)

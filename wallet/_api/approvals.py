@@ -26,6 +26,10 @@ from tallystick.wallet.errors import (
     WalletError,
 )
 from tallystick.wallet.history.approvals import ApprovalPending, ApprovalsClient, ListedApproval
+from tallystick.wallet.submission.attached_credential import (
+    attach_payee_credential,
+    get_attached_credential,
+)
 from tallystick.wallet.submission.retry import Wait
 
 LOOKUP_TIMEOUT_S: Final = 3.0
@@ -72,7 +76,7 @@ class ApprovalsMixin(WalletBase):
             structs.replace(transaction, valid_until_ms=until_ms, witnesses=()), None
         )
         try:
-            approval = await self._approvals.prepare(signed.raw)
+            approval = await self._approvals.prepare(signed.raw, get_attached_credential())
         except DecisionUnknown as error:
             raise OutcomeUnknown(error.message, signed.reference, hint=error.hint) from None
         if not has_same_intent(approval.transaction, transaction):
@@ -185,7 +189,8 @@ class ApprovalsMixin(WalletBase):
             "ordered" if isinstance(approval.transaction, Instruction | Payment) else "final"
         )
         try:
-            return await self.send_idempotent(signed, timeout_s, wait=wait)
+            with attach_payee_credential(approval.payee_credential or ""):
+                return await self.send_idempotent(signed, timeout_s, wait=wait)
         except Held as error:
             return error.outcome
         except OutcomeUnknown:

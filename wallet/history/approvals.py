@@ -71,6 +71,7 @@ class ListedApproval:
         threshold: The number of signatures required.
         missing: The number of signatures still required.
         history: The steps so far, oldest first.
+        payee_credential: For a payment request, what is submitted with the transaction.
     """
 
     id: str
@@ -79,6 +80,7 @@ class ListedApproval:
     threshold: int
     missing: int
     history: tuple[ApprovalStep, ...]
+    payee_credential: str | None = None
 
     @property
     def reference(self) -> Reference:
@@ -113,6 +115,7 @@ class _ApprovalResponse(Struct, frozen=True):
     threshold: int
     missing: int
     history: tuple[ApprovalStep, ...]
+    payee_credential: str | None = None
 
 
 class _ApprovalPage(Struct, frozen=True):
@@ -145,9 +148,9 @@ class ApprovalsClient:
         approval = self._verify_approval(await self._request(path, _ApprovalResponse))
         return _require_id(approval, prefix)
 
-    async def prepare(self, raw: bytes) -> ListedApproval:
+    async def prepare(self, raw: bytes, payee_credential: str) -> ListedApproval:
         """List a transaction that has one signature."""
-        body = {"transaction": raw.hex()}
+        body = {"transaction": raw.hex(), "payee_credential": payee_credential}
         return self._verify_approval(await self._request("/v1/approvals", _ApprovalResponse, body))
 
     async def post_step(self, id_: str, step: str, body: Mapping[str, str]) -> ListedApproval:

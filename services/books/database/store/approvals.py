@@ -54,6 +54,10 @@ class StoredApproval(Struct, frozen=True):
     keys: tuple[bytes, ...]
     threshold: int
     steps: tuple[Step, ...]
+    payee_credential: str = ""
+    """For a payment request, the credential that accompanies the submission, for screening. It is
+    unverified, so no page shows it.
+    """
 
     @property
     def transaction(self) -> Transaction:

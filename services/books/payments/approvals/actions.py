@@ -52,6 +52,7 @@ from tallystick.services.books.queries.name_lookup import (
 from tallystick.services.personal_data.authors import pseudonymize_subject
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.approval_terms import Approvable
+from tallystick.wallet.core.payee_credential import PayeeCredential
 from tallystick.wallet.core.signed_transaction import build_reference
 from tallystick.wallet.core.tx_builder import Terms, has_same_intent
 from tallystick.wallet.errors import WalletError
@@ -115,7 +116,9 @@ class ApprovalActions:
         """Return an approval by its id or a prefix of it."""
         return await self.books.ask(get_approval, self.viewer, id_text, self.now_ms)
 
-    async def prepare(self, transaction: Transaction, key: bytes, signature: bytes) -> ApprovalView:
+    async def prepare(
+        self, transaction: Transaction, key: bytes, signature: bytes, payee_credential: str
+    ) -> ApprovalView:
         """List a transaction for approval, with the preparer's signature.
 
         If the same operation is already listed under the same id, return that approval instead.
@@ -128,7 +131,14 @@ class ApprovalActions:
             raise Refused(
                 RejectReason.BAD_FIELD, "This account needs only one signature. Send it directly."
             )
-        draft = StoredApproval(digest, bank, encode(unsigned), *account_keys, ())
+        draft = StoredApproval(
+            digest,
+            bank,
+            encode(unsigned),
+            *account_keys,
+            (),
+            _normalize_credential(payee_credential),
+        )
         step = await self._build_signing_step(StepAction.PREPARED, draft, key, signature)
         stored = await self.books.database.write_durably(self._store_preparation, draft, step)
         return await self.books.ask(build_view, self.viewer, stored, self.now_ms)
@@ -292,6 +302,13 @@ def build_signed_transaction(approval: StoredApproval) -> Transaction:
     signatures = sorted((step.key, step.signature) for step in approval.signing_steps)
     witnesses = tuple(Witness(SUITE_SECP256K1_EIP712, *pair) for pair in signatures)
     return structs.replace(approval.transaction, witnesses=witnesses)
+
+
+def _normalize_credential(text: str) -> str:
+    try:
+        return str(PayeeCredential.read(text)) if text else ""
+    except Refused:
+        raise Refused(RejectReason.BAD_FIELD, "The payee credential is malformed.") from None
 
 
 def _require_own_account(snapshot: ReadSnapshot, viewer: Viewer, account: bytes) -> int:

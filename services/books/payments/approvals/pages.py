@@ -44,6 +44,7 @@ from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core.approval_terms import Approvable, Description
 from tallystick.wallet.core.signed_transaction import encode_signed
 from tallystick.wallet.errors import WalletError
+from tallystick.wallet.submission.attached_credential import attach_payee_credential
 
 _ERROR_STATUSES: Final = {RejectReason.FORBIDDEN: 403, RejectReason.NOT_READY: 503}
 
@@ -75,7 +76,7 @@ async def prepare_approval(page_request: PageRequest) -> web.StreamResponse:
     except ValueError:
         raise Refused(RejectReason.BAD_FIELD, "The form data is invalid.") from None
     signer = recover_signer(form.get("signature", ""), actions.digester.digest(draft))
-    view = await actions.prepare(draft, *signer)
+    view = await actions.prepare(draft, *signer, form.get("payee_credential", ""))
     await save_reference(page_request, draft, form.get("reference", ""))
     return redirect(f"/approvals/{view.id}")
 
@@ -110,7 +111,8 @@ async def _submit_approved(
         page_request.viewer, AccessAction.DECISION, f"approval {view.id} submitted", actions.now_ms
     )
     try:
-        outcome = await page_request.request.app[SUBMITTER].send(signed, actions.token)
+        with attach_payee_credential(view.stored.payee_credential):
+            outcome = await page_request.request.app[SUBMITTER].send(signed, actions.token)
     except WalletError as error:  # even after a refusal, another submission may settle
         return await _render_approval(page_request, 202, submission_note=error.message)
     except Exception:  # the transaction may have been sent despite the error

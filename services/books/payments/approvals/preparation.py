@@ -33,6 +33,7 @@ from tallystick.wallet.core.approval_terms import (
     list_named_accounts,
 )
 from tallystick.wallet.core.change_description import format_grouped_amount
+from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import WalletError
 
@@ -44,7 +45,7 @@ async def offer_approval(
     draft: Approvable,
     back: str,
     reference: str = "",
-    request_until_ms: int | None = None,
+    request: PaymentRequest | None = None,
 ) -> web.Response | None:
     """Render the page that prepares `draft` for approval, or return None if one signature suffices.
 
@@ -60,6 +61,7 @@ async def offer_approval(
     if required == 1:
         return None
     terms = Terms.of(page_request.pages.books.genesis)
+    request_until_ms = None if request is None else request.until_ms
     until_ms = approval_deadline_ms(draft, terms, page_request.now_ms, request_until_ms)
     draft = structs.replace(draft, valid_until_ms=until_ms)
     return page_request.page(
@@ -67,6 +69,7 @@ async def offer_approval(
         description=await page_request.ask(describe_for_viewer, draft, page_request.pages.zone),
         required=required,
         reference=reference,
+        payee_credential="" if request is None else str(request.badge),
         back=back,
         transaction=encode(draft).hex(),
         **build_signing_values(page_request, draft),

@@ -57,6 +57,8 @@ class Approval(Model):
     missing: int
     """The number of signatures that are still required."""
     history: list[ApprovalStep]
+    payee_credential: str | None
+    """The credential to submit with the transaction, once it has all signatures."""
     place: str | None
     """The position of the ledger's outcome for the transaction's id, if there is one."""
 
@@ -74,6 +76,8 @@ class NewApproval(Model):
 
     transaction: Annotated[str, Field(pattern="^([0-9a-fA-F]{2})+$")]
     """The encoded transaction in hex, with the preparer's signature only."""
+    payee_credential: str = ""
+    """The payee credential of the payment request that the transaction pays, if any."""
 
 
 class ApprovalSignature(Model):
@@ -186,7 +190,8 @@ async def prepare_approval(request: web.Request) -> web.Response:
         raise Refused(RejectReason.BAD_FIELD, "transaction must have exactly one signature")
     (witness,) = transaction.witnesses
     actions = _build_actions(request)
-    return _approval_response(await actions.prepare(transaction, witness.key, witness.signature))
+    view = await actions.prepare(transaction, witness.key, witness.signature, body.payee_credential)
+    return _approval_response(view)
 
 
 async def sign_approval(request: web.Request) -> web.Response:
@@ -245,5 +250,6 @@ def _serialize_approval(view: ApprovalView) -> dict[str, Any]:
             }
             for step in stored.steps
         ],
+        "payee_credential": (stored.payee_credential or None) if stored.is_complete else None,
         "place": None if view.payment is None else str(view.payment.place),
     }

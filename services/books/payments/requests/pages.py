@@ -98,9 +98,7 @@ async def prepare_request_payment(page_request: PageRequest) -> web.StreamRespon
         return await _render_request_page(
             page_request, text, getattr(error, "detail", "The form data is invalid."), payer
         )
-    approval_page = await offer_approval(
-        page_request, transfer, "/pay", request_until_ms=request.until_ms
-    )
+    approval_page = await offer_approval(page_request, transfer, "/pay", request=request)
     if approval_page is not None:
         return approval_page
     form_input = PaymentFormInput(

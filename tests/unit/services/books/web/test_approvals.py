@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -26,6 +27,9 @@ from tests.books.approvers import (
 )
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL
 from tests.books.visitor import PageClient, PageResponse
+from tests.unit.services.books.web.test_payment_form import make_payment_request
+
+pytestmark = pytest.mark.slow
 
 DAY_MS = 86_400_000
 
@@ -261,6 +265,14 @@ def test_open_approvals_are_limited_and_paged(
     second = bank.pages.get(f"/v1/approvals?cursor={first['next']}", bank.token(BEN)).document
     listed = [approval["id"] for approval in first["approvals"] + second["approvals"]]
     assert (listed, second["next"]) == ([reply.document["id"] for reply in replies[2::-1]], None)
+
+
+def test_request_is_approved_and_submitted_with_its_credential(bank: ApprovingBank) -> None:
+    request = make_payment_request(SimpleNamespace(town=bank.ledger, bob=bank.payee), 250_000)
+    path = prepare_in_form(bank, "/pay/request/sign", request=str(request), amount="")
+    assert request.commitment.hex() in bank.sign_in(BEN).open(path).text
+    approve_in_form(bank, path)
+    assert (bank.paid_minor(), bank.nodes.credential) == (250_000, str(request.badge))
 
 
 def test_issuance_is_prepared_in_its_form(tmp_path: Path) -> None:
