@@ -75,6 +75,7 @@ nav:
       - guides/kafka.md
       - guides/web3.md
       - guides/iso20022-gateway.md
+      - guides/approve-payments.md
       - guides/review-held-payments.md
       - guides/change-limits.md
       - guides/aml-controls.md
