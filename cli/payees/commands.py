@@ -48,6 +48,12 @@ Replace = Annotated[
         "--replace", help="Replace any existing entry with the same IBAN, account number or name."
     ),
 ]
+Additional = Annotated[
+    bool,
+    typer.Option(
+        "--additional", help="Keep the other accounts of a payee who is already in the directory."
+    ),
+]
 
 
 def _call_directory(options: WalletOptions, call: "Callable[[Payees], Awaitable[T]]") -> T:
@@ -87,7 +93,18 @@ def list_(
             typer.echo("no such payee" if text else "the directory is empty")
             return
         end_columns = ("until", "ended by") if ended else ()
-        show_table((*_COLUMNS, *end_columns), [_build_payee_row(entry, ended) for entry in entries])
+        columns, rows = (
+            [*_COLUMNS, *end_columns],
+            [_build_payee_row(entry, ended) for entry in entries],
+        )
+        details = [
+            ", ".join(filter(None, (entry.customer_type, entry.birth_date, entry.country)))
+            for entry in entries
+        ]
+        if any(details):
+            columns.append("details")
+            rows = [[*row, text] for row, text in zip(rows, details, strict=True)]
+        show_table(columns, rows)
 
 
 @app.command()
@@ -111,15 +128,27 @@ def add(
         str,
         typer.Option("--number", help="Payee's account number at that bank, if there is no IBAN."),
     ] = "",
+    customer_type: Annotated[
+        str, typer.Option("--type", help="person or organization, for sanctions screening.")
+    ] = "",
+    birth_date: Annotated[
+        str, typer.Option("--birth-date", help="Date of birth, such as 1961-03-02, or the year.")
+    ] = "",
+    country: Annotated[
+        str, typer.Option("--country", help="Nationality or country of registration, such as DE.")
+    ] = "",
     replace: Replace = False,
+    additional: Additional = False,
     reader: Reader,
     json: Json = False,
 ) -> None:
     """Add a payee to the directory."""
     fields = {"name": payee, "account": account, "iban": iban, "bic": bic, "number": number}
+    details = {"customer_type": customer_type, "birth_date": birth_date, "country": country}
+    fields |= {field: text for field, text in details.items() if text}
 
     async def add_payee(payees: "Payees") -> "AddedPayees":
-        return await payees.add([fields], replace=replace)
+        return await payees.add([fields], replace=replace, additional=additional)
 
     with report_errors(json):
         result = _call_directory(reader, add_payee)
@@ -128,7 +157,9 @@ def add(
                 f"{conflict.field}: {conflict.sentence}" for conflict in result.wrong
             )
             raise BadFile(
-                message, hint="Nothing was changed. Use --replace to replace a conflicting entry."
+                message,
+                hint="Nothing was changed. Use --replace to replace a conflicting entry, or "
+                "--additional for a payee's further account.",
             )
         _show_added(result, json)
 
@@ -166,11 +197,12 @@ def import_(
         Path,
         typer.Argument(
             help="CSV, xlsx or ods file with the columns name, account, and either iban or bic and "
-            "number."
+            "number. Optional: customer_type, birth_date and country."
         ),
     ],
     *,
     replace: Replace = False,
+    additional: Additional = False,
     dry_run: Annotated[
         bool,
         typer.Option("--dry-run", help="Show what would be imported, without changing anything."),
@@ -210,7 +242,7 @@ def import_(
         rows = [line.texts for line in payees.lines]
 
         async def add_payees(directory: "Payees") -> "AddedPayees":
-            return await directory.add(rows, replace=replace, check=dry_run)
+            return await directory.add(rows, replace=replace, check=dry_run, additional=additional)
 
         result = _call_directory(reader, add_payees)
         _exit_on_errors(file, _conflicts_to_line_errors(payees, result), json)

@@ -4,13 +4,13 @@
 
 Each bank has a separate directory. Entries are never edited, only ended and replaced, so every
 change has an author and a time. They are encrypted, and found by search tokens of their
-identifiers. This module enforces which identifiers must be unique. Access control is in
-`services.books.people.routes`, and normalization in `payee_entry`.
+identifiers. Access control is in `services.books.people.routes`, normalization in `payee_entry`,
+and uniqueness in `payee_conflicts`.
 """
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from os import urandom
 from typing import Any, Final
 
@@ -38,6 +38,7 @@ from tallystick.services.personal_data.identifiers import (
     name_mark,
     number_mark,
 )
+from tallystick.services.personal_data.payee_conflicts import PayeeConflict, plan_additions
 from tallystick.services.personal_data.payee_entry import Payee, bank_mark
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.tables import NUMBER, STORE, link_records, relink_record
@@ -94,16 +95,6 @@ class Entry:
     ended_by: str | None = None
     ended_ms: int | None = None
     """When the entry was replaced or removed, or None while it is current."""
-
-
-@dataclass(frozen=True, slots=True)
-class PayeeConflict:
-    """A conflict that prevents a payee from being added."""
-
-    place: int
-    """The zero-based index of the payee in the request."""
-    field: str
-    sentence: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -267,6 +258,7 @@ def add_payees(
     *,
     replace: bool = False,
     check: bool = False,
+    additional: bool = False,
 ) -> AddPayeesResult:
     """Add payees to a bank's directory. If any of them has a conflict, none is added.
 
@@ -275,15 +267,21 @@ def add_payees(
             account. They do not identify a person.
         replace: End conflicting entries instead of reporting them.
         check: Report the result without changing anything.
+        additional: Accept a payee whose name is already in the directory with another account.
     """
     if len(payees) > PAYEES_PER_REQUEST_MAX:
         raise Refused(
             RejectReason.BAD_FIELD,
             f"too many payees: at most {PAYEES_PER_REQUEST_MAX} can be added in one request",
         )
-    plan = _plan_additions(connection, vault, bank, payees)
-    if plan.twice or (plan.taken and not replace):
-        return AddPayeesResult(wrong=(*plan.twice, *plan.taken)[:CONFLICTS_MAX])
+    marks = {mark for payee in payees for mark in (name_mark(payee.name), *payee.unique_marks)}
+    existing = {
+        mark: {entry.id: entry.payee for entry in entries}
+        for mark, entries in find_entries(connection, vault, bank, marks).items()
+    }
+    plan = plan_additions(payees, existing, additional=additional)
+    if plan.unresolvable or (plan.replaceable and not replace):
+        return AddPayeesResult(wrong=(*plan.unresolvable, *plan.replaceable)[:CONFLICTS_MAX])
     new_payees = plan.new
     if check or not new_payees:
         return AddPayeesResult(len(new_payees), len(payees) - len(new_payees), len(plan.ending))
@@ -293,7 +291,7 @@ def add_payees(
     )
     ids = [now_ms.to_bytes(6) + urandom(10) for _ in new_payees]
     sealed = vault.encrypt_many(
-        ([person], _PAYEE.encode(payee), _encryption_purpose(bank, entry_id))
+        ([person], _encode_payee(payee), _encryption_purpose(bank, entry_id))
         for entry_id, person, payee in zip(ids, person_ids, new_payees, strict=True)
     )
     rows = [
@@ -343,7 +341,7 @@ def reassign_entry(connection: Connection, vault: Vault, entry: Entry, person: P
     row = connection.execute(select(PAYEES).where(PAYEES.c.id == entry.id)).one()
     if row.person != person:
         sealed = vault.seal(
-            [person], _PAYEE.encode(entry.payee), _encryption_purpose(row.owner, row.id)
+            [person], _encode_payee(entry.payee), _encryption_purpose(row.owner, row.id)
         )
         connection.execute(
             update(PAYEES).where(PAYEES.c.id == entry.id).values(person=person, sealed=sealed)
@@ -351,31 +349,14 @@ def reassign_entry(connection: Connection, vault: Vault, entry: Entry, person: P
         relink_record(connection, KIND, entry.id, [person])
 
 
-class _StoredPayee(msgspec.Struct, array_like=True, frozen=True):
-    """The plaintext of an encrypted directory entry."""
-
-    name: str
-    account: bytes
-    iban: str
-    bic: str
-    number: str
+def _encode_payee(payee: Payee) -> bytes:
+    """Return the plaintext of an entry: the payee's fields in order, as a MessagePack array."""
+    return msgspec.msgpack.encode(astuple(payee))
 
 
-class _PayeeCodec:
-    """Encodes and decodes payees as MessagePack."""
-
-    _decoder = msgspec.msgpack.Decoder(_StoredPayee)
-
-    def encode(self, payee: Payee) -> bytes:
-        stored = _StoredPayee(payee.name, payee.account, payee.iban, payee.bic, payee.number)
-        return msgspec.msgpack.encode(stored)
-
-    def decode(self, data: bytes) -> Payee:
-        stored = self._decoder.decode(data)
-        return Payee(stored.name, AccountId(stored.account), stored.iban, stored.bic, stored.number)
-
-
-_PAYEE: Final = _PayeeCodec()
+def _decode_payee(data: bytes) -> Payee:
+    """Decode an entry's plaintext. Entries of earlier releases end after the account number."""
+    return Payee(*msgspec.msgpack.decode(data))
 
 
 def _encryption_purpose(bank: int, entry_id: bytes = b"") -> str:
@@ -396,7 +377,7 @@ def _decrypt_entries(vault: Vault, rows: Sequence[Row[Any]]) -> list[Entry]:
     return [
         Entry(
             row.id,
-            _PAYEE.decode(data),
+            _decode_payee(data),
             user_names[row.author],
             row.added_ms,
             row.ended_by and user_names[row.ended_by],
@@ -405,68 +386,6 @@ def _decrypt_entries(vault: Vault, rows: Sequence[Row[Any]]) -> list[Entry]:
         for row, data in zip(rows, plaintexts, strict=True)
         if data is not None
     ]
-
-
-@dataclass(frozen=True, slots=True)
-class _AddPlan:
-    """The changes and conflicts that would result from adding a list of payees."""
-
-    new: Sequence[Payee]
-    ending: Collection[bytes]
-    """The ids of existing entries that conflict with the new payees."""
-    taken: Sequence[PayeeConflict]
-    """The same conflicts, reported for the new payees."""
-    twice: Sequence[PayeeConflict]
-    """Conflicts that replacing cannot resolve, such as duplicates within the list."""
-
-
-def _plan_additions(
-    connection: Connection, vault: Vault, bank: int, payees: Sequence[Payee]
-) -> _AddPlan:
-    marks = {name_mark(payee.name) for payee in payees}
-    marks |= {mark for payee in payees for mark in payee.unique_marks}
-    existing = find_entries(connection, vault, bank, marks)
-    new_payees: dict[Payee, None] = {}
-    payee_by_mark: dict[str, Payee] = {}
-    replaced_ids: set[bytes] = set()
-    replaceable: list[PayeeConflict] = []
-    unresolvable: list[PayeeConflict] = []
-    for index, payee in enumerate(payees):
-        same_name = existing.get(name_mark(payee.name), ())
-        if payee in new_payees or any(
-            _is_already_listed(payee, entry.payee) for entry in same_name
-        ):
-            continue
-        new_payees[payee] = None
-        for mark in payee.unique_marks or (name_mark(payee.name),):
-            field, conflicting = mark.partition(":")[0], existing.get(mark, ())
-            if (other := payee_by_mark.setdefault(mark, payee)) is not payee:
-                message = f"appears twice, also for {other.name} at {other.account.hex()}"
-                unresolvable.append(PayeeConflict(index, field, message))
-            elif len(conflicting) > 1:
-                message = (
-                    f"is already used by {len(conflicting)} payees; add an IBAN, or remove those "
-                    "entries"
-                )
-                unresolvable.append(PayeeConflict(index, field, message))
-            elif conflicting:
-                replaced_ids.add(conflicting[0].id)
-                replaceable.append(
-                    PayeeConflict(index, field, _conflict_message(conflicting[0].payee))
-                )
-    return _AddPlan(tuple(new_payees), replaced_ids, replaceable, unresolvable)
-
-
-def _is_already_listed(payee: Payee, existing: Payee) -> bool:
-    """Return whether an existing entry already contains all of a payee's data."""
-    return payee == existing or (not payee.unique_marks and payee.account == existing.account)
-
-
-def _conflict_message(other: Payee) -> str:
-    return (
-        f"is already in the directory, for {other.name} at {other.account.hex()}; replace that "
-        "entry, or remove it first"
-    )
 
 
 def _end_entries(connection: Connection, ids: Iterable[bytes], author: str, now_ms: int) -> None:

@@ -5,6 +5,7 @@ ownership is not checked here.
 """
 
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -14,6 +15,7 @@ from tallystick.network.iso20022.identifier_codes import (
     find_iban_error,
     parse_typed_bic,
 )
+from tallystick.network.party_details import DETAIL_PARSERS, ORGANIZATION
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -52,6 +54,17 @@ class Payee:
     """The payee's bank, as a BIC or a clearing system member id such as `USABA/021000021`."""
     number: str = ""
     """The account number at that bank, for an account without an IBAN."""
+    customer_type: str = ""
+    """`person` or `organization`. Like the next two fields, it is used only by screening."""
+    birth_date: str = ""
+    """An ISO 8601 date, or a year."""
+    country: str = ""
+    """An ISO 3166 code."""
+
+    @property
+    def details(self) -> dict[str, str]:
+        """The type, date of birth and country, where they are known."""
+        return {field: value for field in DETAIL_PARSERS if (value := getattr(self, field))}
 
     @property
     def is_bank(self) -> bool:
@@ -82,9 +95,9 @@ class PayeeQuery:
 
 
 def build_payee(
-    name: str, account: AccountId, iban: str = "", bic: str = "", number: str = ""
+    name: str, account: AccountId, iban: str = "", bic: str = "", number: str = "", **details: str
 ) -> Payee:
-    """Validate and normalize user input into a `Payee`.
+    """Validate and normalize user input into a `Payee`. `details` are its last three fields.
 
     Raises:
         Refused: BAD_FIELD, with the invalid `field` and the message (`sentence`) as data.
@@ -105,7 +118,19 @@ def build_payee(
         raise _field_error(
             "number", f"{number!r} is not an account number of 1 to {NUMBER_MAX} characters"
         )
-    return Payee(name, account, iban, bic, number)
+    return Payee(name, account, iban, bic, number, **_parse_details(details))
+
+
+def _parse_details(texts: Mapping[str, str]) -> dict[str, str]:
+    details = {}
+    for field, text in texts.items():
+        try:
+            details[field] = plain(text) and DETAIL_PARSERS[field](plain(text))
+        except ValueError as error:
+            raise _field_error(field, str(error)) from None
+    if details.get("birth_date") and details.get("customer_type") == ORGANIZATION:
+        raise _field_error("birth_date", "must be empty for an organization")
+    return details
 
 
 def parse_payee_query(text: str) -> PayeeQuery:

@@ -39,6 +39,9 @@ def _list_records(connection: Connection, vault: Vault, subject: DataSubject) ->
             "iban": payee.iban,
             "bic": payee.bic,
             "number": payee.number,
+            "type": payee.customer_type,
+            "date of birth": payee.birth_date,
+            "country": payee.country,
             "written by": entry.author,
             "ended by": entry.ended_by or "",
         }

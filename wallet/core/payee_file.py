@@ -1,17 +1,19 @@
 """Parses a payee file: a table with the columns name and account, and optionally either iban or bic
-and number.
+and number. The columns customer_type, birth_date and country are optional too.
 
 All errors in the file are reported together. Cells that a spreadsheet has altered are rejected. The
 books service checks that IBANs are valid and accounts exist.
 """
 
 import re
+from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from itertools import islice
 from types import MappingProxyType
 from typing import Final
 
+from tallystick.network.party_details import DETAIL_PARSERS, ORGANIZATION
 from tallystick.network.wire.errors import Refused
 from tallystick.wallet.core.payment_columns import TITLE_ROWS_MAX, Fault
 from tallystick.wallet.core.payment_table import read_tables
@@ -31,6 +33,9 @@ _HEADER_SYNONYMS: Final[Mapping[str, str]] = MappingProxyType(
         "iban": "iban ibannumber ibannr",
         "bic": "bic swift swiftcode biccode bicswift swiftbic",
         "number": "number accountnumber accountno accountnr kontonummer kontonr numérodecompte númerodecuenta numerodiconto rekeningnummer",
+        "customer_type": "customertype payeetype partytype entitytype",
+        "birth_date": "birthdate dateofbirth dob born geburtsdatum datedenaissance fechadenacimiento datadinascita geboortedatum",
+        "country": "country countrycode nationality citizenship",
     }
 )
 _FIELD_BY_HEADER: Final = {
@@ -47,7 +52,9 @@ class PayeeLine:
 
     line: int
     texts: Mapping[str, str]
-    """The text of each of `FIELDS`, or an empty string if the row has none."""
+    """The text of each of `FIELDS`, or an empty string if the row has none, and each valid
+    detail (`party_details`).
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +126,7 @@ def _check_name_encoding(file: PayeeFile) -> PayeeFile:
         f"the file is not UTF-8 and was read as {WESTERN}, with names such as"
         f" {', '.join(examples)}. If they are wrong, {_ENCODING_HINT}"
     )
-    return replace(file, warnings=(warning,))
+    return replace(file, warnings=(*file.warnings, warning))
 
 
 def _find_header(table: Table) -> Row | None:
@@ -148,6 +155,7 @@ def _read_rows(table: Table, header: Row) -> PayeeFile:
     file = PayeeFile(places=columns, others=ignored, in_sheet=table.is_grid)
     lines: list[PayeeLine] = []
     errors: list[Fault] = []
+    ignored_details: dict[tuple[str, str], list[int]] = defaultdict(list)
     for row in table.rows(frozenset(columns.values()) - {columns["name"]}):
         if row.number <= header.number:
             continue
@@ -162,12 +170,41 @@ def _read_rows(table: Table, header: Row) -> PayeeFile:
         cell_errors = [
             (name, problem)
             for name, column in columns.items()
-            if (problem := _find_cell_error(row, column))
+            if name in FIELDS and (problem := _find_cell_error(row, column))
         ]
         errors += [file.fault(row.number, name, problem) for name, problem in cell_errors]
         if not cell_errors:
-            lines.append(PayeeLine(row.number, _read_field_texts(row, columns)))
-    return PayeeFile(tuple(lines), tuple(errors), columns, ignored, table.is_grid)
+            details, problems = _read_details(row, columns)
+            lines.append(PayeeLine(row.number, _read_field_texts(row, columns) | details))
+            for name_and_problem in problems:
+                ignored_details[name_and_problem].append(row.number)
+    warnings = tuple(
+        f"{name} was left out in {len(numbers)} of the rows, first in line {numbers[0]}: it {problem}"
+        for (name, problem), numbers in ignored_details.items()
+    )
+    return replace(file, lines=tuple(lines), faults=tuple(errors), warnings=warnings)
+
+
+def _read_details(
+    row: Row, columns: Mapping[str, int]
+) -> tuple[dict[str, str], list[tuple[str, str]]]:
+    """Return a row's valid details, and the name and problem of each other one.
+
+    An invalid detail is no error: such a column may mean something else in the user's file, and a
+    missing detail never clears a sanctions hit.
+    """
+    details, problems = {}, []
+    for name, parse in DETAIL_PARSERS.items():
+        column = columns.get(name, len(row.cells))
+        if column >= len(row.cells) or not (text := strip_cell(row.cells[column])):
+            continue
+        try:
+            details[name] = parse(text)
+        except ValueError as error:
+            problems.append((name, str(error)))
+    if details.get("customer_type") == ORGANIZATION and details.pop("birth_date", ""):
+        problems.append(("birth_date", "must be empty for an organization"))
+    return details, problems
 
 
 def _read_field_texts(row: Row, columns: Mapping[str, int]) -> dict[str, str]:

@@ -41,6 +41,12 @@ class KnownPayee(Struct, frozen=True):
     added_ms: int = 0
     ended_by: Text | None = None
     ended_ms: int | None = None
+    customer_type: Text = ""
+    """`person`, `organization`, or empty if unknown."""
+    birth_date: Text = ""
+    """An ISO 8601 date, a year, or empty if unknown."""
+    country: Text = ""
+    """An ISO 3166 code, or empty if unknown."""
 
     @property
     def account(self) -> AccountId:
@@ -154,15 +160,22 @@ class Payees:
         return matches
 
     async def add(
-        self, payees: Sequence[Mapping[str, str]], *, replace: bool = False, check: bool = False
+        self,
+        payees: Sequence[Mapping[str, str]],
+        *,
+        replace: bool = False,
+        check: bool = False,
+        additional: bool = False,
     ) -> AddedPayees:
         """Add up to 10,000 payees to the directory atomically.
 
         Args:
             payees: Mappings with the keys `name`, `account`, and either `iban` or both `bic` and
-                `number`.
+                `number`. The optional keys `customer_type` (`person` or `organization`),
+                `birth_date` and `country` let sanctions screening rule out namesakes.
             replace: Whether to replace existing entries that conflict with the new ones.
             check: Report the result without changing anything.
+            additional: Accept a payee whose name is already in the directory with another account.
 
         Returns:
             The numbers of added, already known and replaced payees, and any validation errors.
@@ -173,6 +186,8 @@ class Payees:
             Unreachable: The books service did not respond.
         """
         body = {"payees": list(payees), "replace": replace, "check": check}
+        if additional:  # earlier books services do not know the field
+            body["additional"] = True
         return await self._request("POST", "/v1/payees", body, AddedPayees)
 
     async def remove(self, id_: str) -> None:

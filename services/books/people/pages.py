@@ -11,6 +11,7 @@ from typing import Final
 
 from aiohttp import web
 
+from tallystick.network.party_details import DETAIL_PARSERS
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.people import payee_directory
@@ -53,7 +54,7 @@ async def search_payees(page_request: PageRequest) -> web.StreamResponse:
 async def add_payee(page_request: PageRequest) -> web.StreamResponse:
     """Add the payee entered in the form."""
     form = await read_submit_form(page_request)
-    values = {name: form.get(name, "") for name in FIELDS}
+    values = {name: form.get(name, "") for name in (*FIELDS, *DETAIL_PARSERS)}
     result = await _store_payees(page_request, [values], form)
     errors = [f"{_LABELS[error.field]}: {error.sentence}." for error in result.wrong]
     return await _render_payees_page(
@@ -110,6 +111,9 @@ _LABELS: Final = {
     "bic": "BIC",
     "bank": "BIC",
     "number": "Account number",
+    "customer_type": "Type",
+    "birth_date": "Date of birth",
+    "country": "Country",
 }
 
 
@@ -123,6 +127,7 @@ async def _store_payees(
         entries,
         page_request.now_ms,
         replace="replace" in form,
+        additional="additional" in form,
         gateway_scope=page_request.identity.gateway,
     )
 

@@ -5,12 +5,13 @@ the directory: bank staff use their own bank's, and customers and supervisors ha
 in the `personal_data` package. The API and web handlers check the scopes that a change requires.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
 from sqlalchemy import Connection, column, select, table
 
+from tallystick.network.party_details import DETAIL_PARSERS
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused, require_present
 from tallystick.network.wire.reason_codes import RejectReason
@@ -22,7 +23,8 @@ from tallystick.services.books.queries.name_lookup import parties_by_account
 from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.personal_data import payee_directory as payees
 from tallystick.services.personal_data.authors import conceal_principal
-from tallystick.services.personal_data.payee_directory import AddPayeesResult, Entry, PayeeConflict
+from tallystick.services.personal_data.payee_conflicts import PayeeConflict
+from tallystick.services.personal_data.payee_directory import AddPayeesResult, Entry
 from tallystick.services.personal_data.payee_entry import Payee, build_payee, parse_payee_query
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
@@ -176,34 +178,20 @@ async def add_payees(
     *,
     replace: bool = False,
     check: bool = False,
+    additional: bool = False,
     gateway_scope: bool = False,
 ) -> AddPayeesResult:
     """Validate payees and add them to the directory of the viewer's bank.
 
-    Each item has the keys `name`, `account`, `iban`, `bic` and `number`. If any item is invalid,
-    none is added.
+    Each item has the keys `name` and `account`, and may have the other fields of `Payee`. If any
+    item is invalid, none is added.
     """
     bank, vault = require_directory_bank(viewer), require_vault(books)
     parsed, conflicts = _parse_payees(submitted)
     existing_accounts, bank_accounts = await books.ask(
         _find_existing_accounts, {payee.account for _, payee in parsed}
     )
-    for index, payee in parsed:
-        if payee.account not in existing_accounts:
-            conflicts.append(
-                PayeeConflict(
-                    index,
-                    "account",
-                    "the account was not found on the ledger; if it was just opened, try "
-                    "again shortly",
-                )
-            )
-        elif payee.is_bank and payee.account not in bank_accounts:
-            message = (
-                "a payee with only a BIC must use a bank's root account or settlement account; add "
-                "the payee's IBAN or account number"
-            )
-            conflicts.append(PayeeConflict(index, "bic", message))
+    conflicts += _check_accounts(parsed, existing_accounts, bank_accounts)
     if conflicts:
         return AddPayeesResult(
             wrong=tuple(sorted(conflicts, key=lambda conflict: conflict.place))[
@@ -225,6 +213,7 @@ async def add_payees(
             now_ms,
             replace=replace,
             check=check,
+            additional=additional,
         )
 
     return await books.database.write_durably(store_payees)
@@ -258,13 +247,32 @@ def _parse_payees(
         except Refused as refusal:
             conflicts.append(PayeeConflict(index, "account", refusal.detail))
             continue
-        identifiers = {field: fields.get(field, "") for field in ("iban", "bic", "number")}
+        optional = {
+            field: fields.get(field, "") for field in ("iban", "bic", "number", *DETAIL_PARSERS)
+        }
         try:
-            parsed.append((index, build_payee(fields["name"], account, **identifiers)))
+            parsed.append((index, build_payee(fields["name"], account, **optional)))
         except Refused as refusal:
             field, message = refusal.facts["field"], refusal.facts["sentence"]
             conflicts.append(PayeeConflict(index, str(field), str(message)))
     return parsed, conflicts
+
+
+def _check_accounts(
+    parsed: Sequence[tuple[int, Payee]], existing: Collection[bytes], of_banks: Collection[bytes]
+) -> Iterator[PayeeConflict]:
+    for index, payee in parsed:
+        if payee.account not in existing:
+            message = (
+                "the account was not found on the ledger; if it was just opened, try again shortly"
+            )
+            yield PayeeConflict(index, "account", message)
+        elif payee.is_bank and payee.account not in of_banks:
+            message = (
+                "a payee with only a BIC must use a bank's root account or settlement account; add "
+                "the payee's IBAN or account number"
+            )
+            yield PayeeConflict(index, "bic", message)
 
 
 def _find_existing_accounts(

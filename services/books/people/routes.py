@@ -40,6 +40,14 @@ class NewPayee(Model):
     """
     number: InputText = ""
     """The payee's account number at that bank, if the account has no IBAN."""
+    customer_type: InputText = ""
+    """`person` or `organization`. Sanctions screening uses this and the next two fields to rule out
+    namesakes.
+    """
+    birth_date: InputText = ""
+    """A date such as `1961-03-02`, or a year."""
+    country: InputText = ""
+    """A person's nationality or an organization's country, as an ISO 3166 code or English name."""
 
 
 class NewPayees(Model):
@@ -50,6 +58,8 @@ class NewPayees(Model):
     """
     check: bool = False
     """Dry run: report the result without changing anything."""
+    additional: bool = False
+    """Accept a payee whose name is already in the directory with another account."""
 
 
 class WrongPayee(Model):
@@ -81,6 +91,9 @@ class Payee(Model):
     iban: str
     bic: str
     number: str
+    customer_type: str = ""
+    birth_date: str = ""
+    country: str = ""
     author: str
     added_ms: int
     ended_by: str | None
@@ -215,6 +228,7 @@ async def add_payees(request: web.Request) -> web.Response:
         parts.now_ms(),
         replace=body.replace,
         check=body.check,
+        additional=body.additional,
         gateway_scope=Scope.GATEWAY in request[PRINCIPAL].scopes,
     )
     errors = [
@@ -269,6 +283,9 @@ def _serialize_payee(directory_payee: DirectoryPayee) -> Payee:
         iban=payee.iban,
         bic=payee.bic,
         number=payee.number,
+        customer_type=payee.customer_type,
+        birth_date=payee.birth_date,
+        country=payee.country,
         author=entry.author,
         added_ms=entry.added_ms,
         ended_by=entry.ended_by,

@@ -2,7 +2,11 @@
 cause.
 """
 
+import io
+from datetime import date
+
 import pytest
+import xlsxwriter
 
 from tallystick.wallet.core.payee_file import PAYEES_MAX, parse_payees
 from tests.unit.wallet.workbooks import build_ods, build_xlsx, xlsx_cell
@@ -174,3 +178,22 @@ def test_stray_quotes_do_not_merge_two_payees():
     file = parse_payees(f'name,account\n"Acme,{ACCOUNT_A}\nBolt",{ACCOUNT_B}\n'.encode())
     assert file.lines == ()
     assert "missing quote" in str(file.faults[0])
+
+
+def test_invalid_details_are_left_out_with_warning():
+    account = "ab" * 20
+    text = f"Name;Account;Date of birth;Country\nEva;{account};2.3.1961;Inland\nJan;{account};;de\n"
+    file = parse_payees(text.encode())
+    assert [line.texts.get("birth_date") for line in file.lines] == ["1961-03-02", None]
+    assert [line.texts.get("country") for line in file.lines] == [None, "DE"]
+    (warning,) = file.warnings
+    assert warning.startswith("country was left out in 1 of the rows, first in line 2")
+
+
+def test_birth_date_is_read_from_date_cell():
+    output = io.BytesIO()
+    with xlsxwriter.Workbook(output, {"default_date_format": "mm/dd/yy"}) as workbook:
+        sheet = workbook.add_worksheet()
+        sheet.write_row(0, 0, ["name", "account", "birth_date"])
+        sheet.write_row(1, 0, ["Eva", "ab" * 20, date(1961, 3, 2)])
+    assert parse_payees(output.getvalue()).lines[0].texts["birth_date"] == "1961-03-02"

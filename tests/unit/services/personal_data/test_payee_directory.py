@@ -1,12 +1,15 @@
 """Tests payee directory lookups, conflicts between entries, and isolation between banks."""
 
+import msgspec
 import pytest
 from sqlalchemy import select
 
 from tallystick.network.wire.errors import Refused
+from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.payee_directory import (
     PAYEE_MARKS,
     PAYEES,
+    AddPayeesResult,
     add_payees,
     find_account,
     find_entries,
@@ -129,10 +132,77 @@ async def test_shared_name_requires_distinct_ibans(store, vault):
     assert (await put(store, vault, first, second)).added == 2
     result = await put(store, vault, build_payee("li wei", ROOT), replace=True)
     assert result.wrong[0].field == "name", "which of the two would he replace?"
-    duplicate_result = await put(
-        store, vault, build_payee("Eva", ACCOUNT_A), build_payee("eva", ACCOUNT_B), replace=True
-    )
-    assert duplicate_result.wrong[0].sentence.startswith("appears twice")
+
+
+async def test_customer_can_have_several_accounts(store, vault):
+    first, second, third = (build_payee("Eva", account) for account in (ACCOUNT_A, ACCOUNT_B, ROOT))
+    await put(store, vault, first)
+    assert "as an additional account" in (await put(store, vault, second)).wrong[0].sentence
+    assert await put(store, vault, first, second) == AddPayeesResult(added=1, known=1)
+    assert await put(store, vault, third, additional=True) == AddPayeesResult(added=1)
+    assert len(await store(list_entries, vault, ALDER)) == 3
+
+
+async def test_iban_in_two_rows_is_refused_with_remedy(store, vault):
+    payees = (build_payee("Eva", account, iban=IBAN) for account in (ACCOUNT_A, ACCOUNT_B))
+    (conflict,) = (await put(store, vault, *payees, replace=True)).wrong
+    assert conflict.sentence.startswith("appears twice")
+    assert "keep it in one row" in conflict.sentence
+
+
+async def test_details_can_be_added_but_changing_them_requires_replace(store, vault):
+    bare = build_payee("Eva", ACCOUNT_A)
+    detailed = build_payee("Eva", ACCOUNT_A, birth_date="2.3.1961", country="Germany")
+    await put(store, vault, bare)
+    assert await put(store, vault, detailed) == AddPayeesResult(added=1, replaced=1)
+    assert await put(store, vault, bare) == AddPayeesResult(known=1)
+    changed = build_payee("Eva", ACCOUNT_A, birth_date="1988")
+    assert (await put(store, vault, changed, additional=True)).wrong
+    (entry,) = await store(list_entries, vault, ALDER)
+    assert entry.payee.details == {"birth_date": "1961-03-02", "country": "DE"}
+    assert (await put(store, vault, changed, replace=True)).replaced == 1
+
+
+async def test_entry_stored_without_details_is_read(store, vault, monkeypatch):
+    def encode_five_fields(payee):
+        return msgspec.msgpack.encode([payee.name, payee.account, payee.iban, "", ""])
+
+    monkeypatch.setattr(payee_directory, "_encode_payee", encode_five_fields)
+    await put(store, vault, payee := build_payee("Eva", ACCOUNT_A, iban=IBAN))
+    assert [entry.payee for entry in await store(list_entries, vault, ALDER)] == [payee]
+
+
+@pytest.mark.parametrize(
+    ("field", "text", "value"),
+    [
+        ("customer_type", " Individual", "person"),
+        ("birth_date", "1961-03-02 00:00:00", "1961-03-02"),
+        ("birth_date", "19610302", "1961-03-02"),
+        ("birth_date", "3/25/1961", "1961-03-25"),
+        ("birth_date", "25/3/1961", "1961-03-25"),
+        ("country", "deu", "DE"),
+        ("country", "Côte d’Ivoire", "CI"),
+        ("country", "Korea, North", "KP"),
+    ],
+)
+def test_details_are_normalized(field, text, value):
+    assert build_payee("Eva", ACCOUNT_A, **{field: text}).details == {field: value}
+
+
+@pytest.mark.parametrize(
+    ("details", "message"),
+    [
+        ({"customer_type": "supplier"}, "must be person or organization"),
+        ({"birth_date": "02/03/1961"}, "day or the month first"),
+        ({"birth_date": "1961-02-30"}, "must be a date"),
+        ({"birth_date": "22342"}, "must be a date"),
+        ({"birth_date": "1961", "customer_type": "company"}, "must be empty"),
+        ({"country": "Korea"}, "must be a country code"),
+    ],
+)
+def test_invalid_detail_is_refused(details, message):
+    with pytest.raises(Refused, match=message):
+        build_payee("Eva", ACCOUNT_A, **details)
 
 
 async def test_dry_run_changes_nothing(store, vault):

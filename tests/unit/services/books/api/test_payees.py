@@ -136,3 +136,13 @@ def test_gateway_directory_requires_gateway_scope(stage, day):
     )
     assert call_payees_api(stage, "DELETE", f"/{entry['id']}", staff_token).status == 200
     assert call_payees_api(stage, "POST", "", staff_token, redirected).document["added"] == 1
+
+
+def test_details_and_additional_account_are_stored(stage, day):
+    token = clerk_token(stage, day.alice)
+    details = {"customer_type": "person", "birth_date": "1961-03-02", "country": "DE"}
+    for holder in (day.alice, day.bob):
+        payee = {"name": "Eva Varnok", "account": holder.account.hex(), **details}
+        assert post_payees(stage, token, payee, additional=True)["added"] == 1
+    newest = call_payees_api(stage, "GET", "", token).document["payees"][0]
+    assert details.items() <= newest.items()

@@ -191,3 +191,11 @@ def test_directory_used_by_gateway_requires_gateway_scope(harness, clerk, scenar
     assert clerk.send("/payees", **redirect_form).status == 403
     assert clerk.send("/payees/remove", id=payee_id).status == 403
     assert staff.send("/payees/remove", id=payee_id).status == 200
+
+
+def test_form_takes_details_and_additional_account(clerk, scenario):
+    form = make_bob_form(scenario, iban="", customer_type="person", country="de")
+    assert "Date of birth: must be a date" in clerk.send("/payees", **form, birth_date="x").text
+    assert "Person, born 1961, DE" in clerk.send("/payees", **form, birth_date="1961").text
+    form["account"] = scenario.alice.account.hex()
+    assert "1 added." in clerk.send("/payees", **form, additional="yes").text

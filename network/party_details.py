@@ -1,0 +1,73 @@
+"""Parses a party's type, date of birth and country as users enter them.
+
+Sanctions screening uses them to tell a customer from a listed namesake. A wrong value could hide a
+true match, so nothing ambiguous is guessed.
+"""
+
+import re
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from datetime import date
+from typing import Final
+
+from tallystick.network.country_names import find_country_code
+
+PERSON: Final = "person"
+ORGANIZATION: Final = "organization"
+BIRTH_YEARS: Final = range(1900, 2100)
+
+_TYPES: Final = {
+    **dict.fromkeys((PERSON, "individual", "natural person"), PERSON),
+    **dict.fromkeys(
+        (ORGANIZATION, "organisation", "company", "business", "entity", "legal entity"),
+        ORGANIZATION,
+    ),
+}
+_YEAR_FIRST: Final = re.compile(r"(\d{4})([-/.]?)(\d\d?)\2(\d\d?)(?:[ T]00:00(?::00)?)?", re.ASCII)
+_YEAR_LAST: Final = re.compile(r"(\d\d?)([-/.]) ?(\d\d?)\2 ?(\d{4})", re.ASCII)
+_MONTHS: Final = 12
+
+
+def parse_party_type(text: str) -> str:
+    """Return `person` or `organization`. Raise `ValueError` for any other type."""
+    if party_type := _TYPES.get(" ".join(text.casefold().split())):
+        return party_type
+    raise ValueError(f"must be {PERSON} or {ORGANIZATION}")
+
+
+def parse_birth_date(text: str) -> str:
+    """Return a date as `1961-03-02`, or a year as `1961`. Raise `ValueError` if it is neither.
+
+    A date with the year last is accepted if it has dots, which put the day first, or if only one
+    order of day and month is possible.
+    """
+    year = month = day = 0
+    if re.fullmatch(r"\d{4}", text, re.ASCII) and int(text) in BIRTH_YEARS:
+        return text
+    if parts := _YEAR_FIRST.fullmatch(text):
+        year, month, day = map(int, parts.group(1, 3, 4))
+    elif parts := _YEAR_LAST.fullmatch(text):
+        day, month, year = map(int, parts.group(1, 3, 4))
+        if parts[2] != "." and day != month and max(day, month) <= _MONTHS:
+            raise ValueError("could have the day or the month first; write it as 1961-03-02")
+        if parts[2] != "." and month > _MONTHS:
+            day, month = month, day
+    with suppress(ValueError):
+        if year in BIRTH_YEARS:
+            return date(year, month, day).isoformat()
+    raise ValueError("must be a date such as 1961-03-02, or a year")
+
+
+def parse_country(text: str) -> str:
+    """Return the ISO 3166 code of a country. Raise `ValueError` if it is unknown."""
+    if code := find_country_code(text):
+        return code
+    raise ValueError("must be a country code such as DE, or the country's English name")
+
+
+DETAIL_PARSERS: Final[Mapping[str, Callable[[str], str]]] = {
+    "customer_type": parse_party_type,
+    "birth_date": parse_birth_date,
+    "country": parse_country,
+}
+"""The parser of each optional field of a directory entry. None accepts an empty text."""

@@ -1,0 +1,120 @@
+"""Decides which payees may be added to a directory, and which entries they replace.
+
+An IBAN or an account number belongs to one entry. So does the name of a payee who has neither,
+unless the user states that the payee has several accounts.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from tallystick.services.personal_data.identifiers import name_mark
+from tallystick.services.personal_data.payee_entry import Payee
+
+ExistingPayees = Mapping[str, Mapping[bytes, Payee]]
+"""The current entries for each identifier, by their ids."""
+
+
+@dataclass(frozen=True, slots=True)
+class PayeeConflict:
+    """A conflict that prevents a payee from being added."""
+
+    place: int
+    """The zero-based index of the payee in the request."""
+    field: str
+    sentence: str
+
+
+@dataclass(slots=True)
+class AdditionPlan:
+    """The changes and conflicts that would result from adding a list of payees."""
+
+    new: list[Payee] = field(default_factory=list)
+    ending: set[bytes] = field(default_factory=set)
+    """The ids of the entries that the new payees replace."""
+    replaceable: list[PayeeConflict] = field(default_factory=list)
+    """Conflicts with those entries, which the user must agree to replace."""
+    unresolvable: list[PayeeConflict] = field(default_factory=list)
+    """Conflicts that replacing cannot resolve, such as duplicates within the list."""
+
+
+def plan_additions(
+    payees: Sequence[Payee], existing: ExistingPayees, *, additional: bool
+) -> AdditionPlan:
+    """Plan to add payees. A name may have several accounts if `additional` is set, or if the list
+    contains each of them.
+    """
+    plan, first_by_key = AdditionPlan(), dict[object, Payee]()
+    listed_accounts = {(name_mark(payee.name), payee.account) for payee in payees}
+    seen: set[Payee] = set()
+    for index, payee in enumerate(payees):
+        name = name_mark(payee.name)
+        same_name = existing.get(name, {})
+        if payee in seen or any(_contains(other, payee) for other in same_name.values()):
+            continue
+        seen.add(payee)
+        plan.new.append(payee)
+        for mark in payee.unique_marks or (name,):
+            kind, others = mark.partition(":")[0], existing.get(mark, {})
+            first = first_by_key.setdefault((mark, payee.account) if mark == name else mark, payee)
+            if first is not payee:
+                plan.unresolvable.append(PayeeConflict(index, kind, _describe_duplicate(first)))
+                continue
+            # An entry that only gains details is replaced without a conflict.
+            completed = {id_ for id_, other in others.items() if _is_completed_by(other, payee)}
+            conflicting = {
+                id_: other
+                for id_, other in others.items()
+                if not completed
+                and (
+                    mark != name
+                    or (other.account == payee.account and not other.unique_marks)
+                    or not (additional or (name, other.account) in listed_accounts)
+                )
+            }
+            plan.ending |= completed | conflicting.keys()
+            if conflicting:
+                conflicts = plan.replaceable if len(conflicting) == 1 else plan.unresolvable
+                message = _describe_conflict(payee, list(conflicting.values()))
+                conflicts.append(PayeeConflict(index, kind, message))
+    return plan
+
+
+def _strip_details(payee: Payee) -> Payee:
+    return replace(payee, customer_type="", birth_date="", country="")
+
+
+def _contains(entry: Payee, payee: Payee) -> bool:
+    """Return whether an entry of the same name already has all of a payee's data."""
+    is_same = _strip_details(payee) == _strip_details(entry) or (
+        not payee.unique_marks and payee.account == entry.account
+    )
+    return is_same and payee.details.items() <= entry.details.items()
+
+
+def _is_completed_by(entry: Payee, payee: Payee) -> bool:
+    """Return whether a payee is an entry with further details."""
+    is_same = _strip_details(payee) == _strip_details(entry)
+    return is_same and entry.details.items() <= payee.details.items()
+
+
+def _describe_duplicate(first: Payee) -> str:
+    remedy = (
+        "keep it in one row, and leave it empty for the payee's other accounts"
+        if first.unique_marks
+        else "keep one of the rows"
+    )
+    return f"appears twice, also for {first.name} at {first.account.hex()}; {remedy}"
+
+
+def _describe_conflict(payee: Payee, others: Sequence[Payee]) -> str:
+    if len(others) > 1:
+        return (
+            f"is already used by {len(others)} payees; add an IBAN, add this as an additional "
+            "account, or remove those entries"
+        )
+    other = others[0]
+    may_be_additional = not payee.unique_marks and payee.account != other.account
+    return (
+        f"is already in the directory, for {other.name} at {other.account.hex()}; replace that "
+        f"entry, {'add this as an additional account, ' * may_be_additional}or remove it first"
+    )
