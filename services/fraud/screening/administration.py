@@ -18,7 +18,9 @@ from tallystick.services.books.compliance.screening.lists import (
 )
 from tallystick.services.books.compliance.screening.tables import LISTS
 from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.fraud.screening.bank_parties import CUSTOMER
 from tallystick.services.fraud.screening.loaded_lists import load_lists
+from tallystick.services.fraud.screening.namesakes import NO_DETAILS, PartyDetails
 from tallystick.services.personal_data.payee_entry import compact_iban
 
 
@@ -79,8 +81,10 @@ def read_bank_status(connection: Connection, bank: int) -> BankStatus:
     return BankStatus(lists, progress, count_hits(connection, bank))
 
 
-async def search_lists(books: Books, bank: int, text: str, threshold: int) -> tuple[ListMatch, ...]:
-    """Match a name, BIC, LEI or IBAN against a bank's lists, without storing anything.
+async def search_lists(
+    books: Books, bank: int, text: str, threshold: int, details: PartyDetails = NO_DETAILS
+) -> tuple[ListMatch, ...]:
+    """Match a name or an identifier against a bank's lists, without storing anything.
 
     Raises:
         OperationalError: The bank has no list, or the text cannot be a name.
@@ -90,6 +94,12 @@ async def search_lists(books: Books, bank: int, text: str, threshold: int) -> tu
     if not (versions := await books.database.read(list_versions, bank)):
         raise OperationalError(f"bank {bank} has no sanctions list; import one first")
     lists = await load_lists(books.database, versions, threshold)
-    return lists.matches(
-        ScreenedParty(text, "", identifiers=(parse_typed_bic(text) or compact_iban(text),))
+    party = ScreenedParty(
+        text,
+        CUSTOMER,
+        identifiers=(parse_typed_bic(text) or compact_iban(text),),
+        birth_date=details.birth_date,
+        party_type=details.party_type,
+        country=details.country,
     )
+    return lists.matches(party) or lists.match_document(text)

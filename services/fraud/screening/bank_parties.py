@@ -156,7 +156,10 @@ def _build_parties(
                 CUSTOMER if holder == bank else "payee",
                 marks[0],
                 tuple(filter(None, (payee.iban, payee.bic))),
+                payee.birth_date,
                 account=None if is_shared else bytes(payee.account),
+                party_type=payee.customer_type,
+                country=payee.country,
             )
         )
     return parties

@@ -2,7 +2,7 @@
 
 import zlib
 from hashlib import sha256
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 import msgspec
 from msgspec import Struct
@@ -12,6 +12,19 @@ from tallystick.network.wire.errors import OperationalError
 EntryKind = Literal["person", "organization", "vessel", "aircraft", "other"]
 BIC8: Final = 8
 """Length of a BIC without its branch code. A listing covers all branches of a bank."""
+_REVIEWED_FIELDS: Final = 11
+"""The leading fields of a `ListEntry` that its fingerprint covers. Stored decisions are bound to
+fingerprints, so covering another field would reopen every cleared hit."""
+
+
+class Document(NamedTuple):
+    """An identifier that payments do not carry, such as a passport or registration number."""
+
+    label: str
+    number: str
+
+    def __str__(self) -> str:
+        return f"{self.label} {self.number}".strip()
 
 
 class ListEntry(Struct, frozen=True, array_like=True, gc=False):
@@ -31,11 +44,19 @@ class ListEntry(Struct, frozen=True, array_like=True, gc=False):
     addresses: tuple[str, ...] = ()
     programs: tuple[str, ...] = ()
     remarks: str = ""
+    documents: tuple[Document, ...] = ()
+    nationalities: tuple[str, ...] = ()
+    """The countries of citizenship, birth, documents and flag, in addition to `countries`."""
+    former_names: tuple[str, ...] = ()
+    """The aliases that the publisher marks as no longer in use."""
+    may_be_person: bool = False
+    """Whether the list leaves open if this organization is in fact a person."""
 
     @property
     def fingerprint(self) -> bytes:
         """A hash of the entry. When it changes, hits on the entry must be reviewed again."""
-        return sha256(msgspec.msgpack.encode(self)).digest()[:16]
+        fields = msgspec.structs.astuple(self)[:_REVIEWED_FIELDS]
+        return sha256(msgspec.msgpack.encode(fields)).digest()[:16]
 
 
 class SanctionsList(Struct, frozen=True):
@@ -45,6 +66,8 @@ class SanctionsList(Struct, frozen=True):
     published: str = ""
     """The publication date in ISO 8601 format, or empty if the files do not state one."""
     warnings: tuple[str, ...] = ()
+    file_date: str = ""
+    """The date on which the file was last written. It stands in for a missing `published`."""
 
     @property
     def names(self) -> int:

@@ -8,9 +8,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from tallystick.services.fraud.screening.entries import ListEntry
 from tallystick.services.fraud.screening.list_files import DamagedList, iter_csv_rows
-from tallystick.services.fraud.screening.name_index import NameIndex
+from tallystick.services.fraud.screening.normalization import normalize_name
+from tallystick.services.fraud.screening.similarity import compare_names
 
 FOLDS: Final = 5
 RECALL_TARGET: Final = 0.95
@@ -78,9 +78,8 @@ def read_pairs(path: Path) -> list[Pair]:
 
 
 def score_pair(screened: str, listed: str) -> float:
-    """Return the score that screening gives, or 0 if the index would not find the listed name."""
-    matches = NameIndex({"": [ListEntry("", "other", listed)]}).search(screened, 0)
-    return matches[0].score if matches else 0
+    """Return the score that screening gives."""
+    return compare_names(normalize_name(screened), normalize_name(listed)).score
 
 
 def assign_folds(pairs: Sequence[Pair]) -> list[int]:

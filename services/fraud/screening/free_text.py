@@ -12,13 +12,14 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from tallystick.services.fraud.screening.entries import BIC8, ListEntry
-from tallystick.services.fraud.screening.normalization import normalize_name
-from tallystick.services.fraud.screening.vocabulary import PARTICLES
+from tallystick.services.fraud.screening.normalization import Word, normalize_name, phonetic_key
+from tallystick.services.fraud.screening.vocabulary import LEGAL_FORMS, PARTICLES, TITLES
 
 PHRASE_WORDS_MAX: Final = 20
 SINGLE_WORD_LETTERS_MIN: Final = 5
 """A name of one word is found only if it is an organization's, is spelled exactly, and has this
 many letters. Shorter acronyms, and the names of vessels, are too often ordinary words."""
+_INSIGNIFICANT_WORDS: Final = PARTICLES | LEGAL_FORMS | TITLES
 _BIC11: Final = 11
 _WORD: Final = re.compile(r"[^\W_]+(?:['’][^\W_]+)*")
 
@@ -68,8 +69,8 @@ class PhraseFinder:
             self._required_counts.append(required)
         elif entry.kind == "organization":
             words = normalize_name(name).words
-            if len(words) == 1 and len(words[0]) >= SINGLE_WORD_LETTERS_MIN:
-                self._single_words.add(words[0].upper())
+            if len(words) == 1 and len(words[0].text) >= SINGLE_WORD_LETTERS_MIN:
+                self._single_words.add(words[0].text.upper())
 
     def _measure_phrase(self, keys_by_word: Sequence[frozenset[str]]) -> int:
         """Return the length of the longest phrase that starts at the first word, or 0."""
@@ -92,9 +93,12 @@ class PhraseFinder:
 
 def _significant_keys(text: str) -> frozenset[str]:
     """Return the phonetic keys of the words, without particles, initials, titles or legal forms."""
-    name = normalize_name(text)
     return frozenset(
-        key
-        for word, key in zip(name.words, name.sounds, strict=True)
-        if (len(word) > 1 or word.isdigit()) and word not in PARTICLES and word not in name.ignored
+        word.sound
+        for word in normalize_name(text, _parse_unabbreviated_word).words
+        if (len(word.text) > 1 or word.text.isdigit()) and word.text not in _INSIGNIFICANT_WORDS
     )
+
+
+def _parse_unabbreviated_word(text: str) -> Word:
+    return Word(text, phonetic_key(text))

@@ -8,7 +8,7 @@ import csv
 import io
 import re
 from collections.abc import Iterable, Iterator
-from datetime import date
+from datetime import UTC, date, datetime
 from pathlib import Path
 from typing import Final
 
@@ -29,7 +29,7 @@ class DamagedList(OperationalError):
 
     def __init__(self, path: Path, line: int | None, problem: str) -> None:
         super().__init__(f"{path}{'' if line is None else f', line {line}'}: {problem}")
-        self.line = line
+        self.line, self.problem = line, problem
 
 
 def read_list_file(path: Path) -> bytes:
@@ -51,15 +51,7 @@ def iter_csv_rows(
 
     `fallback_encoding` is tried if the file is not UTF-8.
     """
-    text = _decode_text(path, read_list_file(path), fallback_encoding).rstrip(
-        f"\r\n{_DOS_END_OF_FILE}"
-    )
-    if text.lstrip().startswith("<"):
-        raise DamagedList(path, 1, "the file is a web page or XML, not CSV; download it again")
-    if _OTHER_SEPARATOR.match(text):
-        raise DamagedList(path, 1, f"the columns are not separated by commas; {_AS_PUBLISHED}")
-    if (offset := text.find("\0")) >= 0:
-        raise DamagedList(path, text.count("\n", 0, offset) + 1, "the line contains a NUL byte")
+    text = read_csv_text(path, fallback_encoding)
     csv.field_size_limit(max(csv.field_size_limit(), FIELD_CHARACTERS_MAX))
     reader, line = csv.reader(io.StringIO(text, newline=""), strict=True), 1
     try:
@@ -69,6 +61,19 @@ def iter_csv_rows(
             line = reader.line_num + 1
     except csv.Error as error:
         raise DamagedList(path, line, f"the row is not valid CSV ({error})") from None
+
+
+def read_csv_text(path: Path, fallback_encoding: str | None = None) -> str:
+    """Return the text of a CSV file. Raise `DamagedList` if it is another kind of file."""
+    text = _decode_text(path, read_list_file(path), fallback_encoding)
+    text = text.rstrip(f"\r\n{_DOS_END_OF_FILE}")
+    if text.lstrip().startswith("<"):
+        raise DamagedList(path, 1, "the file is a web page or XML, not CSV; download it again")
+    if _OTHER_SEPARATOR.match(text):
+        raise DamagedList(path, 1, f"the columns are not separated by commas; {_AS_PUBLISHED}")
+    if (offset := text.find("\0")) >= 0:
+        raise DamagedList(path, text.count("\n", 0, offset) + 1, "the line contains a NUL byte")
+    return text
 
 
 def parse_publication_date(path: Path, line: int, field: str, text: str) -> str:
@@ -81,6 +86,11 @@ def parse_publication_date(path: Path, line: int, field: str, text: str) -> str:
     except ValueError:
         problem = f"{field} is not a date such as 2027-03-31; {_AS_PUBLISHED}"
         raise DamagedList(path, line, problem) from None
+
+
+def read_file_date(path: Path) -> str:
+    """Return the day on which a file was last written, in ISO 8601 format."""
+    return datetime.fromtimestamp(path.stat().st_mtime, UTC).date().isoformat()
 
 
 def sorted_unique(values: Iterable[str], exclude: Iterable[str] = ()) -> tuple[str, ...]:

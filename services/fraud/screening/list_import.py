@@ -79,13 +79,12 @@ def import_list(
         check_list_name(name)
     content, digest = encode_entries(sanctions_list.entries)
     sizes = len(sanctions_list.entries), sanctions_list.names
-    new_version = ListVersion(
-        bank, name, 0, digest, *sizes, sanctions_list.published, now_ms, now_ms
-    )
+    dated = sanctions_list.published or sanctions_list.file_date
+    new_version = ListVersion(bank, name, 0, digest, *sizes, dated, now_ms, now_ms)
     current = next(
         (version for version in list_versions(connection, bank) if version.name == name), None
     )
-    if current is not None and not force and (problem := _find_regression(current, new_version)):
+    if current is not None and not force and (problem := _find_regression(current, sanctions_list)):
         raise OperationalError(f"{problem}. Download it again, or pass --force if this is intended")
     stored, is_new = (
         put_list(connection, new_version, content),
@@ -112,11 +111,11 @@ def _log_change(
     )
 
 
-def _find_regression(current: ListVersion, new: ListVersion) -> str:
+def _find_regression(current: ListVersion, new: SanctionsList) -> str:
     if new.published and new.published < current.published:
         return f"this list is dated {new.published}, but the one in force {current.published}"
     for label, before, after in (
-        ("entries", current.entries, new.entries),
+        ("entries", current.entries, len(new.entries)),
         ("names", current.names, new.names),
     ):
         if before - after > max(SHRINK_TOLERATED, before * SHRINK_PERCENT_MAX // 100):

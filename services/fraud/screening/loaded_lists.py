@@ -27,10 +27,13 @@ from tallystick.services.fraud.screening.embargoes import build_embargo_match
 from tallystick.services.fraud.screening.entries import ListEntry, decode_entries
 from tallystick.services.fraud.screening.free_text import PhraseFinder
 from tallystick.services.fraud.screening.name_index import Match, NameIndex
+from tallystick.services.fraud.screening.namesakes import NO_DETAILS, PartyDetails
 
 CACHED_NAMES_MAX: Final = 500_000
 """Maximum number of cached results, which take about 150 bytes each."""
 DETAIL_CHARACTERS_MAX: Final = 1_000
+DIRECTORY_ROLES: Final = ("customer", "payee")
+"""The roles of parties whose details the bank itself has entered."""
 
 
 class LoadedLists:
@@ -78,9 +81,9 @@ class LoadedLists:
 
     def matches(self, party: ScreenedParty) -> tuple[ListMatch, ...]:
         """Return the entries that match a party's identifiers, location or name, best first."""
-        key = self._cache_key(party.name)
+        key = self._cache_key(party)
         if (by_name := self._results.get(key)) is None:
-            by_name = self._search_name(party.name)
+            by_name = self._search_name(party)
         self._results.put(key, by_name, refresh=True)
         by_identifier = [
             _to_list_match(match)
@@ -95,14 +98,20 @@ class LoadedLists:
 
     async def prefetch_matches(self, party: ScreenedParty) -> None:
         """Cache the result for a party's name without blocking the event loop."""
-        if (key := self._cache_key(party.name)) not in self._results:
-            self._results.put(key, await asyncio.to_thread(self._search_name, party.name))
+        if (key := self._cache_key(party)) not in self._results:
+            self._results.put(key, await asyncio.to_thread(self._search_name, party))
 
-    def _search_name(self, name: str) -> tuple[ListMatch, ...]:
-        return tuple(map(_to_list_match, self._index.search(name, self._threshold)))
+    def match_document(self, number: str) -> tuple[ListMatch, ...]:
+        """Return the entries that have this passport, registration or other number."""
+        return tuple(map(_to_list_match, self._index.lookup_document(number)))
 
-    def _cache_key(self, name: str) -> bytes:
-        return blake2b(name.encode(errors="replace"), digest_size=16, key=self._secret).digest()
+    def _search_name(self, party: ScreenedParty) -> tuple[ListMatch, ...]:
+        matches = self._index.search(party.name, self._threshold, _get_trusted_details(party))
+        return tuple(map(_to_list_match, matches))
+
+    def _cache_key(self, party: ScreenedParty) -> bytes:
+        text = "\0".join((*_get_trusted_details(party), party.name))
+        return blake2b(text.encode(errors="replace"), digest_size=16, key=self._secret).digest()
 
 
 async def load_lists(
@@ -124,6 +133,15 @@ async def load_lists(
     return await asyncio.to_thread(build_index, await database.read(read_contents))
 
 
+def _get_trusted_details(party: ScreenedParty) -> PartyDetails:
+    """Return the details that may rule out a namesake. Those in a payment message may not, because
+    its sender could invent them to avoid a hit.
+    """
+    if party.role not in DIRECTORY_ROLES:
+        return NO_DETAILS
+    return PartyDetails(party.party_type, party.birth_date, party.country)
+
+
 def _to_list_match(match: Match) -> ListMatch:
     entry = match.entry
     details = (
@@ -132,6 +150,9 @@ def _to_list_match(match: Match) -> ListMatch:
         ("Programs", "; ".join(entry.programs)),
         ("Dates of birth", "; ".join(entry.birth_dates)),
         ("Countries", "; ".join(entry.countries)),
+        ("Nationalities", "; ".join(entry.nationalities)),
+        ("Identifiers", "; ".join(dict.fromkeys((*entry.identifiers, *map(str, entry.documents))))),
+        ("Former names", "; ".join(entry.former_names)),
         ("Addresses", "; ".join(entry.addresses)),
         ("Remarks", entry.remarks),
     )

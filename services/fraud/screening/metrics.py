@@ -26,7 +26,7 @@ class ScreeningStatus:
         """Yield the metrics for a Prometheus scrape."""
         age = GaugeMetricFamily(
             "tallystick_fraud_sanctions_list_age_seconds",
-            "Time since a sanctions list was last imported, whether or not it had changed.",
+            "Time since a sanctions list's own date, or since its last import if that is longer.",
             labels=["bank", "list"],
         )
         entries = GaugeMetricFamily(
@@ -37,9 +37,7 @@ class ScreeningStatus:
         for version in self.lists:
             if not version.has_names:
                 continue
-            age.add_metric(
-                [str(version.bank), version.name], max(0, unix_ms() - version.checked_ms) / 1_000
-            )
+            age.add_metric([str(version.bank), version.name], version.age_ms(unix_ms()) / 1_000)
             entries.add_metric([str(version.bank), version.name], version.entries)
         payments = CounterMetricFamily(
             "tallystick_fraud_screened_payments",

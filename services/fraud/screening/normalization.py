@@ -2,15 +2,19 @@
 
 import re
 import unicodedata
+from collections.abc import Callable
 from functools import cache
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
 from tallystick.services.fraud.screening import vocabulary
+from tallystick.services.fraud.screening.abbreviations import find_full_forms
 
 CHARACTERS_MAX: Final = 350
 """Only this many characters of a name are compared. It is the length of OFAC's name field."""
+PERSON_WORDS_MAX: Final = 4
+"""A name without a comma is also read with its last word first, if it has at most this many."""
 
 _LOOKALIKES: Final = str.maketrans(vocabulary.LOOKALIKES)
 _ROMANIZATION: Final = str.maketrans(vocabulary.ROMANIZATION)
@@ -22,37 +26,103 @@ _LATIN: Final = re.compile("[a-z]")
 _APOSTROPHES: Final = "'`´‘’ʻʼʾʿ"
 _FIRST_INDIC: Final = "\u0900"
 """Combining marks below this character are accents. Most marks above it are vowels."""
-_IGNORED: Final = vocabulary.LEGAL_FORMS | vocabulary.TITLES
+_COMMA: Final = ","
+_BREAK: Final = "|"
+"""Stands for a dash, a bracket or a legal form, after which a branch or an address may follow."""
+_BREAK_PUNCTUATION: Final = re.compile(r"\s[-–—/]|[-–—/]\s|[(\[;:]")
+_ATTACHED_LEGAL_FORM: Final = re.compile(
+    r"(?<=.{8})(?:(?:co|company)?(?:ltd|limited)|company|corp|corporation|gmbh|inc|llc)$"
+)
+_CHINESE_NAME: Final = re.compile(rf"(?:{vocabulary.PINYIN_SYLLABLE} ?){{2,3}}")
+
+
+class Word(NamedTuple):
+    """One word of a name."""
+
+    text: str
+    sound: str
+    """The word's `phonetic_key`."""
+    full_forms: tuple[str, ...] = ()
+    """The words that this one may abbreviate."""
 
 
 class Name(Struct, frozen=True, gc=False):
     """A normalized name."""
 
-    words: tuple[str, ...]
+    words: tuple[Word, ...]
     """The words in their written order, without titles and legal forms."""
-    sounds: tuple[str, ...]
-    """The `phonetic_key` each word."""
-    ignored: tuple[str, ...]
-    """The titles and legal forms."""
+    family_words: int
+    """The number of words before the comma of "FAMILY, Given", or 0."""
+    breaks: tuple[int, ...]
+    """The positions of the words that follow a dash, a bracket or a legal form."""
+    unspaced: tuple[str, ...]
+    """The name as one word, in each usual order, with and without its titles and legal forms."""
+    length: int
+    """The number of characters as written."""
+
+    @property
+    def letter_count(self) -> int:
+        """The number of letters and digits in the words."""
+        return sum(len(word.text) for word in self.words)
+
+    @property
+    def is_chinese(self) -> bool:
+        """Whether the name consists of two or three syllables of romanized Mandarin."""
+        text = " ".join(word.text for word in self.words)
+        return len(self.words) > 1 and bool(_CHINESE_NAME.fullmatch(text))
 
 
-def normalize_name(text: str) -> Name:
-    """Return the normalized form of a name. It has no words if the text has no letter or digit."""
-    folded = unicodedata.normalize("NFKD", text[:CHARACTERS_MAX]).casefold()
-    cleaned = "".join(map(_clean_character, folded))
+def parse_word(text: str) -> Word:
+    """Return a normalized word with its sound and its possible full forms."""
+    return Word(text, phonetic_key(text), find_full_forms(text))
+
+
+def normalize_name(text: str, word_parser: Callable[[str], Word] = parse_word) -> Name:
+    """Return the normalized form of a name. It has no words if the text has no letter or digit.
+
+    `word_parser` lets a caller with many names cache `parse_word`.
+    """
+    cleaned = _clean_text(text[:CHARACTERS_MAX])
+    tokens = _convert_number_words(_LEGAL_PHRASE.sub(f" {_BREAK} ", cleaned).split())
+    words: list[str] = []
+    breaks, commas = [], []
+    for token in tokens:
+        if token == _COMMA:
+            commas.append(len(words))
+        elif token == _BREAK or token in vocabulary.LEGAL_FORMS:
+            breaks.append(len(words))
+        elif token not in vocabulary.TITLES:
+            words.append(token)
+    written = cleaned.replace(_BREAK, " ")
+    words = words or written.replace(_COMMA, " ").split()
+    commas = [position for position in commas if 0 < position < len(words)]
+    family_words = commas[0] if len(commas) == 1 else 0
+    unspaced = _list_unspaced_forms(written, words, family_words) if words else ()
+    return Name(
+        tuple(map(word_parser, words)), family_words, tuple(breaks), unspaced, len(text.strip())
+    )
+
+
+def _clean_text(text: str) -> str:
+    """Return the romanized words, commas and breaks of a name, separated by single spaces."""
+    folded = unicodedata.normalize("NFKD", text).casefold()
+    cleaned = "".join(map(_clean_character, _BREAK_PUNCTUATION.sub(_BREAK, folded)))
     if not cleaned.isascii():
         cleaned = " ".join(map(_romanize_word, cleaned.split()))
-    cleaned = " ".join(_DOTTED.sub(_join_dotted_legal_form, cleaned).replace(".", " ").split())
-    all_words = cleaned.split()
-    remaining_words = _LEGAL_PHRASE.sub(" ", cleaned).split()
-    words = _convert_number_words(
-        [word for word in remaining_words if word not in _IGNORED] or all_words
-    )
-    ignored = [
-        *_LEGAL_PHRASE.findall(cleaned),
-        *(word for word in remaining_words if word in _IGNORED),
-    ]
-    return Name(tuple(words), tuple(map(phonetic_key, words)), tuple(ignored))
+    return " ".join(_DOTTED.sub(_join_dotted_legal_form, cleaned).replace(".", " ").split())
+
+
+def _list_unspaced_forms(written: str, words: list[str], family_words: int) -> tuple[str, ...]:
+    before_comma, _, after_comma = written.replace(" ", "").partition(_COMMA)
+    after_comma = after_comma.replace(_COMMA, "")
+    forms = [before_comma + after_comma, "".join(words)]
+    if family_words:
+        forms += [after_comma + before_comma, "".join(words[family_words:] + words[:family_words])]
+    elif len(words) == 1:
+        forms.append(_ATTACHED_LEGAL_FORM.sub("", words[0]))
+    elif len(words) <= PERSON_WORDS_MAX:
+        forms.append("".join([words[-1], *words[:-1]]))
+    return tuple(dict.fromkeys(forms))
 
 
 def phonetic_key(word: str) -> str:
@@ -63,6 +133,8 @@ def phonetic_key(word: str) -> str:
 @cache
 def _clean_character(character: str) -> str:
     """Return the character, a space if it separates words, or nothing if it is insignificant."""
+    if character in (_COMMA, _BREAK):
+        return f" {character} "
     category = unicodedata.category(character)
     is_accent = category[0] == "M" and character < _FIRST_INDIC
     if is_accent or category == "Cf" or character in _APOSTROPHES:

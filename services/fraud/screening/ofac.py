@@ -10,8 +10,24 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from tallystick.services.fraud.screening.entries import BIC8, EntryKind, ListEntry, SanctionsList
-from tallystick.services.fraud.screening.list_files import DamagedList, iter_csv_rows, sorted_unique
+from tallystick.network.country_names import find_country_code
+from tallystick.services.fraud.screening.entries import (
+    Document,
+    EntryKind,
+    ListEntry,
+    SanctionsList,
+)
+from tallystick.services.fraud.screening.identifiers import (
+    find_imo_numbers,
+    find_payment_identifiers,
+)
+from tallystick.services.fraud.screening.list_files import (
+    DamagedList,
+    iter_csv_rows,
+    read_csv_text,
+    read_file_date,
+    sorted_unique,
+)
 
 
 class OfacFiles(NamedTuple):
@@ -36,8 +52,20 @@ _KINDS: Final[Mapping[str, EntryKind]] = {
 }
 _WEAK_ALIAS: Final = re.compile(r"\b[afn]\.k\.a\. '([^;]+)'")
 _BIRTH_DATE: Final = re.compile(r"\bDOB ([^;]+?)\.?(?:;|$)")
-_BIC: Final = re.compile(rf"SWIFT/BIC ([A-Z0-9]{{{BIC8}}})")
-_LEI: Final = re.compile(r"Legal Entity Number ([A-Z0-9]{20})\b")
+_NATIONALITY: Final = re.compile(
+    r"(?:nationality|citizen|Nationality of Registration) (.+)|POB (?:.*, )?(.+)"
+)
+_DOCUMENT: Final = re.compile(
+    r"(Website|Email Address|Digital Currency Address - \S+|Aircraft Tail Number) (\S+).*"
+    r"|(\D+?) ((?:(?!ID|FEIN)[A-Z]{1,4} )?\S*\d.*?)(?: \(\D.*| issued .*| expires .*)?"
+)
+"""A remark that consists of a label and a value, such as `Passport A 123 (Iran) issued 2016`."""
+_NOT_A_DOCUMENT: Final = re.compile(
+    r"DOB|POB|Linked To|SWIFT|Aircraft Model|Position|[a-z(]|\D*,"
+    r"|\D*\b(?:Date|[Ii]nformation|Order|Directive|[Ss]anctions|IMO|is|since|Commander)\b"
+)
+_IN_BRACKETS: Final = re.compile(r"\(([^()]+)\)")
+_COMMENT_ROW: Final = re.compile(r'\s*"?([0-9]+)"?\s*,"?(.*?)"?\s*')
 
 _Rows = dict[str, list[list[str]]]
 
@@ -64,18 +92,49 @@ def read_ofac(folder: Path, names: OfacFiles) -> SanctionsList:
     addresses = (
         _group_rows_by_entry(files[names.addresses], 6, primary) if names.addresses in files else {}
     )
-    comments: dict[str, str] = defaultdict(str)
-    for line, (id_, text) in (
-        _iter_ofac_rows(files[names.comments], 2) if names.comments in files else ()
-    ):
-        comments[id_] += text
-        if id_ not in primary:
-            warnings.append(f"{names.comments}, line {line}: entry {id_} is not on the list")
+    comments: Mapping[str, str] = {}
+    if names.comments in files:
+        comments, problems = _read_comments(files[names.comments], primary)
+        warnings += [f"{names.comments}, {problem}" for problem in problems]
     entries = (
-        _build_entry(row, aliases.get(id_, ()), addresses.get(id_, ()), comments[id_])
+        _build_entry(row, aliases.get(id_, ()), addresses.get(id_, ()), comments.get(id_, ""))
         for id_, row in primary.items()
     )
-    return SanctionsList(tuple(entries), warnings=tuple(warnings))
+    file_date = min(read_file_date(files[name]) for name in (names.entries, names.aliases))
+    return SanctionsList(tuple(entries), warnings=tuple(warnings), file_date=file_date)
+
+
+def _read_comments(path: Path, entries: Collection[str]) -> tuple[dict[str, str], list[str]]:
+    """Return the overflowing remarks by entry, and the file's problems.
+
+    The file is optional, so no damage in it may keep the list's new entries out of force.
+    """
+    comments: dict[str, str] = defaultdict(str)
+    problems = []
+    try:
+        rows = [(line, id_, text) for line, (id_, text) in _iter_ofac_rows(path, 2)]
+    except DamagedList as error:
+        rows = _salvage_comment_rows(path)
+        outcome = "the file was read line by line" if rows else "entries lack long remarks"
+        problems.append(f"line {error.line or 1}: {error.problem}; {outcome}")
+    for line, id_, text in rows:
+        comments[id_] += text
+        if id_ not in entries:
+            problems.append(f"line {line}: entry {id_} is not on the list")
+    return comments, problems
+
+
+def _salvage_comment_rows(path: Path) -> list[tuple[int, str, str]]:
+    """Read each line as an entry number and a text, whatever quotes the text contains."""
+    try:
+        lines = read_csv_text(path, "latin-1").split("\n")
+    except DamagedList:
+        return []
+    return [
+        (line, row[1], row[2].replace('""', '"'))
+        for line, text in enumerate(lines, 1)
+        if (row := _COMMENT_ROW.fullmatch(text))
+    ]
 
 
 def _iter_ofac_rows(path: Path, columns: int) -> Iterator[tuple[int, list[str]]]:
@@ -123,16 +182,39 @@ def _build_entry(
 ) -> ListEntry:
     name, remarks = " ".join(row[1].split()), (row[11] + comment).strip()
     strong_aliases = sorted_unique((alias[3] for alias in aliases), exclude=[name])
+    statements = [part.removeprefix("alt. ") for part in remarks.removesuffix(".").split("; ")]
+    documents = {*_find_documents(statements), *find_imo_numbers(remarks)}
+    if call_sign := row[5].strip():
+        documents.add(Document("Call sign", call_sign))
     return ListEntry(
         id=row[0],
         kind=_KINDS.get(row[2].strip().lower(), "other"),
         name=name,
         aliases=strong_aliases,
         weak_aliases=sorted_unique(_WEAK_ALIAS.findall(remarks), exclude=[name, *strong_aliases]),
-        identifiers=sorted_unique([*_BIC.findall(remarks), *_LEI.findall(remarks)]),
+        identifiers=sorted_unique(find_payment_identifiers(remarks)),
         birth_dates=sorted_unique(_BIRTH_DATE.findall(remarks)),
         countries=sorted_unique(address[4] for address in addresses),
         addresses=sorted_unique(", ".join(filter(None, address[2:5])) for address in addresses),
         programs=sorted_unique(row[3].split("] [")),
         remarks=remarks,
+        documents=tuple(sorted(documents)),
+        nationalities=sorted_unique([*_find_nationalities(statements), row[9]]),
+        former_names=sorted_unique(alias[3] for alias in aliases if alias[2].strip() == "fka"),
     )
+
+
+def _find_documents(statements: Sequence[str]) -> Iterator[Document]:
+    for statement in statements:
+        if not _NOT_A_DOCUMENT.match(statement) and (parts := _DOCUMENT.fullmatch(statement)):
+            yield Document(*filter(None, parts.groups()))
+
+
+def _find_nationalities(statements: Sequence[str]) -> Iterator[str]:
+    """Yield the countries of citizenship and birth, and those that issued a document."""
+    for statement in statements:
+        if parts := _NATIONALITY.fullmatch(statement):
+            if parts[1] or find_country_code(parts[2]):
+                yield parts[1] or parts[2]
+        elif not _NOT_A_DOCUMENT.match(statement):
+            yield from filter(find_country_code, _IN_BRACKETS.findall(statement))

@@ -10,11 +10,18 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from tallystick.services.fraud.screening.entries import BIC8, EntryKind, ListEntry, SanctionsList
+from tallystick.services.fraud.screening.entries import (
+    BIC8,
+    Document,
+    EntryKind,
+    ListEntry,
+    SanctionsList,
+)
 from tallystick.services.fraud.screening.list_files import (
     DamagedList,
     iter_csv_rows,
     parse_publication_date,
+    read_file_date,
     sorted_unique,
 )
 
@@ -28,6 +35,7 @@ _KINDS: Final[Mapping[str, EntryKind]] = {
     "Vessel": "vessel",
     "Airplane": "aircraft",
 }
+_DOCUMENT_LABELS: Final = {"identifiers": "", "emails": "Email", "phones": "Phone"}
 _BIC: Final = re.compile(r"[A-Z]{6}[A-Z0-9]{2}(?:[A-Z0-9]{3})?")
 _LEI_OR_IBAN: Final = re.compile(r"[A-Z0-9]{18}[0-9]{2}|[A-Z]{2}[0-9]{2}[A-Z0-9]{11,30}")
 
@@ -62,7 +70,7 @@ def read_opensanctions(path: Path) -> SanctionsList:
         published = max(published, last_seen)
     if not entries:
         raise DamagedList(path, None, "the list has no entries; download it again")
-    return SanctionsList(tuple(entries.values()), published)
+    return SanctionsList(tuple(entries.values()), published, file_date=read_file_date(path))
 
 
 def _build_entry(fields: Mapping[str, str]) -> ListEntry:
@@ -88,4 +96,10 @@ def _build_entry(fields: Mapping[str, str]) -> ListEntry:
         addresses=split_column("addresses"),
         programs=split_column("program_ids") or split_column("dataset"),
         remarks="; ".join(split_column("sanctions")),
+        documents=tuple(
+            Document(label, number)
+            for column, label in _DOCUMENT_LABELS.items()
+            for number in split_column(column)
+        ),
+        may_be_person=fields["schema"].strip() == "LegalEntity",
     )

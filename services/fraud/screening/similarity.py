@@ -1,32 +1,30 @@
 """Scores how similar two names are, and explains the score.
 
-The words of both names are paired in any order. The score starts at 100, and each difference
-deducts points, so the list of differences is a complete explanation. rapidfuzz measures the edit
-distances.
+The score starts at 100, and each difference deducts points, so the list of differences is a
+complete explanation. Names are compared word by word (`word_pairs`), as one word each, and as a
+name that was cut to the length of a field. The best of these readings counts.
 """
 
-import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from rapidfuzz.distance import OSA
 
-from tallystick.services.fraud.screening.normalization import Name, phonetic_key
-from tallystick.services.fraud.screening.vocabulary import BUSINESS_WORDS, PARTICLES
+from tallystick.services.fraud.screening.normalization import Name, Word
+from tallystick.services.fraud.screening.vocabulary import BRANCH_WORDS, BUSINESS_WORDS, PARTICLES
+from tallystick.services.fraud.screening.word_pairs import (
+    COST_PER_EDIT,
+    FULL_FIELD_LENGTH,
+    INEXACT_JOIN_LETTERS_MIN,
+    SPACING_COST,
+    WordPair,
+    list_pairings,
+    price_edit,
+)
 
 DEFAULT_THRESHOLD: Final = 80
 """The score at or above which a name is a hit."""
 
-COST_PER_EDIT: Final = 3.0
-PER_SHARE_OF_WORD: Final = 15.0
-PER_SHARE_OF_NAME: Final = 35.0
-"""A spelling difference costs points per edit, and for the share of the word and of the name that
-it changes. One wrong letter therefore matters more in a short name.
-"""
-UNRELATED_WORD_COST: Final = 35.0
-"""Cost of two unrelated words in the place of each other, and the most that one pair costs."""
-INITIAL_COST: Final = 9.0
-SPACING_COST: Final = 2.0
 MINOR_WORD_COST: Final = 2.0
 """Cost of a particle, an initial or a repeated word that only one name has."""
 BUSINESS_WORD_COST: Final = 6.0
@@ -34,12 +32,30 @@ EXTRA_WORD_COST: Final = 8.0
 """Cost of any other word that only one name has, such as a middle name."""
 WEAK_OVERLAP_COST: Final = 24.0
 """Cost of the first such word if the names share only one distinctive word."""
+MIDDLE_NAMES_MAX: Final = 16.0
+"""The most that missing words cost if the first given name and the family name are present."""
 SURROUNDING_MAX: Final = 16.0
 """The most that words around a complete listed name cost, so that padding does not hide it."""
+BRANCH_COST: Final = 12.0
+"""The most that a branch or an address after a complete listed name costs."""
+NO_FAMILY_NAME_COST: Final = 13.0
+NO_FIRST_NAME_COST: Final = 5.0
+"""Further costs if the missing words include every family name, or the first given name."""
+OTHER_SYLLABLES_COST: Final = 21.0
+"""Further cost if two Chinese names differ. Wang Wei and Yang Wei are not spellings of one name."""
+ONLY_WORD_COST: Final = 10.0
+"""Further cost if a short name of one word differs by more than a likely typo."""
+ONLY_WORD_LETTERS_MAX: Final = 9
+LONG_WORD_LETTERS_MIN: Final = 6
+ACRONYM_LETTERS_MAX: Final = 3
+TRUNCATION_COST: Final = 6.0
+SHORT_FIELD_LENGTH: Final = 18
+PER_SHARE_CUT: Final = 35.0
+"""A name that may have filled only a short field also pays for the share that it lacks."""
+RARE_WORD_LETTERS_MIN: Final = 7
+"""A word of this length and a business word identify a listed name anywhere in a text."""
 
-_VOWELS: Final = re.compile("[aeiou]")
-_IDEOGRAPH: Final = re.compile("[\u3400-\u9fff]")
-_JOINED_WORDS_MAX: Final = 3
+_SAME_WORD_KINDS: Final = ("", "abbreviation", "particle", "umlaut")
 
 
 class Difference(NamedTuple):
@@ -62,183 +78,216 @@ class Similarity(NamedTuple):
     differences: tuple[Difference, ...]
 
 
-class _Word(NamedTuple):
-    text: str
-    sound: str
-
-
 def compare_names(screened: Name, listed: Name) -> Similarity:
     """Score a screened name against a listed one."""
     if not screened.words or not listed.words:
         return Similarity(0, ())
-    screened_words, listed_words = _to_words(screened), _to_words(listed)
-    letter_count = min(sum(map(len, screened.words)), sum(map(len, listed.words)))
-    alternatives = [_find_differences(screened_words, listed_words, letter_count)]
-    split = _split_compound_words(screened_words, listed_words)
-    joined = (
-        _join_adjacent_words(split, listed_words, screened.ignored),
-        _join_adjacent_words(listed_words, split, listed.ignored),
-    )
-    if joined != (screened_words, listed_words):
-        spacing = Difference(
-            "spacing", " ".join(screened.words), " ".join(listed.words), SPACING_COST
-        )
-        alternatives.append([spacing, *_find_differences(*joined, letter_count)])
-    if len(screened_words) != len(listed_words):
-        alternatives.append([_compare_without_spaces(screened, listed, letter_count)])
-    best = min(alternatives, key=_sum_points)
+    readings = [
+        _explain_pairs(screened, listed, pairs)
+        for pairs in list_pairings(screened, listed)
+        if not all(_is_particle_pair(screened, pair) for pair in pairs)
+    ]
+    readings += ([difference] for difference in _compare_unspaced(screened, listed))
+    if not readings:
+        return Similarity(0, ())
+    best = min(readings, key=_sum_points)
+    if best and screened.is_chinese and _is_other_chinese_name(listed, best):
+        best.append(Difference("other Chinese name", "", "", OTHER_SYLLABLES_COST))
     return Similarity(max(0, round(100 - _sum_points(best))), tuple(best))
 
 
-def _to_words(name: Name) -> list[_Word]:
-    return list(map(_Word, name.words, name.sounds))
+def is_distinctive(word: Word) -> bool:
+    """Return whether a word is more than a letter, a particle or a common business word."""
+    text = word.text
+    is_letter = len(text) == 1 and text.isascii() and text.isalpha()
+    return not is_letter and text not in PARTICLES and text not in BUSINESS_WORDS
+
+
+def price_unpaired_word(word: Word, *, is_repeated: bool) -> float:
+    """Return the cost of a word that only one name has, if the names share enough other words."""
+    if word.text in BUSINESS_WORDS:
+        return BUSINESS_WORD_COST
+    return EXTRA_WORD_COST if is_distinctive(word) and not is_repeated else MINOR_WORD_COST
+
+
+def price_unspaced_edit(letter_count: int) -> float:
+    """Return the cost of one edit between two names that are compared as one word each."""
+    return COST_PER_EDIT + price_edit(letter_count, letter_count)
 
 
 def _sum_points(differences: Sequence[Difference]) -> float:
     return sum(difference.points for difference in differences)
 
 
-def _compare_without_spaces(screened: Name, listed: Name, letter_count: int) -> Difference:
-    """Compare two names as one word each, for spaces in arbitrary places."""
-    edits = _weighted_edit_distance(
-        *(_Word("".join(name.words), "".join(name.sounds)) for name in (screened, listed))
+def _is_particle_pair(screened: Name, pair: WordPair) -> bool:
+    return pair.kind != "spacing" and screened.words[pair.screened[0]].text in PARTICLES
+
+
+def _join_words(name: Name, positions: Sequence[int]) -> str:
+    return " ".join(name.words[position].text for position in positions)
+
+
+def _compare_unspaced(screened: Name, listed: Name) -> Iterator[Difference]:
+    """Yield the readings of two names as one word each: whole, and with the screened one cut."""
+    edits, text, listed_text = min(
+        (OSA.distance(text, listed_text), text, listed_text)
+        for text in screened.unspaced
+        for listed_text in listed.unspaced
     )
-    points = SPACING_COST + edits * (
-        2 * COST_PER_EDIT + (PER_SHARE_OF_WORD + PER_SHARE_OF_NAME) / letter_count
+    letter_count = min(screened.letter_count, listed.letter_count)
+    is_spaced_differently = len(screened.words) != len(listed.words)
+    if not edits or (is_spaced_differently and letter_count >= INEXACT_JOIN_LETTERS_MIN):
+        points = SPACING_COST + edits * price_unspaced_edit(letter_count)
+        yield Difference("spacing and spelling" if edits else "spacing", text, listed_text, points)
+    written = screened.unspaced[0]
+    if screened.length < SHORT_FIELD_LENGTH or 2 * len(written) < screened.length:
+        return
+    for listed_text in listed.unspaced:
+        if listed_text.startswith(written):
+            is_short_field = screened.length < FULL_FIELD_LENGTH
+            share_cut = 1 - len(written) / len(listed_text)
+            points = TRUNCATION_COST + is_short_field * PER_SHARE_CUT * share_cut
+            yield Difference("cut short", written, listed_text, points)
+
+
+def _is_other_chinese_name(listed: Name, differences: list[Difference]) -> bool:
+    """Return whether these differences rule out a Chinese name, whose words are short and common.
+
+    Another Chinese name may differ only in spacing, or by a typo in a given name of two syllables.
+    Any other listed name may be a different romanization, so it may differ in one word.
+    """
+    major = [difference for difference in differences if difference.points > SPACING_COST]
+    if len(major) != 1 or not listed.is_chinese:
+        return len(major) > 1
+    kind, word, other, _ = major[0]
+    return kind != "spelling" or len(other) < LONG_WORD_LETTERS_MIN or OSA.distance(word, other) > 1
+
+
+def _is_unlikely_typo(word: Word, other: Word) -> bool:
+    """Return whether two spellings differ by several edits, or at the start of a short word."""
+    length = max(len(word.text), len(other.text))
+    return word.sound != other.sound and (
+        OSA.distance(word.text, other.text) > 1
+        or length <= ACRONYM_LETTERS_MAX
+        or (length < LONG_WORD_LETTERS_MIN and word.sound[0] != other.sound[0])
     )
-    kind = "spacing and spelling" if edits else "spacing"
-    return Difference(kind, " ".join(screened.words), " ".join(listed.words), points)
 
 
-def _split_compound_words(words: list[_Word], others: list[_Word]) -> list[_Word]:
-    """Split each word that consists of two words of the other name, in any order."""
-    by_text, result = {other.text: other for other in others}, []
-    for word in words:
-        parts = [word]
-        for first in () if word.text in by_text else others:
-            if word.text.startswith(first.text) and word.text[len(first.text) :] in by_text:
-                parts = [first, by_text[word.text[len(first.text) :]]]
-        result += parts
-    return result
-
-
-def _join_adjacent_words(
-    words: list[_Word], others: list[_Word], ignored: tuple[str, ...]
-) -> list[_Word]:
-    """Join neighbouring words, or a word and its legal form, that the other name writes as one."""
-    targets = [other.sound for other in others if other not in words]
-    result, index, longest = [], 0, max(map(len, targets), default=0)
-    while index < len(words):
-        word, count = words[index], 1
-        (text, sound), slack = word, len(word.sound) > 1
-        for length, part in enumerate(words[index + 1 : index + _JOINED_WORDS_MAX], 2):
-            text, sound, slack = text + part.text, sound + part.sound, slack and len(part.sound) > 1
-            if len(sound) > longest + 1:
-                break
-            if any(OSA.distance(sound, target) <= slack for target in targets):
-                word, count = _Word(text, sound), length
-        result.append(word)
-        index += count
-    for form in ignored:
-        if (sound := phonetic_key(result[-1].text + form)) in targets:
-            result[-1] = _Word(result[-1].text + form, sound)
-    return result
-
-
-def _find_differences(
-    screened_words: list[_Word], listed_words: list[_Word], letter_count: int
-) -> list[Difference]:
-    """Pair the words of two names, most similar first, and return what differs."""
-    pairs = sorted(
-        (_score_word_pair(word, other, letter_count), -len(word.text), i, j)
-        for i, word in enumerate(screened_words)
-        for j, other in enumerate(listed_words)
+def _explain_pairs(screened: Name, listed: Name, pairs: list[WordPair]) -> list[Difference]:
+    """Return the differences within the pairs, and those for the words that are left over."""
+    differences = [
+        Difference(
+            pair.kind,
+            _join_words(screened, pair.screened),
+            _join_words(listed, pair.listed),
+            pair.points,
+        )
+        for pair in pairs
+        if pair.points
+    ]
+    shared = [
+        listed.words[position]
+        for pair in pairs
+        if pair.kind not in ("other word", "initial")
+        for position in pair.listed
+        if is_distinctive(listed.words[position])
+    ]
+    missing = sorted(set(range(len(listed.words))).difference(*(pair.listed for pair in pairs)))
+    added = sorted(set(range(len(screened.words))).difference(*(pair.screened for pair in pairs)))
+    extra = _explain_missing_words(listed, missing, len(shared))
+    is_complete = all(listed.words[position].text in PARTICLES for position in missing)
+    surrounding = _explain_added_words(screened, added, shared, listed if is_complete else None)
+    is_same = is_complete and all(pair.kind in _SAME_WORD_KINDS for pair in pairs)
+    if is_complete and _sum_points(surrounding) > (BRANCH_COST if shared else 0):
+        branch = _find_branch(screened, pairs, added, has_distinctive_word=bool(shared))
+        surrounding = [branch] if branch else surrounding
+    has_added_word = any(
+        difference.kind != "branch or address" and difference.screened not in PARTICLES
+        for difference in surrounding
     )
-    left, right = dict(enumerate(screened_words)), dict(enumerate(listed_words))
-    differences, shared_count = [], 0
-    for points, _, i, j in pairs:
-        if i not in left or j not in right:
-            continue
-        word, other = left[i].text, right[j].text
-        if points >= UNRELATED_WORD_COST and (word in PARTICLES or other in PARTICLES):
-            continue
-        del left[i], right[j]
-        is_initial = _is_initial(word, other)
-        shared_count += points < UNRELATED_WORD_COST and not is_initial and _is_distinctive(other)
-        if points:
-            kind = (
-                "other word"
-                if points >= UNRELATED_WORD_COST
-                else "initial"
-                if is_initial
-                else "spelling"
-            )
-            differences.append(Difference(kind, word, other, points))
-    if not shared_count and (differences or left or right):
+    if not shared and (has_added_word or not is_same):
         differences.append(Difference("no distinctive word in common", "", "", WEAK_OVERLAP_COST))
-    missing = _score_unpaired_words(list(right.values()), listed_words, shared_count)
-    added = _score_unpaired_words(list(left.values()), screened_words, shared_count)
-    total = sum(points for _, points in added)
-    scale = SURROUNDING_MAX / total if shared_count > 1 and total > SURROUNDING_MAX else 1.0
-    differences += [
-        Difference("only in the listed name", "", word, points) for word, points in missing
-    ]
-    differences += [
-        Difference("not in the listed name", word, "", scale * cost) for word, cost in added
-    ]
+    return differences + extra + surrounding + _explain_only_word(screened, listed, pairs)
+
+
+def _explain_only_word(screened: Name, listed: Name, pairs: list[WordPair]) -> list[Difference]:
+    if len(pairs) == 1 and pairs[0].kind == "spelling":
+        word, other = screened.words[pairs[0].screened[0]], listed.words[pairs[0].listed[0]]
+        if len(other.text) <= ONLY_WORD_LETTERS_MAX and _is_unlikely_typo(word, other):
+            return [Difference("the only word in common differs", "", "", ONLY_WORD_COST)]
+    return []
+
+
+def _explain_missing_words(listed: Name, missing: list[int], shared_count: int) -> list[Difference]:
+    """Return the differences for the listed words that the screened name lacks."""
+    if not missing:
+        return []
+    names = [position for position, word in enumerate(listed.words) if word.text not in PARTICLES]
+    family = [position for position in names if position < listed.family_words]
+    given = names[len(family) :]
+    ends = {family[0], given[0]} if family and given else {*names[:1], *names[-1:]}
+    has_both_ends = shared_count > 1 and ends.isdisjoint(missing)
+    costs = _price_unpaired_words(
+        listed, missing, shared_count, MIDDLE_NAMES_MAX if has_both_ends else None
+    )
+    differences = [Difference("only in the listed name", "", word, cost) for word, cost in costs]
+    if family and set(family).issubset(missing):
+        differences.append(Difference("no family name", "", "", NO_FAMILY_NAME_COST))
+    elif family and given and given[0] in missing:
+        differences.append(Difference("no first name", "", "", NO_FIRST_NAME_COST))
     return differences
 
 
-def _score_unpaired_words(
-    unpaired: list[_Word], name: list[_Word], shared_count: int
+def _explain_added_words(
+    screened: Name, added: list[int], shared: list[Word], complete: Name | None
+) -> list[Difference]:
+    """Return the differences for the screened words that the listed name lacks.
+
+    `complete` is the listed name if the screened name contains all of it.
+    """
+    is_identified = len(shared) > 1 or (
+        complete is not None
+        and any(len(word.text) >= RARE_WORD_LETTERS_MIN for word in shared)
+        and any(word.text in BUSINESS_WORDS for word in complete.words)
+        and complete.unspaced[0] in screened.unspaced[0]
+    )
+    costs = _price_unpaired_words(
+        screened, added, len(shared), SURROUNDING_MAX if is_identified else None
+    )
+    return [Difference("not in the listed name", word, "", cost) for word, cost in costs]
+
+
+def _price_unpaired_words(
+    name: Name, positions: list[int], shared_count: int, total_max: float | None
 ) -> list[tuple[str, float]]:
-    """Return the cost of each word that the other name lacks."""
-    costs, is_alone = [], shared_count == 1
-    for word in unpaired:
-        is_repeated = name.count(word) > unpaired.count(word)
-        if word.text in BUSINESS_WORDS:
-            points = BUSINESS_WORD_COST
-        elif is_repeated or not _is_distinctive(word.text):
-            points = MINOR_WORD_COST
-        else:
-            points, is_alone = WEAK_OVERLAP_COST if is_alone else EXTRA_WORD_COST, False
-        costs.append((word.text, points))
-    return costs
+    """Return each word with its cost, scaled down if the total would exceed `total_max`."""
+    unpaired = [name.words[position] for position in positions]
+    costs = [
+        price_unpaired_word(word, is_repeated=name.words.count(word) > unpaired.count(word))
+        for word in unpaired
+    ]
+    if shared_count == 1 and EXTRA_WORD_COST in costs:
+        costs[costs.index(EXTRA_WORD_COST)] = WEAK_OVERLAP_COST
+    scale = total_max / sum(costs) if total_max and sum(costs) > total_max else 1.0
+    return [(word.text, scale * cost) for word, cost in zip(unpaired, costs, strict=True)]
 
 
-def _is_distinctive(word: str) -> bool:
-    is_letter = len(word) == 1 and word.isascii() and word.isalpha()
-    return not is_letter and word not in PARTICLES and word not in BUSINESS_WORDS
+def _find_branch(
+    screened: Name, pairs: list[WordPair], added: list[int], *, has_distinctive_word: bool
+) -> Difference | None:
+    """Return the added words as one difference if they follow the listed name like a branch.
 
-
-def _is_initial(word: str, other: str) -> bool:
-    return word[0] == other[0] and (len(word) == 1) != (len(other) == 1) and word[0].isalpha()
-
-
-def _score_word_pair(word: _Word, other: _Word, letter_count: int) -> float:
-    if word.text == other.text:
-        return 0.0
-    if _is_initial(word.text, other.text):
-        return INITIAL_COST
-    if word.text in PARTICLES and other.text in PARTICLES:
-        return MINOR_WORD_COST
-    edits, length = _weighted_edit_distance(word, other), max(len(word.text), len(other.text))
-    if 2 * edits > length:
-        return UNRELATED_WORD_COST
-    per_edit = COST_PER_EDIT + PER_SHARE_OF_WORD / length + PER_SHARE_OF_NAME / letter_count
-    return min(UNRELATED_WORD_COST, edits * per_edit)
-
-
-def _weighted_edit_distance(word: _Word, other: _Word) -> float:
-    """Return the edit distance, discounted for differences that romanization explains."""
-    text_distance = OSA.distance(word.text, other.text)
-    if not text_distance:
-        return 0.0
-    if not word.text.isascii() and _IDEOGRAPH.match(word.text):
-        return 1.5 * text_distance  # an ideograph is a whole syllable
-    sound_distance: float = OSA.distance(word.sound, other.sound)
-    if sound_distance == 2:
-        consonants = _VOWELS.sub("", word.sound)
-        if len(consonants) > 1 and consonants == _VOWELS.sub("", other.sound):
-            sound_distance = 1.25
-    return min(text_distance, sound_distance + (0.5 if sound_distance < 1 else 0.25))
+    A listed name of one word, or of common words only, needs evidence that it ends there.
+    """
+    paired_words = [pair for pair in pairs if not _is_particle_pair(screened, pair)]
+    end = max((max(pair.screened) + 1 for pair in paired_words), default=len(screened.words))
+    if any(position < end and screened.words[position].text not in PARTICLES for position in added):
+        return None
+    is_marked = end in screened.breaks or any(
+        word.text in BRANCH_WORDS for word in screened.words[end:]
+    )
+    if end < len(screened.words) and (
+        is_marked or (has_distinctive_word and len(paired_words) > 1)
+    ):
+        return Difference("branch or address", _join_words(screened, added), "", BRANCH_COST)
+    return None

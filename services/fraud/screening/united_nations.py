@@ -6,16 +6,27 @@ from typing import Final
 from xml.etree.ElementTree import Element, TreeBuilder
 from xml.parsers import expat
 
-from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
+from tallystick.services.fraud.screening.entries import Document, ListEntry, SanctionsList
+from tallystick.services.fraud.screening.identifiers import (
+    find_imo_numbers,
+    find_payment_identifiers,
+)
 from tallystick.services.fraud.screening.list_files import (
     DamagedList,
     parse_publication_date,
+    read_file_date,
     read_list_file,
     sorted_unique,
 )
 
 _NAME_PARTS: Final = ("FIRST_NAME", "SECOND_NAME", "THIRD_NAME", "FOURTH_NAME")
 _ADDRESS_PARTS: Final = ("STREET", "CITY", "STATE_PROVINCE", "COUNTRY")
+_NATIONALITY_PATHS: Final = (
+    "INDIVIDUAL_PLACE_OF_BIRTH/COUNTRY",
+    "INDIVIDUAL_ALIAS/COUNTRY_OF_BIRTH",
+    "INDIVIDUAL_DOCUMENT/ISSUING_COUNTRY",
+    "INDIVIDUAL_DOCUMENT/COUNTRY_OF_ISSUE",
+)
 _LINE: Final = "source line"
 """The attribute in which `_parse_xml` records an element's line. It is not a valid XML name."""
 
@@ -42,7 +53,7 @@ def read_united_nations(path: Path) -> SanctionsList:
         raise DamagedList(path, None, "the list has no entries; download it again")
     line, generated = int(root.attrib[_LINE]), root.get("dateGenerated", "")
     published = parse_publication_date(path, line, "dateGenerated", generated)
-    return SanctionsList(tuple(entries.values()), published)
+    return SanctionsList(tuple(entries.values()), published, file_date=read_file_date(path))
 
 
 def _parse_xml(path: Path) -> Element:
@@ -70,9 +81,13 @@ def _parse_xml(path: Path) -> Element:
 def _build_entry(element: Element) -> ListEntry:
     tag, name = element.tag, _join_child_texts(element, _NAME_PARTS, " ")
     strong, weak = list(_find_all_texts(element, "NAME_ORIGINAL_SCRIPT")), list[str]()
+    former: list[str] = []
     for alias in element.iterfind(f"{tag}_ALIAS"):
-        is_weak = _find_text(alias, "QUALITY").lower() == "low"
-        (weak if is_weak else strong).extend(_find_text(alias, "ALIAS_NAME").split(";"))
+        quality, names = _find_text(alias, "QUALITY").lower(), _find_text(alias, "ALIAS_NAME")
+        (weak if quality == "low" else strong).extend(names.split(";"))
+        if quality == "f.k.a.":
+            former += names.split(";")
+    notes = " ".join([*_find_all_texts(element, "COMMENTS1"), *_find_all_texts(element, ".//NOTE")])
     aliases = sorted_unique(strong, exclude=[name])
     return ListEntry(
         id=_find_text(element, "REFERENCE_NUMBER"),
@@ -80,10 +95,8 @@ def _build_entry(element: Element) -> ListEntry:
         name=name,
         aliases=aliases,
         weak_aliases=sorted_unique(weak, exclude=[name, *aliases]),
-        birth_dates=sorted_unique(
-            _join_child_texts(birth_date, ("DATE", "YEAR", "FROM_YEAR", "TO_YEAR"), " to ")
-            for birth_date in element.iterfind("INDIVIDUAL_DATE_OF_BIRTH")
-        ),
+        identifiers=sorted_unique(find_payment_identifiers(" ".join(notes.split()))),
+        birth_dates=sorted_unique(_find_birth_dates(element)),
         countries=sorted_unique(
             [
                 *_find_all_texts(element, "NATIONALITY/VALUE"),
@@ -96,7 +109,28 @@ def _build_entry(element: Element) -> ListEntry:
         ),
         programs=sorted_unique(_find_all_texts(element, "UN_LIST_TYPE")),
         remarks=_find_text(element, "COMMENTS1"),
+        documents=tuple(sorted({*_find_documents(element), *find_imo_numbers(notes)})),
+        nationalities=sorted_unique(
+            country for path in _NATIONALITY_PATHS for country in _find_all_texts(element, path)
+        ),
+        former_names=sorted_unique(former),
     )
+
+
+def _find_birth_dates(element: Element) -> Iterator[str]:
+    """Yield an individual's dates of birth, including those used with an alias."""
+    for birth_date in element.iterfind("INDIVIDUAL_DATE_OF_BIRTH"):
+        text = _join_child_texts(birth_date, ("DATE", "YEAR", "FROM_YEAR", "TO_YEAR"), " to ")
+        is_approximate = _find_text(birth_date, "TYPE_OF_DATE") == "APPROXIMATELY"
+        text = text or _find_text(birth_date, "NOTE")
+        yield f"circa {text}" if text and is_approximate else text
+    yield from _find_all_texts(element, "INDIVIDUAL_ALIAS/DATE_OF_BIRTH")
+
+
+def _find_documents(element: Element) -> Iterator[Document]:
+    for document in element.iterfind("INDIVIDUAL_DOCUMENT"):
+        if number := _find_text(document, "NUMBER"):
+            yield Document(_find_text(document, "TYPE_OF_DOCUMENT"), number)
 
 
 def _find_text(element: Element, path: str) -> str:

@@ -47,11 +47,11 @@ class ScreeningBank:
         await self.screener.reload_lists()
 
     async def name(
-        self, holder: AccountHolder, name: str, iban: str = "", bank: int = ALDER
+        self, holder: AccountHolder, name: str, iban: str = "", bank: int = ALDER, **details: str
     ) -> None:
         """Add a directory entry, replacing one with the same IBAN."""
         payees, shared = (
-            [Payee(name, holder.account, iban)],
+            [Payee(name, holder.account, iban, **details)],
             [self.town.get_root_holder(BIRCH).account],
         )
         arguments = self.vault, bank, payees, shared, "test", self.town.now_ms

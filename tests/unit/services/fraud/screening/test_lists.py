@@ -1,12 +1,21 @@
 """Published lists import completely, and a damaged one is refused with its line."""
 
+import os
 import shutil
+import zlib
+from hashlib import sha256
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from tallystick.services.fraud.screening import list_files
-from tallystick.services.fraud.screening.entries import encode_entries
+from tallystick.services.fraud.screening.entries import (
+    Document,
+    ListEntry,
+    decode_entries,
+    encode_entries,
+)
 from tallystick.services.fraud.screening.list_files import DamagedList
 from tallystick.services.fraud.screening.list_import import READERS
 
@@ -73,6 +82,72 @@ def test_ofac_files_are_joined_with_continued_remarks(tmp_path, encoding):
 def test_damaged_ofac_files_are_refused(tmp_path, changes, message):
     with pytest.raises(DamagedList, match=message):
         READERS["ofac-sdn"](write_ofac_files(tmp_path, **changes))
+
+
+@pytest.mark.parametrize(
+    ("comments", "weak_aliases"),
+    [
+        ('7,"HERON\'; user "nightowl"; more."\r\n\x1a', ("OLD HERON",)),
+        ("<html>Access denied</html>", ()),
+    ],
+)
+def test_damaged_ofac_comments_give_warning(tmp_path, comments, weak_aliases):
+    sanctions_list = READERS["ofac-sdn"](write_ofac_files(tmp_path, SDN_COMMENTS=comments))
+    (warning,) = sanctions_list.warnings
+    assert warning.startswith("sdn_comments.csv, line 1: ")
+    assert sanctions_list.entries[0].weak_aliases == weak_aliases
+
+
+def test_ofac_remarks_yield_identifiers_and_nationalities(tmp_path):
+    remarks = (
+        "DOB 1961; POB Alder, Cuba; citizen Korea, North; Passport RL 2274078 (Iran) issued 16 Mar "
+        "2016; alt. Registration ID 10286; Vessel Registration Identification IMO 9569712; Account "
+        "DE89 3704 0044 0532 0130 00; Listing Date (CMIC) 16 Dec 2021; Linked To: KESTREL 44."
+    )
+    rows = f'7,"VARNIK","vessel","ONE",-0- ,"CL2685",{NULL * 3}"Malta",-0- ,"{remarks}"'
+    folder = write_ofac_files(
+        tmp_path, SDN=rows, ALT='7,1,"fka","HERON",-0- ', ADD="", SDN_COMMENTS=""
+    )
+    (entry,) = READERS["ofac-sdn"](folder).entries
+    assert list(map(str, entry.documents)) == [
+        "Account DE89 3704 0044 0532 0130 00",
+        "Call sign CL2685",
+        "IMO 9569712",
+        "Passport RL 2274078",
+        "Registration ID 10286",
+    ]
+    assert entry.identifiers == ("DE89370400440532013000",)
+    assert entry.nationalities == ("Cuba", "Iran", "Korea, North", "Malta")
+    assert entry.aliases == entry.former_names == ("HERON",)
+
+
+def test_ofac_list_is_dated_by_its_files(tmp_path):
+    os.utime(write_ofac_files(tmp_path) / "ALT.CSV", (86_400, 86_400))
+    assert READERS["ofac-sdn"](tmp_path).file_date == "1970-01-02"
+
+
+def test_un_entry_yields_identifiers_and_every_birth_date(tmp_path):
+    elements = """<COMMENTS1>SWIFT: VORLKPPY. SWIFT/BIC: OSTRKPPYXXX. IMO number: 5571322.</COMMENTS1>
+    <INDIVIDUAL_ALIAS><QUALITY>f.k.a.</QUALITY><ALIAS_NAME>Oscar</ALIAS_NAME>
+    <DATE_OF_BIRTH>1970-01-01</DATE_OF_BIRTH></INDIVIDUAL_ALIAS>
+    <INDIVIDUAL_DATE_OF_BIRTH><TYPE_OF_DATE>APPROXIMATELY</TYPE_OF_DATE><YEAR>1961</YEAR>
+    </INDIVIDUAL_DATE_OF_BIRTH><INDIVIDUAL_DOCUMENT><TYPE_OF_DOCUMENT>Passport</TYPE_OF_DOCUMENT>
+    <NUMBER>A717288</NUMBER><ISSUING_COUNTRY>Cuba</ISSUING_COUNTRY></INDIVIDUAL_DOCUMENT>"""
+    text = UN.replace("</INDIVIDUAL>", f"{elements}</INDIVIDUAL>")
+    (entry,) = READERS["un"](write_list_file(tmp_path, text)).entries
+    assert entry.identifiers == ("OSTRKPPY", "VORLKPPY")
+    assert entry.documents == (("IMO", "5571322"), ("Passport", "A717288"))
+    assert entry.birth_dates == ("1970-01-01", "circa 1961")
+    assert (entry.nationalities, entry.former_names) == (("Cuba",), ("Oscar",))
+
+
+def test_entry_stored_with_eleven_fields_keeps_its_fingerprint():
+    fields = ["7", "person", "VARNIK", [], [], [], ["1961"], [], [], [], ""]
+    encoded = msgspec.msgpack.encode([fields])
+    (entry,) = decode_entries("test", zlib.compress(encoded), sha256(encoded).digest())
+    assert entry == ListEntry("7", "person", "VARNIK", birth_dates=("1961",))
+    extended = msgspec.structs.replace(entry, documents=(Document("Passport", "A717288"),))
+    assert extended.fingerprint == sha256(msgspec.msgpack.encode(fields)).digest()[:16]
 
 
 def test_ofac_list_without_alias_file_is_refused(tmp_path):

@@ -2,19 +2,23 @@
 
 import random
 
+import msgspec
 import pytest
-from rapidfuzz.distance import Indel
+from rapidfuzz.distance import OSA
 
 from tallystick.services.fraud.config import FraudConfig
-from tallystick.services.fraud.screening.entries import ListEntry
+from tallystick.services.fraud.screening.entries import Document, ListEntry
 from tallystick.services.fraud.screening.evaluation import (
     Pair,
     assign_folds,
     evaluate_matcher,
     read_pairs,
+    score_pair,
 )
-from tallystick.services.fraud.screening.name_index import CANDIDATE_BATCH_SIZE, NameIndex
-from tallystick.services.fraud.screening.similarity import DEFAULT_THRESHOLD
+from tallystick.services.fraud.screening.name_index import NameIndex
+from tallystick.services.fraud.screening.namesakes import PartyDetails
+from tallystick.services.fraud.screening.normalization import normalize_name
+from tallystick.services.fraud.screening.similarity import DEFAULT_THRESHOLD, compare_names
 from tallystick.services.fraud.screening.string_search import StringSearch
 
 ENTRIES = (
@@ -74,7 +78,7 @@ def test_bic_matches_any_branch():
 
 
 def test_shared_name_matches_all_entries():
-    entries = [ListEntry(str(n), "person", "Oskel Varnik") for n in range(3 * CANDIDATE_BATCH_SIZE)]
+    entries = [ListEntry(str(n), "person", "Oskel Varnik") for n in range(600)]
     assert len(NameIndex({"": entries}).search("Oskel Varnik", 80)) == len(entries)
 
 
@@ -83,9 +87,157 @@ def test_letter_filter_misses_no_similar_string():
     strings = ["".join(rng.choices("abcd!é語", k=rng.randint(1, 9))) for _ in range(300)]
     search = StringSearch(strings)
     for query in strings[:30]:
-        scores = [Indel.normalized_similarity(query, candidate) for candidate in strings]
-        expected = [index for index, score in enumerate(scores) if score >= 0.75]
-        assert search.find_similar(query, 0.75)[0].tolist() == expected
+        for edits_max in (1, 2, 3):
+            expected = [
+                i for i, text in enumerate(strings) if OSA.distance(query, text) <= edits_max
+            ]
+            assert sorted(search.find_within(query, edits_max)[0].tolist()) == expected
+
+
+@pytest.mark.parametrize(
+    ("screened", "listed"),
+    [
+        ("Vorlane Keddic Int'l Co Ltd", "VORLANE KEDDIC INTERNATIONAL CO. LTD."),
+        ("Palvex Gen Trdg LLC", "PALVEX GENERAL TRADING LLC"),
+        ("Palvex Engineering Services", "PALVEX ENGG SVCS"),
+        ("Tessolin Comp", "TESSOLIN COMPANY"),
+        ("Mohd Tarvesh Qolandi", "QOLANDI, Muhammad Tarvesh"),
+        ("OSKELYURIEVICHVARNIK", "VARNIK, Oskel Yurievich"),
+        ("GRUPOTESSOLINSADECV", "GRUPO TESSOLIN, S.A. DE C.V."),
+        ("PALVEXHOLDINGSLTD", "PALVEX HOLDINGS"),
+        ("Abdulrahman Qolandi", "QOLANDI, Abd al-Rahman"),
+        ("IMPORTACIONES Y EXPORTACIONES TES", "IMPORTACIONES Y EXPORTACIONES TESSOLIN S.A."),
+        ("DUNMARRA AIRCRAFT COMPANY LIMI", "DUNMARRA AIRCRAFT COMPANY LIMITED"),
+        ("SORENA BARZUN KEMALIS HESAN", "TALVIRI, Sorena Barzun Kemalis Hesan"),
+        ("Sorena Barzon Kemalis Hesan Talv", "TALVIRI, Sorena Barzun Kemalis Hesan"),
+        ("Bank Kervellat London Branch", "BANK KERVELLAT"),
+        ("Drovaneft Bank Istanbul", "DROVANEFT BANK"),
+        ("Tremavold Ltd Dubai Branch", "Tremavold Ltd"),
+        ("National Commercial Bank Head Office", "NATIONAL COMMERCIAL BANK"),
+        ("Selgamor Investment Company, 14 Harbour Road", "SELGAMOR INVESTMENT COMPANY"),
+        ("Sorena Talviri", "TALVIRI, Sorena Barzun Kemalis Hesan"),
+        ("Weiming Zhuang", "ZHUANG, Wei Ming"),
+        ("Zhuang Weimeng", "ZHUANG, Weiming"),
+    ],
+)
+def test_routine_forms_of_listed_name_are_hits(screened, listed):
+    assert NameIndex({"": [ListEntry("1", "other", listed)]}).search(screened, DEFAULT_THRESHOLD)
+
+
+@pytest.mark.parametrize(
+    ("screened", "listed"),
+    [
+        ("Yang Wei", "WANG, Wei"),
+        ("Wang Wei", "WANG, Wei Ming"),
+        ("Sorena Barzun", "TALVIRI, Sorena Barzun"),
+        ("Marta Tremavold", "TREMAVOLD"),
+        ("Tremavold, Marta", "TREMAVOLD"),
+        ("Global Trading Solutions", "GLOBAL TRADING"),
+        ("Kirat Ltd", "SIRAT"),
+        ("Dunmarra Aircraft", "DUNMARRA SHIPPING"),
+    ],
+)
+def test_similar_names_of_other_parties_are_no_hits(screened, listed):
+    assert score_pair(screened, listed) < DEFAULT_THRESHOLD
+
+
+def test_written_out_umlauts_cost_one_point_each():
+    assert score_pair("Juergen Mueller-Koehler", "Jürgen Müller-Köhler") == 97
+
+
+@pytest.mark.parametrize("threshold", [50, 66, 80, 92])
+def test_search_finds_exactly_what_pairwise_scores_find(threshold):
+    rng = random.Random(threshold)
+    words = [
+        "abd",
+        "al",
+        "rahman",
+        "abdulrahman",
+        "de",
+        "la",
+        "dela",
+        "yusuf",
+        "youssef",
+        "mohd",
+        "muhammad",
+        "m",
+        "y",
+        "varnik",
+        "varnick",
+        "müller",
+        "mueller",
+        "li",
+        "wei",
+        "liwei",
+        "wang",
+        "bank",
+        "bk",
+        "intl",
+        "international",
+        "trading",
+        "trdg",
+        "ltd",
+        "co",
+        "branch",
+        "7",
+        ",",
+        "-",
+        "oskel",
+        "kervellat",
+        "kervelat",
+        "karvallat",
+        "kerv",
+    ]
+
+    def invent_name() -> str:
+        return rng.choice((" ", " ", " ", "")).join(rng.choices(words, k=rng.randint(1, 5)))
+
+    texts = [invent_name() for _ in range(60)]
+    index = NameIndex({"": [ListEntry(str(i), "other", text) for i, text in enumerate(texts)]})
+    names, hit_count = list(map(normalize_name, texts)), 0
+    for text in texts[:40]:
+        query = rng.choice((invent_name(), f"{text} {invent_name()}", text[:-2], text[2:]))
+        scores = [compare_names(normalize_name(query), name).score for name in names]
+        expected = {str(i): score for i, score in enumerate(scores) if score >= threshold}
+        assert {match.entry.id: match.score for match in index.search(query, threshold)} == expected
+        hit_count += len(expected)
+    assert hit_count
+
+
+PERSON = ListEntry(
+    "1", "person", "Oskel Y. Varnik", birth_dates=("02 Mar 1961",), countries=("Cuba",)
+)
+
+
+@pytest.mark.parametrize(
+    ("details", "entry_changes", "score"),
+    [
+        (("", "", ""), {}, 98),
+        (("person", "1962-12-31", "DE"), {}, 98),
+        (("person", "1988-01-01", "CU"), {}, 73),
+        (("person", "", "DE"), {}, 88),
+        (("person", "", "DE"), {"nationalities": ("Germany",)}, 98),
+        (("person", "", "DE"), {"countries": ("Cuba", "Region: Northern Mali")}, 98),
+        (("person", "1988", "DE"), {"birth_dates": (), "countries": ()}, 98),
+        (("person", "1988", ""), {"birth_dates": ("1961", "30-35 years old")}, 98),
+        (("person", "1965", ""), {"birth_dates": ("circa 1961",)}, 98),
+        (("person", "1965", ""), {"birth_dates": ("1958 to 1970",)}, 98),
+        (("person", "", ""), {"kind": "organization"}, 73),
+        (("person", "", ""), {"kind": "organization", "may_be_person": True}, 98),
+        (("person", "", ""), {"kind": "other"}, 98),
+        (("organization", "", ""), {}, 83),
+    ],
+)
+def test_details_lower_score_only_where_both_sides_state_them(details, entry_changes, score):
+    index = NameIndex({"": [msgspec.structs.replace(PERSON, **entry_changes)]})
+    assert index.search("Oskel Varnik", 50, PartyDetails(*details))[0].score == score
+
+
+def test_document_is_found_however_its_number_is_written():
+    documents = (Document("Passport", "travel document A 013-9243"), Document("IMO", "9569712"))
+    index = NameIndex({"": [ListEntry("1", "other", "Varnik", documents=documents)]})
+    assert all(map(index.lookup_document, ("a0139243", "9569712", "IMO 9569712")))
+    assert not index.lookup_document("A0139244")
 
 
 def test_pairs_connected_by_name_share_fold():

@@ -278,3 +278,34 @@ async def test_screened_names_do_not_leak_and_can_be_erased(bank, parties, tmp_p
         await erase_subject(bank.books, KINDS, subject, wait_s=0)
     await bank.database.write_durably(delete_records, KINDS, subject)
     assert [await read_rows(bank, table) for table in (HITS, BLOCKED, REQUESTS)] == [[], [], []]
+
+
+async def test_birth_date_in_directory_rules_out_namesake(bank, parties):
+    await bank.publish_list(VARNIK)
+    await bank.name(parties.payee, "Oskel Varnik", CREDITOR_IBAN, birth_date="1988-05-01")
+    await bank.name(parties.twin, "Oskel Varnik", "DE89370400440532013000")
+    assert await bank.is_hit(parties.own, parties.payee) is False
+    assert await bank.is_hit(parties.own, parties.twin) is True
+
+
+async def test_birth_date_added_later_does_not_lift_open_hit(bank, parties):
+    await bank.publish_list(VARNIK)
+    await bank.name(parties.payee, "Oskel Varnik")
+    await bank.run_until_idle()
+    await bank.name(parties.payee, "Oskel Varnik", birth_date="1988-05-01")
+    assert await bank.is_hit(parties.own, parties.payee) is True
+
+
+async def test_birth_date_in_message_does_not_rule_out_hit(bank):
+    await bank.publish_list(VARNIK)
+    party = screening_hits.ScreenedParty("Oskel Varnik", "creditor", birth_date="1988-05-01")
+    assert bank.screener.lists[ALDER].matches(party)
+
+
+async def test_importing_old_list_again_does_not_reset_its_age(bank):
+    day_ms, old_list = 86_400_000, SanctionsList((VARNIK,), "1970-01-01")
+    for now_ms in (2 * day_ms, 401 * day_ms):
+        version, _ = await bank.database.write_durably(import_list, ALDER, "un", old_list, now_ms)
+    assert version.age_ms(401 * day_ms) == 400 * day_ms
+    assert "400 days old" in version.describe_staleness(401 * day_ms)
+    assert not version.describe_staleness(3 * day_ms)

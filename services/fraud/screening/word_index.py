@@ -1,0 +1,123 @@
+"""Finds every word of a list that `word_pairs` may pair with a word of a screened name.
+
+Each word of each listed name has a number, its slot. A cost here never exceeds the real one.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from tallystick.services.fraud.screening import word_pairs
+from tallystick.services.fraud.screening.normalization import Name, Word
+from tallystick.services.fraud.screening.string_search import Indexes, Postings
+from tallystick.services.fraud.screening.vocabulary import PARTICLES
+
+Costs = NDArray[np.float64]
+
+_SOUND_EDITS: Final = np.array([0, *word_pairs.SOUND_EDITS[1:]])
+"""Words with the same sound count as equal here, which covers the lower cost of an umlaut."""
+
+
+class Partners(NamedTuple):
+    """Listed words that may pair with the screened word at `position`."""
+
+    position: int
+    slots: Indexes
+    costs: Costs | float
+    is_initial: bool = False
+
+
+class WordIndex:
+    """An immutable index of the words of many names."""
+
+    def __init__(self, names: Sequence[Name]) -> None:
+        slots_by_word, joins = defaultdict[Word, list[int]](list), defaultdict[str, list[int]](list)
+        lengths: list[int] = []
+        for name in names:
+            for sound, positions in word_pairs.list_joinable_words(name):
+                joins[sound] += [len(lengths) + position for position in positions]
+            for word in name.words:
+                slots_by_word[word].append(len(lengths))
+                lengths.append(len(word.text))
+        texts, sounds, consonants, full_forms = (
+            defaultdict[str, list[int]](list) for _ in range(4)
+        )
+        for word, slots in slots_by_word.items():
+            if word.text not in PARTICLES:
+                texts[word.text] += slots
+                sounds[word.sound] += slots
+                consonants[word_pairs.strip_vowels(word.sound)] += slots
+                for full_form in word.full_forms:
+                    full_forms[full_form] += slots
+        consonants.pop("", None)
+        self._texts, self._sounds, self._consonants, self._full_forms, self._joins = map(
+            Postings, (texts, sounds, consonants, full_forms, joins)
+        )
+        self._lengths = np.array(lengths, np.intp)
+
+    def find_partners(self, name: Name, budget: float) -> Iterator[Partners]:
+        """Yield the listed words that may pair with a word of `name` for at most `budget` points.
+        Pairs of unrelated words and pairs of particles are left out.
+        """
+        for position, word in enumerate(name.words):
+            if word.text in PARTICLES:
+                continue
+            yield Partners(position, *self._find_spellings(word, name.letter_count, budget))
+            yield from self._find_short_forms(word, position)
+            edits_max = int(len(word.sound) >= word_pairs.INEXACT_JOIN_LETTERS_MIN)
+            slots, edits = self._joins.find_within(word.sound, edits_max)
+            yield Partners(position, slots, _price_joined_word(edits))
+        if name.length >= word_pairs.FULL_FIELD_LENGTH and len(name.words[-1].text) > 1:
+            slots = self._texts.find_prefixed(name.words[-1].text)
+            yield Partners(len(name.words) - 1, slots, word_pairs.CUT_WORD_COST)
+        for sound, positions in word_pairs.list_joinable_words(name):
+            edits_max = int(len(sound) + 1 >= word_pairs.INEXACT_JOIN_LETTERS_MIN)
+            slots, edits = self._sounds.find_within(sound, edits_max)
+            costs = _price_joined_word(edits)
+            yield from (Partners(position, slots, costs) for position in positions)
+
+    def _find_spellings(
+        self, word: Word, letter_count: int, budget: float
+    ) -> tuple[Indexes, Costs]:
+        """Return the slots of the words that are spelled or sound alike, and their costs."""
+        length = len(word.text)
+        # The longer word sets the price, and a word with n edits has at most n letters more.
+        edits_max = sum(
+            edits * word_pairs.price_edit(length + edits, letter_count) <= budget
+            for edits in range(1, length // 2 + 1)
+        )
+        by_text, text_edits = self._texts.find_within(word.text, edits_max)
+        by_sound, distances = self._sounds.find_within(
+            word.sound, word_pairs.sound_distance_max(word)
+        )
+        by_consonants = self._consonants.find_equal(word_pairs.strip_vowels(word.sound))
+        slots = np.concatenate((by_text, by_sound, by_consonants))
+        vowel_edits = np.full(len(by_consonants), word_pairs.TWO_VOWELS_EDITS)
+        edits = np.concatenate((text_edits, _SOUND_EDITS[distances], vowel_edits))
+        lengths = self._lengths[slots]
+        costs = edits * (
+            word_pairs.COST_PER_EDIT
+            + word_pairs.PER_SHARE_OF_NAME / letter_count
+            + word_pairs.PER_SHARE_OF_WORD / np.maximum(lengths, length)
+        )
+        is_possible = (costs <= budget) & (2 * edits <= np.minimum(lengths, length))
+        return slots[is_possible], costs[is_possible]
+
+    def _find_short_forms(self, word: Word, position: int) -> Iterator[Partners]:
+        """Yield the words that this one abbreviates, and those that abbreviate it."""
+        texts, text = self._texts, word.text
+        initials = texts.find_prefixed(text) if len(text) == 1 else texts.find_equal(text[0])
+        if text[0].isalpha():
+            yield Partners(position, initials, word_pairs.INITIAL_COST, is_initial=True)
+        for slots in (self._full_forms.find_equal(text), *map(texts.find_equal, word.full_forms)):
+            yield Partners(position, slots, word_pairs.ABBREVIATION_COST)
+
+
+def _price_joined_word(edits: Indexes) -> Costs:
+    """Return one word's share of the cost of joining words with this many edits."""
+    return (
+        word_pairs.SPACING_COST + word_pairs.COST_PER_EDIT * edits
+    ) / word_pairs.JOINED_WORDS_MAX
