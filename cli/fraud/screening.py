@@ -230,6 +230,29 @@ def check(
     raise typer.Exit(EXIT_HIT if matches else 0)
 
 
+@screening_app.command("set")
+def set_(
+    bank: Bank,
+    dual_clearing: Annotated[
+        bool,
+        typer.Option(
+            "--dual-clearing/--no-dual-clearing", help="Whether two officers must clear a hit."
+        ),
+    ],
+    config: Config = DEFAULT_CONFIG,
+    as_json: Json = False,
+) -> None:
+    """Change your bank's settings for the review of hits. The access log records the change."""
+    from tallystick.services.books.compliance.screening.hits import set_dual_clearing
+
+    async def store_setting(books: "Books", bank_id: int, _: "FraudConfig") -> None:
+        await books.database.write_durably(set_dual_clearing, bank_id, dual_clearing, unix_ms())
+
+    _run_for_bank(config, bank, as_json, store_setting)
+    officers = "Two officers" if dual_clearing else "One officer"
+    print_result(as_json, {"dual_clearing": dual_clearing}, f"{officers} must clear each hit.")
+
+
 @screening_app.command("payments")
 def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """List the amounts that hits have blocked, with the command that releases or seizes each."""
@@ -253,7 +276,7 @@ def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False)
 
 def _format_next_steps(blocked: "BlockedAmount") -> list[str]:
     commands = _build_next_step_commands(blocked)
-    if blocked.hits:
+    if blocked.hit:
         return [
             commands.get(
                 blocked.step, "Clear or confirm the hit in its case, or with `tallystick hits`."
@@ -270,7 +293,7 @@ def _build_next_step_commands(blocked: "BlockedAmount") -> dict[str, str]:
     from tallystick.network.wire.money import format_amount
 
     restriction, account, asset = blocked.restriction, blocked.account.hex(), blocked.asset
-    amount = format_amount(restriction.amount_minor, asset.exponent)
+    amount = format_amount(blocked.amount_minor, asset.exponent)
     reference_option = f"--reference {restriction.reference.hex()}"
     return {
         "release": f"tallystick controls lift {account} --only block {reference_option}",
@@ -285,7 +308,7 @@ def _blocked_amount_to_json(blocked: "BlockedAmount") -> dict[str, str]:
     restriction, asset = blocked.restriction, blocked.asset
     return {
         "step": blocked.step,
-        "amount": format_amount(restriction.amount_minor, asset.exponent),
+        "amount": format_amount(blocked.amount_minor, asset.exponent),
         "asset": asset.code,
         "account": blocked.account.hex(),
         "reference": restriction.reference.hex(),

@@ -4,7 +4,7 @@ They use the books service's API with the officer's own token, so the permission
 are those of the case pages.
 """
 
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 import typer
 
@@ -22,7 +22,7 @@ from tallystick.cli.wallet_support.output import (
 )
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.wire.text_checks import plain
-from tallystick.wallet.errors import BadFile, DecisionUnknown, NotFound
+from tallystick.wallet.errors import BadFile, DecisionUnknown, NotFound, WalletError
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -33,10 +33,10 @@ ID_DISPLAY_DIGITS: Final = 12
 ID_PREFIX_MIN: Final = 6
 """Shortest accepted prefix of an id, so that a typing error does not select another hit."""
 _CONSEQUENCES: Final = {
-    "cleared": "New payments of this party proceed. An amount that is already blocked must still "
-    "be released",
-    "confirmed": "Payments of this party continue to be stopped. An amount that is already blocked "
-    "can now be seized",
+    "cleared": "Payments of this party proceed, and paused ones resume. An amount that is already "
+    "blocked must still be released",
+    "confirmed": "Payments of this party are stopped, and pending ones end. An amount that is "
+    "already blocked can now be seized",
 }
 
 app = typer.Typer(no_args_is_help=True, help="Review, clear and confirm sanctions screening hits.")
@@ -49,6 +49,13 @@ Reason = Annotated[
 Reverse = Annotated[
     bool, typer.Option("--reverse", help="Reverse an earlier decision on this hit.")
 ]
+
+
+class _Decision(NamedTuple):
+    state: "HitState"
+    reason: str
+    reverse: bool
+    no_freeze_reason: str | None = None
 
 
 @app.command("list")
@@ -103,6 +110,7 @@ def show(case: Case, hit: Hit, *, reader: Reader, json: Json = False) -> None:
                 "deadline": format_timestamp(screening_hit.deadline_ms),
                 "alerts": len(screening_hit.alerts),
             }
+            | _describe_pending_steps(screening_hit)
         )
         decisions = (
             f"{format_timestamp(decision.time_ms)}  {decision.state} by {decision.officer}: {decision.reason}"
@@ -124,8 +132,11 @@ def clear(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Clear a hit as a false positive. The party's new payments then proceed."""
-    _decide_hit(reader, (case, hit), "cleared", reason, reverse, json)
+    """Clear a hit as a false positive. The party's payments then proceed.
+
+    This needs an officer's own token. Your bank may require a second officer to run it too.
+    """
+    _decide_hit(reader, (case, hit), _Decision("cleared", reason, reverse), json)
 
 
 @app.command()
@@ -136,21 +147,26 @@ def confirm(
     *,
     reason: Reason,
     reverse: Reverse = False,
+    no_freeze_reason: Annotated[
+        str | None, typer.Option(help="Do not freeze the customer's accounts, for this reason.")
+    ] = None,
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Confirm a hit as a true match. The party's payments continue to be stopped."""
-    _decide_hit(reader, (case, hit), "confirmed", reason, reverse, json)
+    """Confirm a hit as a true match. This ends pending payments, and freezes a customer."""
+    _decide_hit(
+        reader, (case, hit), _Decision("confirmed", reason, reverse, no_freeze_reason), json
+    )
 
 
 def _decide_hit(
     reader: WalletOptions,
     case_and_hit: tuple[int, str],
-    state: "HitState",
-    reason: str,
-    reverse: bool,
+    decision: _Decision,
     json: bool,
 ) -> None:
+    state, reason, reverse, no_freeze_reason = decision
+
     async def submit_decision(wallet: "Wallet") -> "ScreeningHit":
         target, hits = await _find_hit(wallet, *case_and_hit), wallet.books.hits
         if target.state not in ("open", state) and not reverse:
@@ -158,8 +174,16 @@ def _decide_hit(
                 f"the hit is already {target.state}",
                 hint="Nothing was changed. Pass --reverse to reverse that decision.",
             )
-        await (hits.clear if state == "cleared" else hits.confirm)(target, reason)
-        return target
+        if state == "cleared":
+            await hits.clear(target, reason)
+        else:
+            await hits.confirm(target, reason, no_freeze_reason=no_freeze_reason)
+        try:
+            return await _find_hit(wallet, target.case, target.id)
+        except WalletError as error:
+            raise DecisionUnknown(
+                f"the decision was recorded, but its result could not be read: {error}"
+            ) from None
 
     with report_errors(json):
         if not plain(reason).strip():
@@ -169,12 +193,21 @@ def _decide_hit(
         except DecisionUnknown as error:
             exit_with_error(error, json, EXIT_NOT_FINAL)
         if json:
-            show_json({"case": hit.case, "hit": hit.id, "state": state})
+            show_json({"case": hit.case, "hit": hit.id, "state": hit.state})
+            return
+        if hit.state != state:
+            typer.echo(
+                f"Approval recorded. The hit stays {hit.state} until a second officer clears it."
+            )
             return
         typer.echo(escape_controls(f"{state}: {hit.screened_name} ({hit.lists}), case {hit.case}"))
         typer.echo(
             f"{_CONSEQUENCES[state]}, in the case or as `tallystick fraud screening payments` shows."
         )
+        if state == "confirmed" and no_freeze_reason is None and hit.unfrozen_accounts:
+            typer.echo(
+                "The fraud service now freezes the accounts. Check with `tallystick hits show`."
+            )
 
 
 async def _find_hit(wallet: "Wallet", case: int, text: str) -> "ScreeningHit":
@@ -190,6 +223,12 @@ async def _find_hit(wallet: "Wallet", case: int, text: str) -> "ScreeningHit":
         ids = ", ".join(hit.id for hit in matches)
         raise BadFile(f"{text!r} matches several hits: {ids}", hint="Give the whole id.")
     return matches[0]
+
+
+def _describe_pending_steps(hit: "ScreeningHit") -> dict[str, object]:
+    unfrozen = hit.unfrozen_accounts if hit.state == "confirmed" else ()
+    steps = {"first approval": hit.first_approver, "not frozen": ", ".join(unfrozen)}
+    return {label: value for label, value in steps.items() if value}
 
 
 def _format_hit_row(hit: "ScreeningHit") -> list[object]:

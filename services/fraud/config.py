@@ -98,8 +98,9 @@ class FraudConfig:
     network: Path | None = None
     """Path of network.json, which lists the validators. Defaults to the one in books.toml."""
     token: Path | None = None
-    """File with the access token for the validators. A bank's attester needs `read:own`, and a
-    service of the network needs `read:all`. Defaults to the token in books.toml.
+    """File with the access token for the validators. A bank's attester needs `read:own`, and
+    `submit` to pause payments and freeze customers. A service of the network needs `read:all`.
+    Defaults to the token in books.toml.
     """
     require_payer_name: bool = False
     """Whether a payment has no screening result if its payer is not in the payee directory. A payee

@@ -9,6 +9,7 @@ import asyncio
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import structlog
@@ -44,6 +45,8 @@ from tallystick.services.fraud.score_recorder import (
 )
 from tallystick.services.fraud.score_requests import ScoreRequestHandler
 from tallystick.services.fraud.screening.composition import open_screener
+from tallystick.services.fraud.screening.control_sender import send_controls
+from tallystick.services.fraud.screening.enforcement import HitEnforcement
 from tallystick.services.fraud.screening.rescreening import BackgroundScreening
 from tallystick.services.fraud.screening.screener import Screener
 from tallystick.services.fraud.settings_source import SettingsSource
@@ -158,6 +161,8 @@ async def _resume_service(
                     screener, is_caught_up=lambda: stream.progress.is_caught_up
                 )
                 tasks.create_task(background.run())
+            if screener is not None and signer is not None:
+                tasks.create_task(_enforce_hits(config, screener, signer))
     except asyncio.CancelledError:
         await server.stop()
         if screener is not None:
@@ -171,6 +176,14 @@ async def _resume_service(
     finally:
         await server.stop()
         await access.close()
+
+
+async def _enforce_hits(config: FraudConfig, screener: Screener, signer: Signer) -> None:
+    account, submit = (
+        AccountId(bytes.fromhex(config.account)),
+        partial(send_controls, config, signer),
+    )
+    await HitEnforcement(screener, account, submit).run()
 
 
 def _initialize_database(connection: Connection, genesis: Genesis) -> int:

@@ -129,7 +129,8 @@ class BooksHarness:
             blocks = [block for block_range in ranges for block in block_range.blocks]
             store_ranges(connection, ranges, self._writer.write(connection, blocks))
 
-        self.run(self.database.write(write_blocks))
+        if ranges:
+            self.run(self.database.write(write_blocks))
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the server's event loop and return its result."""

@@ -72,6 +72,16 @@ class ScreeningHit(Struct, frozen=True):
     """The ids of the hit's alerts in this case, oldest first."""
     decisions: tuple[HitDecision, ...]
     """The decisions that were made in this case, oldest first."""
+    first_approver: str | None = None
+    """If the bank requires two officers to clear a hit, the one who has approved so far."""
+    unfrozen_accounts: tuple[str, ...] = ()
+    """The party's accounts at the bank whose debits are not stopped, in hex."""
+
+
+class _Hit(Struct, frozen=True):
+    id: HexText
+    first_approver: str | None = None
+    unfrozen_accounts: tuple[HexText, ...] = ()
 
 
 class _Alert(Struct, frozen=True):
@@ -99,6 +109,7 @@ class _Case(Struct, frozen=True):
     deadline_ms: int
     alerts: tuple[_Alert, ...] = ()
     history: tuple[_Event, ...] = ()
+    hits: tuple[_Hit, ...] = ()
 
 
 class _CasePage(Struct, frozen=True):
@@ -128,7 +139,8 @@ class ScreeningHits:
             limit: The maximum number of hits.
 
         Returns:
-            The hits, earliest deadline first. With `decided`, the newest case comes first.
+            Each open hit once, earliest deadline first. With `decided`, a hit is listed for each of
+            its cases, and the newest case comes first.
 
         Raises:
             BadFile: `network.json` lists no books service.
@@ -141,8 +153,11 @@ class ScreeningHits:
         while True:
             page = await self._request(f"/v1/cases?{urlencode(query)}", _CasePage)
             for case in page.cases:
+                listed_ids = {hit.id for hit in hits}
                 hits += (
-                    hit for hit in await self.in_case(case.number) if decided or hit.state == "open"
+                    hit
+                    for hit in await self.in_case(case.number)
+                    if decided or (hit.state == "open" and hit.id not in listed_ids)
                 )
                 if len(hits) >= limit:
                     return hits[:limit]
@@ -170,9 +185,10 @@ class ScreeningHits:
         return _group_alerts_by_hit(await self._request(f"/v1/cases/{case:d}", _Case))
 
     async def clear(self, hit: ScreeningHit, reason: str) -> None:
-        """Record that a hit is a false positive, so that the party's new payments proceed.
+        """Record that a hit is a false positive, so that the party's payments proceed.
 
-        Amounts that are already blocked stay blocked until they are released on the ledger.
+        Amounts that are already blocked stay blocked until they are released on the ledger. If the
+        bank requires two officers, the first call only sets `ScreeningHit.first_approver`.
 
         Args:
             hit: The hit, from `listed` or `in_case`.
@@ -180,18 +196,24 @@ class ScreeningHits:
 
         Raises:
             NotAccepted: The reason is empty, the case is closed, or the hit is already cleared.
-            Denied: The token is invalid or does not permit this request.
+            Denied: The token does not permit this request, or is the bank's application token.
             DecisionUnknown: The response was lost.
             Unreachable: The books service could not be reached.
         """
         await self._submit_decision(hit, "clear_hit", reason)
 
-    async def confirm(self, hit: ScreeningHit, reason: str) -> None:
+    async def confirm(
+        self, hit: ScreeningHit, reason: str, *, no_freeze_reason: str | None = None
+    ) -> None:
         """Record that a hit is a true match, so that it stops payments for as long as it is listed.
+
+        From protocol level 7, the bank's fraud service then ends the party's pending payments and,
+        if the party is a customer, freezes their accounts.
 
         Args:
             hit: The hit, from `listed` or `in_case`.
             reason: Why the party is the listed one. It is kept in the case's history.
+            no_freeze_reason: Why the accounts are not to be frozen, such as a licence.
 
         Raises:
             NotAccepted: The reason is empty, the case is closed, or the hit is already confirmed.
@@ -199,10 +221,15 @@ class ScreeningHits:
             DecisionUnknown: The response was lost.
             Unreachable: The books service could not be reached.
         """
-        await self._submit_decision(hit, "confirm_hit", reason)
+        options = {} if no_freeze_reason is None else {"no_freeze_reason": no_freeze_reason}
+        await self._submit_decision(hit, "confirm_hit", reason, **options)
 
-    async def _submit_decision(self, hit: ScreeningHit, action: str, reason: str) -> None:
-        body = msgspec.json.encode({"action": action, "alert": hit.alerts[0], "text": reason})
+    async def _submit_decision(
+        self, hit: ScreeningHit, action: str, reason: str, **options: str
+    ) -> None:
+        body = msgspec.json.encode(
+            {"action": action, "alert": hit.alerts[0], "text": reason} | options
+        )
         await self._request(f"/v1/cases/{hit.case:d}/history", _ChangeResponse, body)
 
     async def _request(self, path: str, response_type: type[T], body: bytes | None = None) -> T:
@@ -247,9 +274,10 @@ def _group_alerts_by_hit(case: _Case) -> list[ScreeningHit]:
     for alert in sorted(case.alerts, key=lambda item: (item.raised_ms, item.id)):
         if alert.hit is not None and alert.hit_state is not None:
             groups.setdefault((alert.hit, alert.hit_state), []).append(alert)
-    hits = []
+    hits, details = [], {hit.id: hit for hit in case.hits}
     for (id_, state), alerts in groups.items():
         first, ids = alerts[0], tuple(item.id for item in alerts)
+        detail = details.get(id_) or _Hit(id_)
         decisions = tuple(
             HitDecision(_DECISIONS[event.kind], event.time_ms, event.author, event.text)
             for event in case.history
@@ -269,6 +297,8 @@ def _group_alerts_by_hit(case: _Case) -> list[ScreeningHit]:
                 facts=first.facts,
                 alerts=ids,
                 decisions=decisions,
+                first_approver=detail.first_approver,
+                unfrozen_accounts=detail.unfrozen_accounts,
             )
         )
     return hits

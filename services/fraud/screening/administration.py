@@ -16,7 +16,7 @@ from tallystick.services.books.compliance.screening.lists import (
     list_versions,
     load_progress,
 )
-from tallystick.services.books.compliance.screening.tables import LISTS
+from tallystick.services.books.compliance.screening.tables import SETTINGS
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.fraud.screening.bank_parties import CUSTOMER
 from tallystick.services.fraud.screening.loaded_lists import load_lists
@@ -53,7 +53,7 @@ class BankStatus(NamedTuple):
 
 def check_tables(connection: Connection) -> None:
     """Raise `OperationalError` if the database has not been migrated to this release."""
-    if not inspect(connection).has_table(LISTS.name):
+    if not inspect(connection).has_table(SETTINGS.name):
         raise OperationalError(
             "the books database has no tables for screening; start this release's books service "
             "first"

@@ -4,6 +4,7 @@ Every action appends an event and its access log entry in one durable transactio
 """
 
 import asyncio
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any, Final, NoReturn, assert_never
@@ -13,17 +14,11 @@ from sqlalchemy import Connection, Row, select
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import plain
-from tallystick.services.books.compliance.alerts.store import (
-    AlertSource,
-    alert_id,
-    decrypt_alert_details,
-)
-from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.cases import hit_decisions
 from tallystick.services.books.compliance.cases.filing import DEADLINE_MS, find_open_case
 from tallystick.services.books.compliance.cases.queries import (
     UNASSIGNED,
     list_customer_accounts,
-    load_hit_states,
     require_case,
 )
 from tallystick.services.books.compliance.cases.store import (
@@ -34,11 +29,10 @@ from tallystick.services.books.compliance.cases.store import (
     create_case,
 )
 from tallystick.services.books.compliance.cases.views import CaseOutcome
-from tallystick.services.books.compliance.screening.hits import HitState, clear_hit, confirm_hit
 from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import lock_head
-from tallystick.services.books.database.store.case_tables import CASE_EVENTS
+from tallystick.services.books.database.store.case_tables import CASE_EVENTS, CASES
 from tallystick.services.books.database.store.encryption import lookup_account_owners
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.personal_data.authors import SUBJECT_MAX, pseudonymize_subject
@@ -79,6 +73,8 @@ class CaseChange:
     """The id of the sanctions alert to clear or confirm."""
     version: int | None = None
     """The version that the officer has read. A decision fails if an alert was added after it."""
+    no_freeze_reason: str | None = None
+    """Why the accounts of a confirmed hit's customer are not to be frozen."""
 
 
 async def open_case(
@@ -127,25 +123,50 @@ async def change_case(
     """
     key, vault = CaseKey(officer.bank, number), books.keys
     event = await asyncio.to_thread(_build_event, vault, officer, change, now_ms)
+    no_freeze_reason = _validate_freeze_choice(change)
+    if no_freeze_reason or event.kind is EventKind.HIT_CLEARED:
+        hit_decisions.require_named_officer(books.genesis, officer)
+    accounts: tuple[bytes, ...] = ()
+    if event.kind is EventKind.DECIDED:
+        await books.ask(hit_decisions.require_freezes_applied, vault, key)
+    elif event.kind is EventKind.REOPENED:
+        accounts = await books.ask(_read_case_accounts, key)
 
     def apply_change(connection: Connection) -> int:
         lock_head(connection, key.bank)
-        case = require_case(connection, key)
+        case, events = require_case(connection, key), [event]
         if event.kind is EventKind.REOPENED:
             if case.closed_ms is None:
                 _raise_bad_field("The case is already open.")
+            _require_no_other_case(connection, case, accounts)
         elif case.closed_ms is not None and event.kind is not EventKind.NOTE:
             _raise_bad_field("The case is closed. Reopen it first.")
         if event.kind is EventKind.DECIDED:
-            _require_reviewed(connection, vault, key, change.version)
+            _require_no_new_alert(connection, key, change.version)
+            hit_decisions.require_hits_decided(connection, vault, key, CaseOutcome(event.value))
         elif event.alert:
-            _decide_hit(connection, vault, key, event)
+            events = hit_decisions.decide_hit(connection, vault, key, event, no_freeze_reason)
         else:
             _require_event_capacity(case)
-        append_event(connection, vault, key, event)
-        return int(case.version) + 1
+        for new_event in events:
+            append_event(connection, vault, key, new_event)
+        return int(case.version) + len(events)
 
     return await books.database.write_durably(apply_change)
+
+
+def _validate_freeze_choice(change: CaseChange) -> str:
+    """Return the reason not to freeze a confirmed customer's accounts, or "" to freeze them."""
+    if change.no_freeze_reason is None:
+        return ""
+    if change.action is not CaseAction.CONFIRM_HIT:
+        _raise_bad_field("A reason not to freeze applies only when you confirm a hit.")
+    return _require_text(change.no_freeze_reason, "a reason for not freezing the accounts")
+
+
+def _read_case_accounts(snapshot: ReadSnapshot, key: CaseKey) -> tuple[bytes, ...]:
+    account = require_case(snapshot.connection, key).account
+    return () if account is None else list_customer_accounts(snapshot, account)
 
 
 def _build_event(vault: Vault, officer: Officer, change: CaseChange, now_ms: int) -> NewEvent:
@@ -189,54 +210,25 @@ def _build_event(vault: Vault, officer: Officer, change: CaseChange, now_ms: int
             assert_never(change.action)
 
 
-def _load_sanctions_hits(
-    connection: Connection, vault: Vault, key: CaseKey
-) -> dict[str, tuple[str, HitState]]:
-    """Return the id and state of a case's sanctions hits, by alert id."""
-    case_filter = ALERTS.c.bank == key.bank, ALERTS.c.case_number == key.number
-    rows = connection.execute(
-        select(ALERTS).where(*case_filter, ALERTS.c.source == AlertSource.SANCTIONS.value)
-    ).all()
-    rows_with_details = zip(rows, decrypt_alert_details(vault, rows), strict=True)
-    alerts = {
-        alert_id(row.key): details for row, details in rows_with_details if details is not None
-    }
-    states = load_hit_states(connection, vault, key.bank, alerts.values())
-    return {
-        alert_key: (alert.hit, states[alert.hit])
-        for alert_key, alert in alerts.items()
-        if alert.hit in states
-    }
-
-
-def _decide_hit(connection: Connection, vault: Vault, key: CaseKey, event: NewEvent) -> None:
-    hit_entry = _load_sanctions_hits(connection, vault, key).get(event.alert)
-    if hit_entry is None:
-        raise Refused(RejectReason.NOT_FOUND, f"Case {key.number} has no such sanctions hit.")
-    hit, state = hit_entry
-    is_cleared = event.kind is EventKind.HIT_CLEARED
-    if state == ("cleared" if is_cleared else "confirmed"):
-        _raise_bad_field(f"The hit is already {state}.")
-    (clear_hit if is_cleared else confirm_hit)(connection, key.bank, hit, event.time_ms)
-
-
-def _require_reviewed(
-    connection: Connection, vault: Vault, key: CaseKey, version: int | None
+def _require_no_other_case(
+    connection: Connection, case: Row[Any], accounts: Sequence[bytes]
 ) -> None:
-    """Refuse to close a case that has an undecided hit, or an alert that the officer missed."""
-    if version is not None:
-        new_alert_filter = (
-            CASE_EVENTS.c.kind == EventKind.ALERT.value,
-            CASE_EVENTS.c.number > version,
+    """Refuse to reopen a case while its customer or party has another open one."""
+    is_same = CASES.c.account.in_(accounts) if accounts else CASES.c.person == case.person
+    query = select(CASES.c.number).where(CASES.c.bank == case.bank, is_same)
+    if other := connection.scalar(query.where(CASES.c.closed_ms.is_(None)).limit(1)):
+        _raise_bad_field(
+            f"Case {other} is open for the same customer. Continue there, or close it first."
         )
-        if connection.execute(
-            select(CASE_EVENTS.c.number).where(key.events(), *new_alert_filter)
-        ).first():
-            _raise_bad_field(
-                "A new alert was added after you loaded the case. Review it, then decide."
-            )
-    if any(state == "open" for _, state in _load_sanctions_hits(connection, vault, key).values()):
-        _raise_bad_field("Clear or confirm every sanctions hit before you close the case.")
+
+
+def _require_no_new_alert(connection: Connection, key: CaseKey, version: int | None) -> None:
+    """Refuse to close a case that has an alert which the officer has not seen."""
+    if version is None:
+        return
+    is_new_alert = CASE_EVENTS.c.kind == EventKind.ALERT.value, CASE_EVENTS.c.number > version
+    if connection.execute(select(CASE_EVENTS.c.number).where(key.events(), *is_new_alert)).first():
+        _raise_bad_field("A new alert was added after you loaded the case. Review it, then decide.")
 
 
 def _require_event_capacity(case: Row[Any]) -> None:

@@ -1,13 +1,18 @@
 """Joins the amounts that screening hits have blocked on the ledger with the decisions on the hits.
 
-The next step is derived from both, so an interrupted release or seizure is listed until it is done.
+Each amount belongs to one hit. The next step is derived from the ledger and that hit, so an
+interrupted release or seizure is listed until it is done.
 """
 
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from itertools import pairwise
+from typing import Any, Final, NamedTuple
 
-from sqlalchemy import select
+from sqlalchemy import Row, select
 
+from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.errors import require_present
 from tallystick.services.books.compliance.cases.views import CaseFile
 from tallystick.services.books.compliance.holds.queries import load_legs_at
@@ -15,7 +20,8 @@ from tallystick.services.books.compliance.restrictions.queries import (
     KnownRestriction,
     list_active_restrictions,
 )
-from tallystick.services.books.compliance.screening.hits import HitState, NextStep, choose_next_step
+from tallystick.services.books.compliance.screening.freezes import list_pooled_accounts
+from tallystick.services.books.compliance.screening.hits import HitState, NextStep
 from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import id_suffix
@@ -24,15 +30,24 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.versions import ControlQuery
 
+_STEPS: Final[dict[HitState, NextStep]] = {
+    "confirmed": "seize",
+    "open": "review",
+    "cleared": "release",
+}
+"""The next step for each state. If a payment has several hits, the first state here decides."""
+
 
 @dataclass(frozen=True, slots=True)
 class BlockedAmount:
-    """An amount that is blocked because of screening hits."""
+    """An amount that is blocked because of a screening hit."""
 
     restriction: KnownRestriction
-    hits: frozenset[str]
-    """The hits' ids in hex. Empty if they were erased, or if another service attested them."""
+    hit: str | None
+    """The hit's id in hex. None if it was erased, or if another service attested it."""
     step: NextStep
+    amount_minor: int
+    """What the step applies to. A seizure takes no more than the confirmed hit's payment."""
 
     @property
     def account(self) -> bytes:
@@ -50,17 +65,24 @@ class BlockedAmount:
         return require_present(self.restriction.asset, "a blocked amount has no asset")
 
 
+class _Claim(NamedTuple):
+    """A stopped payment's share of a restriction, with the hit that decides about it."""
+
+    hit: str
+    state: HitState
+    amount_minor: int
+
+
 def list_blocked_amounts(
     snapshot: ReadSnapshot, viewer: Viewer, account: bytes | None = None
 ) -> list[BlockedAmount]:
     """Return the visible amounts that are still blocked, optionally those of one account."""
     amounts = []
     for restriction in _iter_active_restrictions(snapshot, viewer, account):
-        if restriction.payee is not None and restriction.amount_minor:
-            states = _load_hit_states(snapshot, viewer, restriction)
-            amounts.append(
-                BlockedAmount(restriction, frozenset(states), choose_next_step(states.values()))
-            )
+        if restriction.amount_minor and not restriction.by_authority:
+            claims = _load_claims(snapshot, viewer, restriction)
+            if claims or restriction.payee is not None:
+                amounts.append(_assign_to_hit(restriction, claims))
     # A release frees every asset under the reference, so it waits for all of them.
     undecided = {amount.key for amount in amounts if amount.step != "release"}
     return [
@@ -75,14 +97,13 @@ def list_blocked_in_case(
     snapshot: ReadSnapshot, viewer: Viewer, case: CaseFile
 ) -> list[BlockedAmount]:
     """Return the amounts that the hits of a case still block."""
-    hit_ids = {alert.details.hit for alert in case.alerts if alert.details.hit}
-    accounts = (
-        [customer_account.party.account for customer_account in case.accounts] if hit_ids else []
-    )
-    amounts = (
-        amount for account in accounts for amount in list_blocked_amounts(snapshot, viewer, account)
-    )
-    return [amount for amount in amounts if amount.hits & hit_ids]
+    hit_ids = {hit.id for hit in case.hits}
+    return [
+        amount
+        for account in case.hit_accounts
+        for amount in list_blocked_amounts(snapshot, viewer, account)
+        if amount.hit in hit_ids
+    ]
 
 
 def _iter_active_restrictions(
@@ -97,43 +118,88 @@ def _iter_active_restrictions(
         query = replace(query, before=page.next)
 
 
-def _load_hit_states(
+def _assign_to_hit(restriction: KnownRestriction, claims: Sequence[_Claim]) -> BlockedAmount:
+    """Choose the hit that decides next. Money that no confirmed hit stopped is never seized."""
+    for state, step in _STEPS.items():
+        candidates = [
+            claim
+            for claim in claims
+            if claim.state == state and (claim.amount_minor > 0 or state != "confirmed")
+        ]
+        if candidates:
+            claim = max(candidates, key=lambda candidate: candidate.amount_minor)
+            amount_minor = restriction.amount_minor
+            if step == "seize":
+                amount_minor = min(amount_minor, claim.amount_minor)
+            return BlockedAmount(restriction, claim.hit, step, amount_minor)
+    return BlockedAmount(restriction, None, "review", restriction.amount_minor)
+
+
+def _load_claims(
     snapshot: ReadSnapshot, viewer: Viewer, restriction: KnownRestriction
-) -> dict[str, HitState]:
-    """Return the hits of the payment that caused a restriction, and of those that share it."""
-    versions, payments = snapshot.tables.controls.restrictions.c, snapshot.tables.payments.c
-    account, payee = (
-        restriction.accounts[0],
-        require_present(restriction.payee, "a hit has no payee"),
-    )
-    versions_query = select(versions.reference, versions.position).where(
-        versions.subject == account
-    )
-    versions_query = versions_query.where(
-        versions.asset == require_present(restriction.asset, "a hit has no asset").code
-    )
-    first_positions = dict(
-        snapshot.connection.execute(versions_query.order_by(versions.position.desc())).all()
-    )
-    hit_rows = snapshot.connection.execute(
-        select(HITS.c.id, HITS.c.state, BLOCKED.c.digest)
-        .join(HITS, BLOCKED.c.hit == HITS.c.id)
-        .where(HITS.c.bank == restriction.participant, BLOCKED.c.payer == account)
-    ).all()
+) -> list[_Claim]:
+    """Return the claims of the payment that caused a restriction, and of those that share it.
 
-    def shares_restriction(digest: bytes) -> bool:
-        if digest in first_positions:
-            return digest == restriction.reference
-        later_payments = select(payments.position).where(
-            payments.digest_end == id_suffix(digest),
-            payments.position > first_positions[restriction.reference],
+    A customer's later attempts to pay the same payee share one. Payments of a bank's own accounts
+    never do, because each is for another customer.
+    """
+    account, asset = restriction.accounts[0], require_present(restriction.asset, "no asset")
+    columns = snapshot.tables.controls.restrictions.c
+    query = select(columns.reference, columns.position, columns.amount_minor).where(
+        columns.subject == account, columns.asset == asset.code
+    )
+    all_versions = snapshot.connection.execute(query.order_by(columns.position)).all()
+    versions = [row for row in all_versions if row.reference == restriction.reference]
+    other_references = {row.reference for row in all_versions} - {restriction.reference}
+    is_shared = restriction.payee is not None and account not in list_pooled_accounts(
+        snapshot, restriction.participant
+    )
+    hits = select(HITS.c.id, HITS.c.state, BLOCKED.c.digest).join(HITS, BLOCKED.c.hit == HITS.c.id)
+    hits = hits.where(HITS.c.bank == restriction.participant, BLOCKED.c.payer == account)
+    if not is_shared:
+        hits = hits.where(BLOCKED.c.digest == restriction.reference)
+    hits_by_digest: dict[bytes, list[Row[Any]]] = defaultdict(list)
+    for row in snapshot.connection.execute(hits.order_by(HITS.c.found_ms, HITS.c.id)):
+        if row.digest not in other_references:
+            hits_by_digest[row.digest].append(row)
+    claims = []
+    for digest, rows in hits_by_digest.items():
+        start = versions[0].position, versions[0].amount_minor
+        if digest == restriction.reference:
+            attempt = _find_attempt(snapshot, viewer, restriction, digest, start[0]) or start
+        elif (attempt := _find_attempt(snapshot, viewer, restriction, digest, start[0])) is None:
+            continue
+        position, amount_minor = attempt
+        seized_minor = sum(
+            max(0, before.amount_minor - after.amount_minor)
+            for before, after in pairwise(versions)
+            if after.position > position
         )
-        return any(
-            leg.payee and (leg.payee.account, leg.asset) == (payee.account, restriction.asset)
-            for legs in load_legs_at(
-                snapshot, viewer, set(snapshot.connection.scalars(later_payments))
-            ).values()
-            for leg in legs
-        )
+        hit = min(rows, key=lambda row: list(_STEPS).index(row.state))
+        claims.append(_Claim(hit.id.hex(), hit.state, amount_minor - seized_minor))
+    return claims
 
-    return {row.id.hex(): row.state for row in hit_rows if shares_restriction(row.digest)}
+
+def _find_attempt(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    restriction: KnownRestriction,
+    digest: bytes,
+    first_position: int,
+) -> tuple[int, int] | None:
+    """Return the position and amount of a declined payment to the restriction's payee."""
+    if restriction.payee is None:
+        return None
+    payments = snapshot.tables.payments.c
+    query = select(payments.position).where(
+        payments.digest_end == id_suffix(digest),
+        payments.position >= first_position,
+        payments.status == int(Status.REJECTED),
+        payments.cause == int(Cause.TRANSACTION),
+    )
+    positions = set(snapshot.connection.scalars(query))
+    for position, all_legs in sorted(load_legs_at(snapshot, viewer, positions).items()):
+        legs = [leg for leg in all_legs if leg.asset == restriction.asset]
+        if legs and legs[0].payee and legs[0].payee.account == restriction.payee.account:
+            return position, sum(leg.asked_minor or 0 for leg in legs)
+    return None

@@ -11,6 +11,8 @@ from tallystick.services.books.compliance.cases.views import (
     CaseFile,
     CaseSummary,
     Counterparty,
+    HitView,
+    LedgerEvent,
 )
 
 
@@ -26,6 +28,7 @@ def serialize_case_summary(case: CaseSummary) -> dict[str, Any]:
         "outcome": case.outcome,
         "closed_ms": case.closed_ms,
         "counts": [asdict(count) for count in case.counts],
+        "screened_name": case.screened_name or None,
     }
 
 
@@ -37,6 +40,8 @@ def serialize_case_file(case: CaseFile) -> dict[str, Any]:
         "alerts": [_serialize_alert(alert) for alert in case.alerts],
         "other_cases": [serialize_case_summary(other_case) for other_case in case.other_cases],
         "history": [_serialize_event(event) for event in case.history],
+        "hits": [_serialize_hit(hit) for hit in case.hits],
+        "ledger_events": [_serialize_ledger_event(event) for event in case.ledger_events],
         "flow": {
             "from_ms": flow.from_ms,
             "to_ms": flow.to_ms,
@@ -71,6 +76,39 @@ def _serialize_alert(alert: AlertView) -> dict[str, Any]:
         "hit_state": alert.hit_state,
         "payment": None if alert.payment is None else payment_document(alert.payment),
         "ended": None if alert.ended is None else payment_document(alert.ended),
+    }
+
+
+def _serialize_hit(hit: HitView) -> dict[str, Any]:
+    return {
+        "id": hit.id,
+        "state": hit.state,
+        "screened_name": hit.party.display_name,
+        "found_ms": hit.found_ms,
+        "lists": [
+            {
+                "name": version.name,
+                "version": version.version,
+                "published": version.published,
+                "digest": version.digest.hex(),
+            }
+            for version in hit.lists
+        ],
+        "alerts": [alert.id for alert in hit.alerts],
+        "first_approver": hit.first_approver,
+        "accounts": [account.hex() for account in hit.accounts],
+        "unfrozen_accounts": [account.hex() for account in hit.unfrozen],
+        "is_freeze_declined": hit.freeze_state == "declined",
+    }
+
+
+def _serialize_ledger_event(event: LedgerEvent) -> dict[str, Any]:
+    return {
+        "kind": event.kind,
+        "time_ms": event.time_ms,
+        "place": str(event.place),
+        "asset": None if event.asset is None else event.asset.code,
+        "amount_minor": None if event.asset is None else str(event.amount_minor),
     }
 
 

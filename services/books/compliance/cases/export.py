@@ -33,12 +33,17 @@ from tallystick.services.books.compliance.cases.views import (
     EVENT_NAMES,
     OUTCOME_NAMES,
     SOURCE_NAMES,
+    AlertView,
     CaseEvent,
     CaseFile,
+    HitView,
+    LedgerEvent,
+    LedgerEventKind,
 )
 from tallystick.services.books.compliance.holds.queries import load_payments_at
 from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Asset
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.queries.name_lookup import bank_name
 from tallystick.services.books.queries.receipt_redaction import redact_receipt
@@ -114,14 +119,16 @@ def export_case(snapshot: ReadSnapshot, officer: Officer, number: int, now_ms: i
 
 
 def _find_seizure_positions(snapshot: ReadSnapshot, case: CaseFile) -> set[int]:
-    """Return the positions of the seizures from the customer's accounts, even after closing."""
+    """Return the positions of the seizures of the case's hits and accounts, even after closing."""
     changes, accounts = (
         snapshot.tables.controls.restrictions.c,
         [account.party.account for account in case.accounts],
     )
     conditions = changes.subject.in_(accounts), changes.kind == NUMBER_BY_KIND[Seize]
     query = select(changes.position).where(*conditions).order_by(changes.position.desc())
-    return set(snapshot.connection.scalars(query.limit(FLOW_RECEIPTS_MAX)))
+    seizures = (event for event in case.ledger_events if event.kind is LedgerEventKind.SEIZED)
+    positions = {event.place.position for event in seizures}
+    return positions | set(snapshot.connection.scalars(query.limit(FLOW_RECEIPTS_MAX)))
 
 
 def _iter_summary_lines(
@@ -136,27 +143,58 @@ def _iter_summary_lines(
     yield f"Owner:    {summary.owner or 'Unassigned'}"
     yield f"Deadline: {_format_timestamp(summary.deadline_ms)}"
     yield from (f"Account:  {account.party.account.hex()}" for account in case.accounts)
-    yield "\nAlerts"
-    for alert in case.alerts:
+    for hit in case.hits:
+        yield from _iter_hit_lines(hit)
+    if other_alerts := [alert for alert in case.alerts if alert.hit_state is None]:
+        yield "\nAlerts"
+    for alert in other_alerts:
         yield f"  {_format_timestamp(alert.raised_ms)}  {SOURCE_NAMES[alert.source]}: {alert.title}"
-        if name := alert.details.screened_name:
-            yield f"    Screened name: {name}"
-        yield from (f"    {label}: {value}" for label, value in alert.details.facts)
-        if (payment := alert.payment) and payment.asset and payment.asked_minor is not None:
-            amount = (
-                f"{format_money(payment.asked_minor, payment.asset.exponent)} {payment.asset.code}"
-            )
-            yield f"    Payment of {amount}: {receipt_path(str(payment.place))}"
-        yield from (f"    - {reason}" for reason in alert.details.reasons)
+        yield from _iter_alert_details(alert)
+        yield from _iter_payment_lines(alert)
     yield "\nHistory"
-    for event in case.history:
+    for event in case.timeline:
+        heading = f"  {_format_timestamp(event.time_ms)}  {EVENT_NAMES[event.kind]}"
+        if isinstance(event, LedgerEvent):
+            amount = f" {_format_amount(event.amount_minor, event.asset)}" if event.asset else ""
+            yield f"{heading}:{amount} at ledger position {event.place}"
+            continue
         author = "" if event.author is None else f" by {event.author}"
-        yield f"  {_format_timestamp(event.time_ms)}  {EVENT_NAMES[event.kind]}{author}{_format_event_value(event)}"
+        yield f"{heading}{author}{_format_event_value(event)}"
         yield from (f"    | {line}" for line in event.text.splitlines())
     yield f"\nReceipts: {receipt_count:,}"
     if omitted_count or case.flow.is_partial:
         yield "The receipts of the money flow's older payments are not included."
     yield "To verify this folder: tallystick cases verify FOLDER --genesis genesis.json"
+
+
+def _iter_hit_lines(hit: HitView) -> Iterator[str]:
+    yield f"\nSanctions hit {hit.id}: {hit.state}, found {_format_timestamp(hit.found_ms)}"
+    for version in hit.lists:
+        published = f", published {version.published}" if version.published else ""
+        yield (
+            f"    List: {version.name}, version {version.version}{published}, "
+            f"digest {version.digest.hex()}"
+        )
+    yield from _iter_alert_details(hit.alerts[0])
+    for alert in hit.alerts:
+        yield from _iter_payment_lines(alert)
+
+
+def _iter_alert_details(alert: AlertView) -> Iterator[str]:
+    if name := alert.details.screened_name:
+        yield f"    Screened name: {name}"
+    yield from (f"    {label}: {value}" for label, value in alert.details.facts)
+    yield from (f"    - {reason}" for reason in alert.details.reasons)
+
+
+def _iter_payment_lines(alert: AlertView) -> Iterator[str]:
+    if (payment := alert.payment) and payment.asset and payment.asked_minor is not None:
+        amount = _format_amount(payment.asked_minor, payment.asset)
+        yield f"    Payment of {amount}: {receipt_path(str(payment.place))}"
+
+
+def _format_amount(amount_minor: int, asset: Asset) -> str:
+    return f"{format_money(amount_minor, asset.exponent)} {asset.code}"
 
 
 def _format_event_value(event: CaseEvent) -> str:

@@ -5,7 +5,7 @@ twice. The fraud model's high scores become alerts here; the other sources store
 """
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
 import structlog
@@ -34,6 +34,7 @@ from tallystick.services.books.compliance.cases.store import (
     create_case,
 )
 from tallystick.services.books.compliance.fraud_alerts.queries import load_fraud_alerts_at
+from tallystick.services.books.compliance.screening.freezes import list_pooled_accounts
 from tallystick.services.books.database.cursor import decode_position, last_position_in
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import lock_head
@@ -65,10 +66,10 @@ async def file_alerts(books: Books, now_ms: int, batches_max: int = 1_000) -> in
         model_alerts, last_position = await books.ask(_read_new_model_alerts)
         if last_position is not None:
             await books.database.write_durably(_store_model_alerts, model_alerts, last_position)
-        rows, customers = await books.ask(_read_unfiled_alerts)
+        rows, customers, pooled = await books.ask(_read_unfiled_alerts)
         if rows:
             filed_count += await books.database.write_durably(
-                _file_alert_batch, books.keys, rows, customers, now_ms
+                _file_alert_batch, books.keys, rows, customers, pooled, now_ms
             )
         elif last_position is None:
             break
@@ -161,12 +162,23 @@ def _store_model_alerts(
 
 def _read_unfiled_alerts(
     snapshot: ReadSnapshot,
-) -> tuple[Sequence[Row[Any]], dict[bytes, tuple[bytes, ...]]]:
-    """Return the oldest alerts without a case, and the customer's accounts for each account."""
+) -> tuple[Sequence[Row[Any]], dict[bytes, tuple[bytes, ...]], set[bytes]]:
+    """Return the oldest alerts without a case, the customer's accounts for each account, and the
+    accounts with which their banks pay for many customers.
+    """
     query = select(ALERTS).where(ALERTS.c.case_number.is_(None)).order_by(ALERTS.c.number)
     rows = snapshot.connection.execute(query.limit(BATCH_SIZE)).all()
     accounts = {row.account for row in rows if row.account is not None}
-    return rows, {account: list_customer_accounts(snapshot, account) for account in accounts}
+    pooled = {
+        account
+        for bank in {row.bank for row in rows}
+        for account in list_pooled_accounts(snapshot, bank)
+    }
+    return (
+        rows,
+        {account: list_customer_accounts(snapshot, account) for account in accounts},
+        pooled,
+    )
 
 
 def _file_alert_batch(
@@ -174,6 +186,7 @@ def _file_alert_batch(
     vault: Vault,
     rows: Sequence[Row[Any]],
     customers: Mapping[bytes, Sequence[bytes]],
+    pooled: Collection[bytes],
     now_ms: int,
 ) -> int:
     for bank in sorted({row.bank for row in rows}):
@@ -187,13 +200,15 @@ def _file_alert_batch(
     for row in rows:
         is_sanctions = row.source == AlertSource.SANCTIONS
         deadline_ms = now_ms + (SANCTIONS_DEADLINE_MS if is_sanctions else DEADLINE_MS)
-        case = _find_case_with_capacity(connection, row, customers.get(row.account, ()))
+        # A pooled account pays for many parties, and each of them has a case of its own.
+        account = None if is_sanctions and row.person and row.account in pooled else row.account
+        case = _find_case_with_capacity(connection, row, customers[account] if account else ())
         if case is None:
             person: PersonId = (
-                person_by_account.get(row.account) or row.person or vault.person(BANK_PERSON_MARK)
-            )
+                person_by_account[account] if account else row.person
+            ) or vault.person(BANK_PERSON_MARK)
             opened_event = NewEvent(EventKind.OPENED, now_ms, value=str(deadline_ms))
-            key = create_case(connection, vault, row.bank, (row.account, person), opened_event)
+            key = create_case(connection, vault, row.bank, (account, person), opened_event)
         else:
             key = CaseKey(row.bank, case.number)
         statement = update(ALERTS).where(ALERTS.c.number == row.number)

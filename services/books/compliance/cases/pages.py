@@ -90,7 +90,7 @@ async def update_case(page_request: PageRequest) -> web.StreamResponse:
             page_request.pages.books, officer, number, case_change, page_request.now_ms
         )
     except Refused as error:
-        if error.reason not in _INPUT_ERRORS:
+        if error.reason not in (*_INPUT_ERRORS, RejectReason.FORBIDDEN):
             raise
         return await _render_case_page(page_request, officer, error.detail, form)
     if case_change.alert:
@@ -175,7 +175,7 @@ async def _render_case_page(
         case=case,
         blocked=blocked,
         diagrams=[(flow, build_flow_diagram(flow)) for flow in case.flow.assets],
-        titles={alert.id: alert.title for alert in case.alerts},
+        titles={alert.id: alert.details.screened_name or alert.title for alert in case.alerts},
         events=EVENT_NAMES,
         officer=officer,
         at_ms=page_request.now_ms,
@@ -204,6 +204,9 @@ def _parse_case_change(
         owner=officer.name if form.get("me") else form.get("owner", ""),
         outcome=parse_enum_field(CaseOutcome, form, "outcome"),
         alert=form.get("alert", ""),
+        no_freeze_reason=form.get("no_freeze_reason", "")
+        if action is CaseAction.CONFIRM_HIT and form.get("freeze") == "no"
+        else None,
         version=parse_int_param(form["version"], "version") if "version" in form else None,
     )
     day = _parse_day(page_request, form.get("deadline", "").strip())

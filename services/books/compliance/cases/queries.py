@@ -22,6 +22,10 @@ from tallystick.services.books.compliance.alerts.store import (
     decrypt_alert_details,
 )
 from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.cases.hit_queries import (
+    build_hit_views,
+    list_ledger_events,
+)
 from tallystick.services.books.compliance.cases.money_flow import compute_money_flow
 from tallystick.services.books.compliance.cases.store import (
     CaseKey,
@@ -150,10 +154,10 @@ def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> Cas
         build_alert_views(snapshot, officer, rows),
         key=lambda alert: (alert.hit_state != "open", -alert.raised_ms),
     )
-    accounts = [alert.account for alert in alerts if alert.account is not None]
-    if case.account is not None:
-        accounts = [case.account, *accounts, *list_customer_accounts(snapshot, case.account)]
-    accounts = list(dict.fromkeys(accounts))[:ACCOUNTS_MAX]
+    accounts, hits = (
+        _list_case_accounts(snapshot, case, alerts),
+        build_hit_views(snapshot, key.bank, alerts),
+    )
     same_customer = CASES.c.account.in_(accounts) if accounts else CASES.c.person == case.person
     other_cases = connection.execute(
         select(CASES)
@@ -190,7 +194,34 @@ def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> Cas
         history=build_event_views(snapshot, events.all()),
         flow=compute_money_flow(snapshot, officer.viewer, accounts, period_ms, alerted_positions),
         as_of=snapshot.as_of,
+        hits=hits,
+        ledger_events=list_ledger_events(snapshot, key.bank, [hit.id for hit in hits]),
     )
+
+
+def _list_case_accounts(
+    snapshot: ReadSnapshot, case: Row[Any], alerts: Sequence[AlertView]
+) -> list[bytes]:
+    """Return the customer's accounts. A case about a party of the gateway has none."""
+    if case.account is None:
+        return []
+    alerted = (alert.account for alert in alerts if alert.account is not None)
+    accounts = case.account, *alerted, *list_customer_accounts(snapshot, case.account)
+    return list(dict.fromkeys(accounts))[:ACCOUNTS_MAX]
+
+
+def _load_screened_names(snapshot: ReadSnapshot, bank: int, numbers: list[int]) -> dict[int, str]:
+    """Return the screened name in the first alert of each of these cases."""
+    first_alerts = select(func.min(ALERTS.c.number)).group_by(ALERTS.c.case_number)
+    first_alerts = first_alerts.where(ALERTS.c.bank == bank, ALERTS.c.case_number.in_(numbers))
+    rows = snapshot.connection.execute(
+        select(ALERTS).where(ALERTS.c.number.in_(first_alerts))
+    ).all()
+    return {
+        row.case_number: details.screened_name
+        for row, details in zip(rows, decrypt_alert_details(snapshot.vault, rows), strict=True)
+        if details is not None
+    }
 
 
 def build_case_summaries(
@@ -208,6 +239,9 @@ def build_case_summaries(
         counts[number].append(AlertCount(AlertSource(source), title, alert_count))
     parties_by_id = _load_parties(snapshot, officer, [row.account for row in rows if row.account])
     names = resolve_pseudonyms(snapshot.vault, (row.owner for row in rows if row.owner))
+    screened_names = _load_screened_names(
+        snapshot, officer.bank, [row.number for row in rows if row.account is None]
+    )
     return tuple(
         CaseSummary(
             number=row.number,
@@ -219,6 +253,7 @@ def build_case_summaries(
             outcome=None if row.outcome is None else CaseOutcome(row.outcome),
             closed_ms=row.closed_ms,
             counts=tuple(counts[row.number]),
+            screened_name=screened_names.get(row.number, ""),
         )
         for row in rows
     )

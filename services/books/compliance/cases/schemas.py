@@ -9,7 +9,7 @@ from tallystick.services.books.api.schemas import AsOf, Minor, Model, Payment
 from tallystick.services.books.compliance.alerts.store import AlertSide, AlertSource
 from tallystick.services.books.compliance.cases.actions import CaseAction
 from tallystick.services.books.compliance.cases.store import EventKind
-from tallystick.services.books.compliance.cases.views import CaseOutcome
+from tallystick.services.books.compliance.cases.views import CaseOutcome, LedgerEventKind
 
 _Number = Annotated[StrictInt, Field(ge=0, lt=2**53)]
 
@@ -37,6 +37,8 @@ class CaseSummary(Model):
     """Null while the case is open."""
     closed_ms: int | None
     counts: list[CaseAlertCount]
+    screened_name: str | None
+    """The name in the first hit of a case without an account."""
 
 
 class PageOfCaseSummaries(Model):
@@ -74,6 +76,44 @@ class CaseAlert(Model):
     payment: Payment | None
     ended: Payment | None
     """The final outcome, if the payment was held and the hold has ended."""
+
+
+class CaseListVersion(Model):
+    """The version of a sanctions list that was in force when a hit was found."""
+
+    name: str
+    version: int
+    published: str
+    """The date that the list states, or empty."""
+    digest: Hex
+
+
+class CaseHit(Model):
+    """A sanctions hit. Its alerts describe the party and the list entries."""
+
+    id: Hex
+    state: Literal["open", "cleared", "confirmed"]
+    screened_name: str
+    found_ms: int
+    lists: list[CaseListVersion]
+    alerts: list[str]
+    first_approver: str | None
+    """The first of two officers who must clear the hit."""
+    accounts: list[Hex]
+    """The party's accounts at your bank."""
+    unfrozen_accounts: list[Hex]
+    """Those whose debits are not stopped."""
+    is_freeze_declined: bool
+
+
+class CaseLedgerEvent(Model):
+    """A freeze, seizure or release on the ledger that one of the case's hits caused."""
+
+    kind: LedgerEventKind
+    time_ms: int
+    place: str
+    asset: str | None
+    amount_minor: Minor | None
 
 
 class CaseEvent(Model):
@@ -129,6 +169,8 @@ class CaseFile(CaseSummary):
     alerts: list[CaseAlert]
     other_cases: list[CaseSummary]
     history: list[CaseEvent]
+    hits: list[CaseHit]
+    ledger_events: list[CaseLedgerEvent]
     flow: CaseMoneyFlow
     as_of: AsOf
 
@@ -156,6 +198,8 @@ class NewCaseEvent(Model):
     """For `clear_hit` and `confirm_hit`: the id of the alert."""
     version: _Number | None = None
     """For `decide`: the version that you read. The request fails if an alert was added since."""
+    no_freeze_reason: str | None = None
+    """For `confirm_hit`: why the customer's accounts are not to be frozen. By default they are."""
 
 
 class OpenedCase(Model):

@@ -5,12 +5,12 @@ either reviewer signs. The ledger shows which signatures exist. Any officer can 
 """
 
 import asyncio
-from base64 import b64decode, b64encode
+from base64 import b64decode
 from dataclasses import dataclass
 from hashlib import sha256
-from typing import Final, NamedTuple, NoReturn
+from typing import NamedTuple, NoReturn
 
-from msgspec import msgpack
+from msgspec import Struct, json, msgpack
 from sqlalchemy import Connection, select
 
 from tallystick.contracts.aml.profile import STOPS_DEBITS
@@ -46,8 +46,17 @@ from tallystick.services.books.queries.rejection_advice import format_money
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.personal_data.authors import pseudonymize_subject
 
-_REFERENCE_BYTES: Final = 16
-"""How much of the restriction's reference a plan stores. An event's value has 160 characters."""
+
+class _StoredPlan(Struct, frozen=True, tag=2, tag_field="format"):
+    """A seizure's fields as JSON in its event's value. Bytes are written in hex."""
+
+    reference: str
+    asset: str
+    amount_minor: int
+    sender: str
+    cosigner: str
+    creditor: str
+    valid_until_ms: int
 
 
 class SeizureAccounts(NamedTuple):
@@ -81,13 +90,21 @@ async def plan_seizure(
     await books.ask(_check_accounts, officer, blocked, accounts)
     key, restriction, asset = CaseKey(officer.bank, number), blocked.restriction, blocked.asset
     until_ms = now_ms + books.genesis.parameters.max_validity_ms // 2
-    fields = restriction.reference[:_REFERENCE_BYTES], *accounts, restriction.amount_minor, until_ms
+    plan = _StoredPlan(
+        restriction.reference.hex(),
+        asset.code,
+        blocked.amount_minor,
+        accounts.sender.hex(),
+        accounts.cosigner.hex(),
+        accounts.creditor.hex(),
+        until_ms,
+    )
     text = (
-        f"{format_money(restriction.amount_minor, asset.exponent)} {asset.code} from account "
+        f"{format_money(blocked.amount_minor, asset.exponent)} {asset.code} from account "
         f"{blocked.account.hex()} into account {accounts.creditor.hex()}."
     )
     author = await asyncio.to_thread(pseudonymize_subject, books.keys, officer.name)
-    value = b64encode(msgpack.encode((*fields, asset.code))).decode()
+    value = json.encode(plan).decode()
 
     def write_event(connection: Connection) -> None:
         lock_head(connection, key.bank)
@@ -108,7 +125,7 @@ def get_planned_seizure(
     digest = Digester(Domain(seize.chain, genesis_hash(snapshot.genesis))).digest(seize)
     endorsements = _find_sent_transactions(snapshot, officer, seize.cosigner, digest)
     failure = ""
-    if seize.amount_minor != blocked.restriction.amount_minor:
+    if seize.amount_minor != blocked.amount_minor:
         failure = "The blocked amount has changed since the seizure was prepared."
     elif seize.valid_until_ms <= now_ms:
         failure = "The prepared seizure has expired."
@@ -126,23 +143,35 @@ def _load_latest_plan(snapshot: ReadSnapshot, key: CaseKey, blocked: BlockedAmou
     events, reference = CASE_EVENTS.c, blocked.restriction.reference
     query = select(events.value).where(key.events(), events.kind == EventKind.SEIZURE.value)
     for value in snapshot.connection.scalars(query.order_by(events.number.desc())).all():
-        prefix, sender, cosigner, creditor, amount_minor, until_ms, *rest = msgpack.decode(
-            b64decode(value)
-        )
-        # Older plans name no asset. They date from when a reference could block only one.
-        if reference.startswith(prefix) and rest in ([], [blocked.asset.code]):
-            id_, chain = sha256(value.encode()).digest(), chain_of(genesis_hash(snapshot.genesis))
-            envelope = (
-                chain,
-                snapshot.genesis.lane,
-                AccountId(sender),
-                PaymentId(id_),
-                until_ms,
-                ZERO,
+        plan = _decode_plan(value)
+        if reference.hex().startswith(plan.reference) and plan.asset in ("", blocked.asset.code):
+            return Seize(
+                chain=chain_of(genesis_hash(snapshot.genesis)),
+                lane=snapshot.genesis.lane,
+                account=AccountId(bytes.fromhex(plan.sender)),
+                id=PaymentId(sha256(value.encode()).digest()),
+                valid_until_ms=plan.valid_until_ms,
+                payload_root=ZERO,
+                holder=AccountId(blocked.account),
+                creditor=AccountId(bytes.fromhex(plan.creditor)),
+                asset=blocked.asset.code,
+                amount_minor=plan.amount_minor,
+                by_authority=False,
+                reference=reference,
+                cosigner=AccountId(bytes.fromhex(plan.cosigner)),
             )
-            transfer_fields = AccountId(blocked.account), creditor, blocked.asset.code, amount_minor
-            return Seize(*envelope, *transfer_fields, False, reference, cosigner)
     return None
+
+
+def _decode_plan(value: str) -> _StoredPlan:
+    """Decode a plan. The first format is a tuple with half of the reference, and maybe no asset."""
+    if value.startswith("{"):
+        return json.decode(value, type=_StoredPlan)
+    prefix, sender, cosigner, creditor, amount_minor, until_ms, *asset = msgpack.decode(
+        b64decode(value)
+    )
+    accounts = sender.hex(), cosigner.hex(), creditor.hex()
+    return _StoredPlan(prefix.hex(), "".join(asset), amount_minor, *accounts, until_ms)
 
 
 def _find_sent_transactions(

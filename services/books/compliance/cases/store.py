@@ -42,9 +42,16 @@ class EventKind(StrEnum):
     HIT_CLEARED = "hit_cleared"
     HIT_CONFIRMED = "hit_confirmed"
     SEIZURE = "seizure"
+    CLEAR_APPROVED = "clear_approved"
+    FREEZE_DECLINED = "freeze_declined"
 
 
-HIT_DECISIONS: Final = (EventKind.HIT_CLEARED, EventKind.HIT_CONFIRMED)
+HIT_DECISIONS: Final = (
+    EventKind.HIT_CLEARED,
+    EventKind.HIT_CONFIRMED,
+    EventKind.CLEAR_APPROVED,
+    EventKind.FREEZE_DECLINED,
+)
 DECISIONS: Final = (EventKind.DECIDED, EventKind.REOPENED, *HIT_DECISIONS)
 
 

@@ -3,11 +3,19 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
+from heapq import merge
 from typing import Final
 
 from tallystick.services.books.compliance.alerts.store import AlertDetails, AlertSide, AlertSource
 from tallystick.services.books.compliance.cases.store import EventKind
-from tallystick.services.books.compliance.screening.hits import HitState
+from tallystick.services.books.compliance.screening.hits import (
+    FreezeState,
+    HitState,
+    ListMatch,
+    ScreenedParty,
+)
+from tallystick.services.books.compliance.screening.lists import ListVersion
+from tallystick.services.books.database.cursor import Place
 from tallystick.services.books.database.view_models import AsOf, Asset, Balance, KnownPayment, Party
 
 
@@ -18,6 +26,17 @@ class CaseOutcome(StrEnum):
     MONITOR = "monitor"
     FRAUD = "fraud"
     REPORTED = "reported"
+    SANCTIONS_MATCH = "sanctions_match"
+    FALSE_POSITIVE = "false_positive"
+
+
+class LedgerEventKind(StrEnum):
+    """What the ledger has done because of a hit."""
+
+    FROZEN = "frozen"
+    UNFROZEN = "unfrozen"
+    SEIZED = "seized"
+    RELEASED = "released"
 
 
 OUTCOME_NAMES: Final[Mapping[str, str]] = {
@@ -25,6 +44,8 @@ OUTCOME_NAMES: Final[Mapping[str, str]] = {
     CaseOutcome.MONITOR: "Keep monitoring",
     CaseOutcome.FRAUD: "Fraud confirmed",
     CaseOutcome.REPORTED: "Reported to the authorities",
+    CaseOutcome.SANCTIONS_MATCH: "Sanctions match",
+    CaseOutcome.FALSE_POSITIVE: "False positive",
 }
 SOURCE_NAMES: Final[Mapping[str, str]] = {
     AlertSource.MODEL: "Fraud model",
@@ -42,6 +63,12 @@ EVENT_NAMES: Final[Mapping[str, str]] = {
     EventKind.HIT_CLEARED: "Sanctions hit cleared",
     EventKind.HIT_CONFIRMED: "Sanctions hit confirmed",
     EventKind.SEIZURE: "Seizure prepared",
+    EventKind.CLEAR_APPROVED: "First approval to clear a hit",
+    EventKind.FREEZE_DECLINED: "Freeze declined",
+    LedgerEventKind.FROZEN: "Accounts frozen",
+    LedgerEventKind.UNFROZEN: "Freeze lifted",
+    LedgerEventKind.SEIZED: "Amount seized",
+    LedgerEventKind.RELEASED: "Amount released",
 }
 
 
@@ -69,6 +96,8 @@ class CaseSummary:
     outcome: CaseOutcome | None
     closed_ms: int | None
     counts: tuple[AlertCount, ...]
+    screened_name: str = ""
+    """The name in its first hit, if the case has no account."""
 
     @property
     def alerts(self) -> int:
@@ -109,6 +138,39 @@ class AlertView:
     """The final outcome, if the payment was held and the hold has ended."""
     hit_state: HitState | None
     """The state of its sanctions hit, which several alerts may share."""
+
+
+@dataclass(frozen=True, slots=True)
+class HitView:
+    """A sanctions hit with the alerts that it has raised in one case."""
+
+    id: str
+    state: HitState
+    found_ms: int
+    party: ScreenedParty
+    matches: tuple[ListMatch, ...]
+    lists: tuple[ListVersion, ...]
+    """The versions of the matching lists that were in force when it was found."""
+    alerts: tuple[AlertView, ...]
+    """Oldest first."""
+    first_approver: str | None
+    """The first of two officers who must clear it."""
+    accounts: tuple[bytes, ...]
+    """The party's accounts at the bank."""
+    unfrozen: tuple[bytes, ...]
+    """Those whose debits are not stopped."""
+    freeze_state: FreezeState | None
+
+
+@dataclass(frozen=True, slots=True)
+class LedgerEvent:
+    """A transaction that changed a restriction of one of a case's hits."""
+
+    kind: LedgerEventKind
+    time_ms: int
+    place: Place
+    asset: Asset | None
+    amount_minor: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,3 +249,18 @@ class CaseFile:
     """Oldest first."""
     flow: MoneyFlow
     as_of: AsOf
+    hits: tuple[HitView, ...] = ()
+    """Undecided hits first, then oldest first."""
+    ledger_events: tuple[LedgerEvent, ...] = ()
+    """Oldest first."""
+
+    @property
+    def hit_accounts(self) -> list[bytes]:
+        """The bank's accounts on which the case's hits may have blocked amounts."""
+        accounts = (alert.account for hit in self.hits for alert in hit.alerts)
+        return list(dict.fromkeys(filter(None, accounts)))
+
+    @property
+    def timeline(self) -> list[CaseEvent | LedgerEvent]:
+        """The history with the ledger's events in between, oldest first."""
+        return list(merge(self.history, self.ledger_events, key=lambda event: event.time_ms))

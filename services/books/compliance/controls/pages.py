@@ -197,7 +197,7 @@ def _load_account_controls(
         uncleared=frozenset(
             blocked.restriction.reference
             for blocked in list_blocked_amounts(snapshot, viewer, account)
-            if blocked.hits and blocked.step != "release"
+            if blocked.hit and blocked.step != "release"
         ),
         history=list_restriction_history(snapshot, viewer, history_query),
         incoming=list_incoming_findings(snapshot, viewer, history_query),

@@ -10,16 +10,25 @@ from typing import Final, Literal, NamedTuple
 
 import msgspec
 from msgspec import Struct
-from sqlalchemy import ColumnElement, Connection, func, insert, select, update
+from sqlalchemy import ColumnElement, Connection, case, delete, func, insert, select, update
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS
+from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, SETTINGS
+from tallystick.services.books.database.store.access_log import (
+    OPERATOR_AUTHOR,
+    Access,
+    AccessAction,
+    append_access,
+    lock_head,
+)
 from tallystick.services.personal_data.identifiers import fold_text, name_mark
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 HitState = Literal["open", "cleared", "confirmed"]
+FreezeState = Literal["due", "done", "declined", "lift"]
+"""The freeze of a confirmed hit's accounts. With "lift", the decision was reversed."""
 NextStep = Literal["review", "release", "seize"]
 ID_BYTES: Final = 16
 REMITTANCE_TEXT: Final = "remittance text"
@@ -46,6 +55,23 @@ class ScreenedParty(Struct, frozen=True):
     """An ISO 3166 code, if the bank's directory states it."""
     locations: tuple[str, ...] = ()
     """The countries of the party's address, residence, IBAN and BIC in a payment message."""
+
+    @property
+    def display_name(self) -> str:
+        """The name, or an identifier if the party has none."""
+        return next(filter(None, (self.name, *self.identifiers)), self.role)
+
+    @property
+    def facts(self) -> tuple[tuple[str, str], ...]:
+        """What the bank knows about the party besides its name, as labelled values."""
+        facts = (
+            ("Role", self.role),
+            ("Type", self.party_type),
+            ("Identifiers", ", ".join(self.identifiers)),
+            ("Date of birth", self.birth_date),
+            ("Country", ", ".join(dict.fromkeys(filter(None, (self.country, *self.locations))))),
+        )
+        return tuple(fact for fact in facts if fact[1])
 
     @property
     def marks(self) -> tuple[str, ...]:
@@ -86,6 +112,9 @@ class Hit(NamedTuple):
     found_ms: int
     party: ScreenedParty
     matches: tuple[ListMatch, ...]
+    freeze_state: FreezeState | None = None
+    first_approver: str | None = None
+    """The pseudonym of the first of two officers who must clear it."""
 
 
 class BlockedPayment(NamedTuple):
@@ -106,18 +135,41 @@ _CONTENT: Final = msgspec.msgpack.Decoder(tuple[ScreenedParty, tuple[ListMatch, 
 def clear_hit(connection: Connection, bank: int, hit: str, now_ms: int) -> None:
     """Record that a hit is a false positive, so that it stops no further payment.
 
-    Amounts that are already blocked stay blocked until they are released on the ledger. Raises
-    `Refused` (NOT_FOUND) if the bank has no such hit.
+    Its freeze is lifted. Amounts that are already blocked stay blocked until they are released on
+    the ledger. Raises `Refused` (NOT_FOUND) if the bank has no such hit.
     """
-    _set_hit_state(connection, bank, hit, "cleared", now_ms)
+    freeze_state = case((HITS.c.freeze_state.in_(("due", "done", "lift")), "lift"))
+    _set_hit_state(connection, bank, hit, "cleared", now_ms, freeze_state)
 
 
-def confirm_hit(connection: Connection, bank: int, hit: str, now_ms: int) -> None:
+def confirm_hit(
+    connection: Connection, bank: int, hit: str, now_ms: int, *, freeze: bool = True
+) -> None:
     """Record that a hit is a true match, so that it stops payments for as long as it is listed.
 
-    Raises `Refused` (NOT_FOUND) if the bank has no such hit.
+    With `freeze`, the fraud service freezes the party's accounts at the bank. Raises `Refused`
+    (NOT_FOUND) if the bank has no such hit.
     """
-    _set_hit_state(connection, bank, hit, "confirmed", now_ms)
+    _set_hit_state(connection, bank, hit, "confirmed", now_ms, "due" if freeze else "declined")
+
+
+def record_first_approval(connection: Connection, hit: bytes, officer: str) -> None:
+    """Record the pseudonym of the first of two officers who clear a hit."""
+    connection.execute(update(HITS).filter_by(id=hit).values(first_approver=officer))
+
+
+def requires_dual_clearing(connection: Connection, bank: int) -> bool:
+    """Return whether two officers must clear each of the bank's hits."""
+    return bool(connection.scalar(select(SETTINGS.c.dual_clearing).filter_by(bank=bank)))
+
+
+def set_dual_clearing(connection: Connection, bank: int, is_required: bool, now_ms: int) -> None:
+    """Set whether two officers must clear each of the bank's hits, and log the change."""
+    lock_head(connection, bank)
+    subject = f"dual clearing of hits: {'on' if is_required else 'off'}"
+    append_access(connection, Access(bank, now_ms, OPERATOR_AUTHOR, AccessAction.CHANGE, subject))
+    connection.execute(delete(SETTINGS).filter_by(bank=bank))
+    connection.execute(insert(SETTINGS).values(bank=bank, dual_clearing=is_required))
 
 
 def load_hits(connection: Connection, vault: Vault, bank: int, ids: Collection[bytes]) -> list[Hit]:
@@ -187,25 +239,18 @@ def add_blocked_payment(connection: Connection, hit: bytes, payment: BlockedPaym
         connection.execute(insert(BLOCKED), payment._asdict() | {"hit": hit})
 
 
-def choose_next_step(states: Collection[HitState]) -> NextStep:
-    """Return what to do with an amount that hits in these states have blocked.
-
-    One confirmed hit is a reason to seize the amount, but all hits must be cleared to release it.
-    """
-    if "confirmed" in states:
-        return "seize"
-    return "release" if set(states) == {"cleared"} else "review"
-
-
 def _set_hit_state(
-    connection: Connection, bank: int, hit: str, state: HitState, now_ms: int
+    connection: Connection, bank: int, hit: str, state: HitState, now_ms: int, freeze_state: object
 ) -> None:
     try:
         hit_id = bytes.fromhex(hit)
     except ValueError:
         hit_id = b""
     statement = update(HITS).filter_by(id=hit_id, bank=bank)
-    if not connection.execute(statement.values(state=state, decided_ms=now_ms)).rowcount:
+    statement = statement.values(
+        state=state, decided_ms=now_ms, freeze_state=freeze_state, first_approver=None
+    )
+    if not connection.execute(statement).rowcount:
         raise Refused(RejectReason.NOT_FOUND, "Your bank has no screening hit with this id.")
 
 
@@ -228,7 +273,15 @@ def _read_hits(
     rows.sort(key=lambda row: (row.found_ms, row.id))
     contents = vault.decrypt_many(([row.person], row.sealed, _hit_purpose(row.id)) for row in rows)
     return [
-        Hit(row.id, row.person, row.state, row.found_ms, *_CONTENT.decode(content))
+        Hit(
+            row.id,
+            row.person,
+            row.state,
+            row.found_ms,
+            *_CONTENT.decode(content),
+            row.freeze_state,
+            row.first_approver,
+        )
         for row, content in zip(rows, contents, strict=True)
         if content is not None
     ]

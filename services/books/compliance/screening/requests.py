@@ -123,6 +123,12 @@ def mark_screened(connection: Connection, keys: Iterable[bytes]) -> None:
         connection.execute(update(REQUESTS).where(REQUESTS.c.key.in_(batch)), {"is_screened": True})
 
 
+def extend_request(connection: Connection, key: bytes, until_ms: int) -> None:
+    """Keep a pending payment's request until its deadline, so that it can be screened again."""
+    statement = update(REQUESTS).where(REQUESTS.c.key == key, REQUESTS.c.until_ms < until_ms)
+    connection.execute(statement.values(until_ms=until_ms))
+
+
 def delete_expired_requests(connection: Connection, now_ms: int) -> None:
     """Delete screened requests whose payments can no longer be ordered."""
     screened = select(REQUESTS.c.key).filter_by(is_screened=True)

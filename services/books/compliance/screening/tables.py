@@ -44,10 +44,13 @@ HITS: Final = Table(
     Column("found_ms", Number, nullable=False),
     Column("decided_ms", Number),
     Column("sealed", LargeBinary, nullable=False),
+    Column("freeze_state", String(16)),
+    Column("first_approver", String(160)),
 )
 """A party's matches that are reviewed together. The case history records who decided, and why.
 
-`account` is the party's own ledger account, if it has one.
+`account` is the party's own ledger account, if it has one. `freeze_state` is a
+`hits.FreezeState`. `first_approver` is the pseudonym of an officer who wants to clear the hit.
 """
 Index("screening_hits_person", HITS.c.person)
 Index("screening_hits_account", HITS.c.bank, HITS.c.account)
@@ -63,7 +66,7 @@ BLOCKED: Final = Table(
     Column("amount_minor", Number, nullable=False),
     Column("attested_ms", Number, nullable=False),
 )
-"""The payments for which the fraud service attested a hit. `payment` is the payment's id."""
+"""The payments in which the fraud service found a hit. `payment` is the payment's id."""
 Index("screening_blocked_digest", BLOCKED.c.digest)
 
 REQUESTS: Final = Table(
@@ -99,3 +102,11 @@ PROGRESS: Final = Table(
 `lists` is the digest of the lists that it uses. `screened` counts the entries of the current pass,
 and `completed_ms` is the end of the latest complete pass with these lists.
 """
+
+SETTINGS: Final = Table(
+    "screening_settings",
+    STORE_METADATA,
+    Column("bank", Number, primary_key=True, autoincrement=False),
+    Column("dual_clearing", Boolean, nullable=False),
+)
+"""Each bank's settings. With `dual_clearing`, two officers must clear a hit."""

@@ -6,7 +6,7 @@ that the list can be filtered. Users are stored as pseudonyms (`personal_data.au
 
 from typing import Final
 
-from sqlalchemy import Column, Index, LargeBinary, String, Table
+from sqlalchemy import Column, Index, LargeBinary, String, Table, Text
 
 from tallystick.services.books.database.store.tables import STORE_METADATA
 from tallystick.services.books.database.tables import Number
@@ -63,7 +63,7 @@ CASE_EVENTS: Final = Table(
     Column("kind", String(16), nullable=False),
     Column("time_ms", Number, nullable=False),
     Column("author", String(160)),
-    Column("value", String(160), nullable=False),
+    Column("value", Text, nullable=False),
     Column("alert", String(16), nullable=False),
     Column("sealed", LargeBinary),
 )

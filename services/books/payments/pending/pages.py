@@ -14,6 +14,10 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.api.dependencies import run_query
+from tallystick.services.books.compliance.screening.pending_payments import (
+    PaymentHit,
+    list_payment_hits,
+)
 from tallystick.services.books.database.cursor import parse_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf, Page, Party
@@ -55,6 +59,7 @@ class _PendingDetails(NamedTuple):
     as_of: AsOf
     payment: PendingPayment
     ending: FinalOutcome | None
+    hits: list[PaymentHit]
 
 
 async def show_pending_page(page_request: PageRequest) -> web.StreamResponse:
@@ -140,9 +145,9 @@ def _available_actions(page_request: PageRequest, details: _PendingDetails) -> d
         return {}
     is_overdue = payment.instruction.settle_by_ms < details.as_of.time_ms
     signers = {
-        "capture": None if is_overdue else payment.capturer,
+        "capture": None if is_overdue or details.hits else payment.capturer,
         "void": payment.capturer,
-        "commit": None if is_overdue else payment.counterparty,
+        "commit": None if is_overdue or details.hits else payment.counterparty,
         "cancel": payment.payer if is_overdue or payment.capturer is None else None,
     }
     return {
@@ -167,6 +172,7 @@ def _render_pending_payment(
         400 if error_message else 200,
         payment=payment,
         ending=details.ending,
+        hits=details.hits,
         actions=_available_actions(page_request, details),
         differences=deals.describe_differences(page_request, payment, differences),
         fault=error_message,
@@ -188,6 +194,9 @@ async def _load_pending_details(page_request: PageRequest) -> _PendingDetails:
             snapshot.as_of,
             _with_party_names(with_payee_names(snapshot), page_request.viewer, payment),
             ending,
+            list_payment_hits(
+                snapshot, page_request.viewer, digest, page_request.identity.compliance
+            ),
         )
 
     return await run_query(page_request.request, read_details)

@@ -1,0 +1,120 @@
+"""The rules for clearing and confirming a hit, and for closing a case that has hits."""
+
+from dataclasses import replace
+from typing import NoReturn
+
+from sqlalchemy import Connection, select
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.genesis import Genesis
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.compliance.alerts.store import (
+    AlertSource,
+    alert_id,
+    decrypt_alert_details,
+)
+from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.cases.store import CaseKey, EventKind, NewEvent
+from tallystick.services.books.compliance.cases.views import CaseOutcome
+from tallystick.services.books.compliance.screening import freezes
+from tallystick.services.books.compliance.screening.hits import (
+    Hit,
+    clear_hit,
+    confirm_hit,
+    load_hits,
+    record_first_approval,
+    requires_dual_clearing,
+)
+from tallystick.services.books.database.officer import Officer
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.personal_data.vault import Vault
+
+
+def require_named_officer(genesis: Genesis, officer: Officer) -> None:
+    """Refuse the bank's own token, which its applications share and which names no person."""
+    bank = next(entry for entry in genesis.participants if entry.id == officer.bank)
+    if officer.name.rpartition("/")[2] == bank.name:
+        raise Refused(
+            RejectReason.FORBIDDEN,
+            "Your bank's application token cannot clear a hit or decline a freeze. Use an "
+            "officer's own token with the scopes compliance and read:own.",
+        )
+
+
+def decide_hit(
+    connection: Connection, vault: Vault, key: CaseKey, event: NewEvent, no_freeze_reason: str
+) -> list[NewEvent]:
+    """Clear or confirm the hit of the event's alert, and return the events to append."""
+    hit = _load_case_hits(connection, vault, key).get(event.alert)
+    if hit is None:
+        raise Refused(RejectReason.NOT_FOUND, f"Case {key.number} has no such sanctions hit.")
+    if event.kind is EventKind.HIT_CLEARED:
+        return [_clear_or_approve(connection, key.bank, hit, event)]
+    if no_freeze_reason and hit.freeze_state == "done":
+        _raise_bad_field("The accounts are already frozen. Lift that on their controls page.")
+    unchanged = ("declined",) if no_freeze_reason else ("due", "done")
+    if hit.state == "confirmed" and hit.freeze_state in unchanged and not hit.first_approver:
+        _raise_bad_field("The hit is already confirmed.")
+    confirm_hit(connection, key.bank, hit.id.hex(), event.time_ms, freeze=not no_freeze_reason)
+    if not no_freeze_reason:
+        return [event]
+    return [event, replace(event, kind=EventKind.FREEZE_DECLINED, text=no_freeze_reason)]
+
+
+def require_hits_decided(
+    connection: Connection, vault: Vault, key: CaseKey, outcome: CaseOutcome
+) -> None:
+    """Refuse to close a case that has an undecided hit, or whose hits contradict the outcome."""
+    states = {hit.state for hit in _load_case_hits(connection, vault, key).values()}
+    if "open" in states:
+        _raise_bad_field("Clear or confirm every sanctions hit before you close the case.")
+    if outcome is CaseOutcome.SANCTIONS_MATCH and "confirmed" not in states:
+        _raise_bad_field("This case has no confirmed hit. Choose another outcome.")
+    if outcome is CaseOutcome.FALSE_POSITIVE and "confirmed" in states:
+        _raise_bad_field("This case has a confirmed hit. Clear it, or choose another outcome.")
+
+
+def require_freezes_applied(snapshot: ReadSnapshot, vault: Vault, key: CaseKey) -> None:
+    """Refuse to close a case while a customer's freeze is neither applied nor declined."""
+    hits = {hit.id: hit for hit in _load_case_hits(snapshot.connection, vault, key).values()}
+    for hit in hits.values():
+        if hit.state == "confirmed" and hit.freeze_state not in ("done", "declined"):
+            accounts = freezes.list_accounts_to_freeze(snapshot, vault, key.bank, hit)
+            if unfrozen := freezes.list_unfrozen_accounts(snapshot, key.bank, accounts):
+                _raise_bad_field(
+                    f"Account {unfrozen[0].hex()} has a confirmed hit and is not frozen yet. Wait "
+                    "for the fraud service, stop the account's debits on its controls page, or "
+                    "confirm the hit with a reason not to freeze."
+                )
+
+
+def _clear_or_approve(connection: Connection, bank: int, hit: Hit, event: NewEvent) -> NewEvent:
+    if hit.state == "cleared":
+        _raise_bad_field("The hit is already cleared.")
+    if requires_dual_clearing(connection, bank):
+        if hit.first_approver == event.author:
+            _raise_bad_field("You have already approved clearing. A second officer must clear it.")
+        if hit.first_approver is None:
+            record_first_approval(connection, hit.id, event.author or "")
+            return replace(event, kind=EventKind.CLEAR_APPROVED)
+    clear_hit(connection, bank, hit.id.hex(), event.time_ms)
+    return event
+
+
+def _load_case_hits(connection: Connection, vault: Vault, key: CaseKey) -> dict[str, Hit]:
+    """Return a case's sanctions hits by alert id, omitting erased ones."""
+    case_filter = ALERTS.c.bank == key.bank, ALERTS.c.case_number == key.number
+    rows = connection.execute(
+        select(ALERTS).where(*case_filter, ALERTS.c.source == AlertSource.SANCTIONS.value)
+    ).all()
+    hit_ids = {
+        alert_id(row.key): bytes.fromhex(details.hit)
+        for row, details in zip(rows, decrypt_alert_details(vault, rows), strict=True)
+        if details is not None and details.hit
+    }
+    hits = {hit.id: hit for hit in load_hits(connection, vault, key.bank, set(hit_ids.values()))}
+    return {alert: hits[hit_id] for alert, hit_id in hit_ids.items() if hit_id in hits}
+
+
+def _raise_bad_field(message: str) -> NoReturn:
+    raise Refused(RejectReason.BAD_FIELD, message)

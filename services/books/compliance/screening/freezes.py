@@ -1,0 +1,87 @@
+"""Finds the accounts that a confirmed hit freezes, and whether they are frozen."""
+
+from collections.abc import Iterable
+from typing import Final
+
+from sqlalchemy import Connection, select, update
+
+from tallystick.contracts.aml.profile import STOPS_DEBITS
+from tallystick.network.wire.errors import require_present
+from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
+from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.services.books.compliance.restrictions.queries import list_active_restrictions
+from tallystick.services.books.compliance.screening.hits import Hit, load_hits
+from tallystick.services.books.compliance.screening.tables import HITS
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
+from tallystick.services.books.queries.filters import LIMIT_MAX
+from tallystick.services.books.queries.name_lookup import parties_by_account
+from tallystick.services.books.queries.versions import ControlQuery
+from tallystick.services.personal_data import payee_directory
+from tallystick.services.personal_data.vault import Vault
+
+FREEZE_FLAGS: Final = RestrictionFlag.NO_DEBITS | RestrictionFlag.NO_CREDITS
+
+
+def freeze_reference(hit_id: bytes) -> bytes:
+    """Return the reference of the restriction that a hit causes. A hit's id is random."""
+    return hit_id.ljust(32, b"\0")
+
+
+def find_role_holder(snapshot: ReadSnapshot, bank: int, role: str) -> bytes | None:
+    """Return the account that currently holds one of a bank's roles."""
+    roles = snapshot.tables.controls.bank_roles.c
+    query = select(roles.holder).filter_by(bank=bank, role=role).order_by(roles.position.desc())
+    holder: bytes | None = snapshot.connection.scalar(query.limit(1))
+    return holder
+
+
+def list_pooled_accounts(snapshot: ReadSnapshot, bank: int) -> set[bytes]:
+    """Return the bank's root account and settlement account, which pay for many customers."""
+    root = account_id(chain_of(genesis_hash(snapshot.genesis)), ParticipantId(bank), 0)
+    return {root, get_settlement_accounts(snapshot).get(bank, root)}
+
+
+def list_accounts_to_freeze(
+    snapshot: ReadSnapshot, vault: Vault | None, bank: int, hit: Hit
+) -> list[bytes]:
+    """Return the accounts that a hit's party has at the bank, according to its directory."""
+    vault = require_present(vault, "hits require the vault")
+    marks = [hit.party.mark] if hit.party.mark else []
+    entries = payee_directory.find_entries(snapshot.connection, vault, bank, marks)
+    accounts = {bytes(entry.payee.account) for group in entries.values() for entry in group}
+    accounts.update(filter(None, [hit.party.account]))
+    parties = parties_by_account(snapshot, accounts - list_pooled_accounts(snapshot, bank))
+    return sorted(account for account, party in parties.items() if party.participant == bank)
+
+
+def list_unfrozen_accounts(
+    snapshot: ReadSnapshot, bank: int, accounts: Iterable[bytes]
+) -> list[bytes]:
+    """Return those of the bank's accounts whose debits no restriction stops."""
+    viewer = Viewer("screening", participant=bank)
+    return [
+        account
+        for account in accounts
+        if not any(
+            restriction.flags & STOPS_DEBITS
+            for restriction in list_active_restrictions(
+                snapshot, viewer, ControlQuery(account=account, limit=LIMIT_MAX)
+            ).lines
+        )
+    ]
+
+
+def list_due_freezes(connection: Connection, vault: Vault, bank: int) -> list[Hit]:
+    """Return the bank's hits whose freeze must still be applied or lifted on the ledger."""
+    query = select(HITS.c.id).where(HITS.c.bank == bank, HITS.c.freeze_state.in_(("due", "lift")))
+    ids = connection.scalars(query).all()
+    return load_hits(connection, vault, bank, ids) if ids else []
+
+
+def complete_freeze(connection: Connection, hit: Hit) -> None:
+    """Record that the ledger has applied or lifted a freeze, unless the decision has changed."""
+    statement = update(HITS).filter_by(id=hit.id, freeze_state=hit.freeze_state)
+    connection.execute(statement.values(freeze_state="done" if hit.freeze_state == "due" else None))

@@ -1,0 +1,194 @@
+"""Finds a bank's own pending payments, and the sanctions hits that concern them.
+
+A hit concerns a payment if it was found when the payment was screened, or if it is on one of the
+payment's accounts or on another account of the same customer.
+"""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+from sqlalchemy import ColumnElement, Row, Select, or_, select, union_all
+
+from tallystick.network.proofs.pending_records import PendingState
+from tallystick.network.wire.transactions import Instruction
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
+from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.screening.hits import HitState, load_hits
+from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS
+from tallystick.services.books.database.cursor import decode_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.visibility import ComplianceDetail, Viewer
+from tallystick.services.personal_data.person_keys import batched
+
+CLEARED_MARGIN_MS: Final = 60_000
+"""How long after a hit was cleared a payment may have begun and still been paused by it. This
+allows for the difference between the books service's clock and block time.
+"""
+
+
+class PendingLeg(NamedTuple):
+    """One leg that a pending payment's payer pays."""
+
+    payee: bytes
+    asset: str
+    amount_minor: int
+
+
+@dataclass(frozen=True, slots=True)
+class BankPayment:
+    """A pending payment of one of the bank's accounts."""
+
+    position: int
+    digest: bytes
+    payer: bytes
+    id: bytes
+    is_instruction: bool
+    state: PendingState
+    until_ms: int
+    legs: tuple[PendingLeg, ...]
+
+
+class PaymentHit(NamedTuple):
+    """An uncleared hit, as the page of a pending payment shows it."""
+
+    state: HitState
+    name: str = ""
+    case_number: int | None = None
+    """With `name`, only for the bank's compliance officers."""
+
+
+def list_pending_payments(
+    snapshot: ReadSnapshot, bank: int, after_position: int, limit: int
+) -> list[BankPayment]:
+    """Return the bank's pending payments that began after a position, oldest first."""
+    waits = snapshot.tables.waits.c
+    query = _select_pending(snapshot, bank).where(waits.position > after_position)
+    digests = query.with_only_columns(waits.digest, waits.position).distinct()
+    rows = snapshot.connection.execute(digests.order_by(waits.position).limit(limit))
+    return load_pending_payments(snapshot, bank, [row.digest for row in rows])
+
+
+def load_pending_payments(
+    snapshot: ReadSnapshot, bank: int, digests: Sequence[bytes]
+) -> list[BankPayment]:
+    """Return those of these payments that are the bank's and still pending, oldest first."""
+    tables, waits = snapshot.tables, snapshot.tables.waits.c
+    payments, payees = tables.payments.c, tables.accounts.alias("payees")
+    query = (
+        _select_pending(snapshot, bank)
+        .add_columns(payments.id, payments.kind, tables.assets.c.code)
+        .add_columns(payees.c.account.label("payee_account"))
+        .join(tables.payments, (payments.position == waits.position) & (payments.leg == waits.leg))
+        .join(payees, payees.c.number == waits.payee)
+        .join(tables.assets, tables.assets.c.number == waits.asset)
+        .order_by(waits.leg)
+    )
+    rows_by_position: dict[int, list[Row[Any]]] = defaultdict(list)
+    for batch in batched(digests):
+        for row in snapshot.connection.execute(query.where(waits.digest.in_(batch))):
+            rows_by_position[row.position].append(row)
+    return [_build_payment(rows) for _, rows in sorted(rows_by_position.items())]
+
+
+def find_pending_hits(
+    snapshot: ReadSnapshot, bank: int, digest: bytes | None = None
+) -> dict[bytes, dict[bytes, HitState]]:
+    """Return the state of each hit by its id, for each of the bank's pending payments that has any.
+
+    A cleared hit is left out for payments that began after it was cleared. `digest` selects one
+    payment.
+    """
+    waits = snapshot.tables.waits.c
+    pending = _select_pending(snapshot, bank)
+    if digest is not None:
+        pending = pending.where(waits.digest == digest)
+    columns = waits.digest, waits.position, HITS.c.id, HITS.c.state, HITS.c.decided_ms
+    screened = pending.join(BLOCKED, BLOCKED.c.digest == waits.digest)
+    queries = [screened.join(HITS, HITS.c.id == BLOCKED.c.hit)]
+    accounts = _select_hit_accounts(snapshot, bank).subquery()
+    for party in (waits.payer, waits.payee):
+        by_account = pending.join(accounts, accounts.c.number == party)
+        queries.append(by_account.join(HITS, HITS.c.id == accounts.c.hit))
+    hits: dict[bytes, dict[bytes, HitState]] = defaultdict(dict)
+    for index, query in enumerate(queries):
+        statement = query.where(HITS.c.bank == bank).with_only_columns(*columns)
+        for row in snapshot.connection.execute(statement).all():
+            if index == 0 or row.state != "cleared" or _began_before_decision(snapshot, row):
+                hits[row.digest][row.id] = row.state
+    return dict(hits)
+
+
+def list_payment_hits(
+    snapshot: ReadSnapshot, viewer: Viewer, digest: bytes, compliance: bool
+) -> list[PaymentHit]:
+    """Return the uncleared hits on a pending payment of the viewer's bank.
+
+    A customer and another bank see none. `compliance` is whether the viewer has that scope.
+    """
+    if (bank := viewer.bank) is None:
+        return []
+    states = find_pending_hits(snapshot, bank, digest).get(digest, {})
+    uncleared = {hit_id: state for hit_id, state in states.items() if state != "cleared"}
+    is_officer = viewer.can_see_compliance(ComplianceDetail.CASES, compliance=compliance)
+    if not is_officer or snapshot.vault is None:
+        return [PaymentHit(state) for state in sorted(set(uncleared.values()))]
+    cases = select(ALERTS.c.case_number).where(ALERTS.c.bank == bank)
+    cases = cases.where(or_(ALERTS.c.digest.is_(None), ALERTS.c.digest == digest))
+    cases = cases.where(ALERTS.c.case_number.is_not(None)).order_by(ALERTS.c.number.desc())
+    return [
+        PaymentHit(
+            hit.state,
+            hit.party.display_name,
+            snapshot.connection.scalar(cases.where(ALERTS.c.person == hit.person).limit(1)),
+        )
+        for hit in load_hits(snapshot.connection, snapshot.vault, bank, uncleared)
+    ]
+
+
+def _select_pending(snapshot: ReadSnapshot, bank: int) -> Select[Any]:
+    """Return a query for the legs of the bank's pending payments, with the payer's account."""
+    waits, payers = snapshot.tables.waits, snapshot.tables.accounts.alias("payers")
+    return (
+        select(waits, payers.c.account.label("payer_account"))
+        .join_from(waits, payers, payers.c.number == waits.c.payer)
+        .where(waits.c.ended.is_(None), payers.c.participant == bank)
+    )
+
+
+def _select_hit_accounts(snapshot: ReadSnapshot, bank: int) -> Any:
+    """Return a query for (hit, account number): its party's account, and the customer's others."""
+    accounts, links = snapshot.tables.accounts, snapshot.tables.controls.customers
+    own_link, other_link = links.alias("own_link"), links.alias("other_link")
+    hits = select(HITS.c.id.label("hit"), accounts.c.number).select_from(HITS)
+    hits = hits.where(HITS.c.bank == bank)
+    is_same_customer: ColumnElement[bool] = (other_link.c.bank == bank) & (
+        other_link.c.customer == own_link.c.customer
+    )
+    return union_all(
+        hits.join(accounts, accounts.c.account == HITS.c.account),
+        hits.join(own_link, (own_link.c.account == HITS.c.account) & (own_link.c.bank == bank))
+        .join(other_link, is_same_customer)
+        .join(accounts, accounts.c.account == other_link.c.account),
+    )
+
+
+def _began_before_decision(snapshot: ReadSnapshot, row: Row[Any]) -> bool:
+    blocks = snapshot.tables.blocks.c
+    query = select(blocks.time_ms).where(blocks.height == decode_position(row.position).height)
+    return bool((snapshot.connection.scalar(query) or 0) <= row.decided_ms + CLEARED_MARGIN_MS)
+
+
+def _build_payment(rows: Sequence[Row[Any]]) -> BankPayment:
+    first = rows[0]
+    return BankPayment(
+        position=first.position,
+        digest=first.digest,
+        payer=first.payer_account,
+        id=first.id,
+        is_instruction=first.kind == NUMBER_BY_KIND[Instruction],
+        state=PendingState(first.state),
+        until_ms=first.until_ms,
+        legs=tuple(PendingLeg(row.payee_account, row.code, row.amount_minor) for row in rows),
+    )

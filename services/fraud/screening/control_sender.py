@@ -1,0 +1,56 @@
+"""Sends the attester's pauses and freezes to the validators, with the bank's token."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.sync.node_client import read_token
+from tallystick.services.fraud.config import FraudConfig
+from tallystick.services.fraud.screening.enforcement import Control
+from tallystick.services.fraud.validator_access import locate_network_and_token
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.approvals import Signer, sign_transaction
+from tallystick.wallet.core.outcomes import Rejected, Settled
+from tallystick.wallet.errors import Denied, WalletError
+
+TIMEOUT_S: Final = 15.0
+"""How long to wait for an outcome before the transaction is built and sent again."""
+
+
+async def send_controls(
+    config: FraudConfig, signer: Signer, drafts: Sequence[Control]
+) -> list[RejectReason | None]:
+    """Implement `enforcement.Submit`. The network file and the token are read on each call."""
+    if not drafts:
+        return []
+    network_path, token_path = locate_network_and_token(config)
+    try:
+        async with Wallet(network_path, None, config.account, read_token(token_path)) as wallet:
+            results = await asyncio.gather(
+                *(_send_control(wallet, signer, draft) for draft in drafts), return_exceptions=True
+            )
+        reasons = []
+        for result in results:
+            if isinstance(result, BaseException):
+                raise result
+            reasons.append(result)
+    except Denied:
+        raise OperationalError(
+            "pending payments cannot be paused and customers cannot be frozen: set `token` in "
+            "fraud.toml to a valid token of your bank with the scopes submit and read:own"
+        ) from None
+    except WalletError as error:
+        raise OperationalError(error.message) from None
+    return reasons
+
+
+async def _send_control(wallet: Wallet, signer: Signer, draft: Control) -> RejectReason | None:
+    signed = sign_transaction(draft, wallet.digester.digest(draft), signer)
+    outcome = await wallet.send(signed, timeout_s=TIMEOUT_S)
+    if isinstance(outcome, Rejected):
+        return outcome.reason
+    if not isinstance(outcome, Settled):
+        raise OperationalError("a pause or freeze expired before it was ordered")
+    return None

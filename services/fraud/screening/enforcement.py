@@ -1,0 +1,270 @@
+"""Applies the decisions on one bank's hits to the ledger, with the key of the bank's attester.
+
+Each round compares the hits with the bank's pending payments and sends what is missing. Every
+transaction can be repeated safely, so after a restart or an unknown outcome it is sent again.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from secrets import token_bytes
+from typing import Final, NamedTuple, TypeAlias
+
+import structlog
+from sqlalchemy import Connection
+
+from tallystick.common.clock import unix_ms
+from tallystick.network.proofs.governance_records import ATTESTER
+from tallystick.network.proofs.pending_records import PendingState
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Attest, Restrict, Subject
+from tallystick.network.wire.transactions.controls import PauseAction, RestrictionFlag
+from tallystick.services.books.compliance.restrictions.customers import find_customer
+from tallystick.services.books.compliance.screening import freezes
+from tallystick.services.books.compliance.screening.hits import BlockedPayment, Hit, HitState
+from tallystick.services.books.compliance.screening.pending_payments import (
+    BankPayment,
+    find_pending_hits,
+    list_pending_payments,
+    load_pending_payments,
+)
+from tallystick.services.books.compliance.screening.requests import extend_request, outgoing_key
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.projection.controls import find_binding_orders_position
+from tallystick.services.books.queries.name_lookup import parties_by_account
+from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
+from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
+from tallystick.services.fraud.screening.loaded_lists import LoadedLists
+from tallystick.services.fraud.screening.screener import Screener
+from tallystick.wallet.core.tx_builder import Terms, build_envelope
+
+Control: TypeAlias = Attest | Restrict
+Submit: TypeAlias = Callable[[Sequence[Control]], Awaitable[list[RejectReason | None]]]
+"""Signs and sends transactions, and returns each one's rejection reason, or None if it settled.
+Raises `OperationalError` if an outcome is unknown.
+"""
+
+ACTIVITY: Final = "applying hits to the ledger"
+BATCH_SIZE: Final = 50
+"""Number of payments that are rescreened, or paused, in one step."""
+POLL_S: Final = 0.5
+RETRY_DELAY_S: Final = 3.0
+VALID_MS: Final = 60_000
+"""The lifetime of a transaction. It is constant, because deadlines order a payment's actions."""
+
+log = structlog.get_logger("fraud")
+
+
+class _Freeze(NamedTuple):
+    hit: Hit
+    holders: list[tuple[bytes, bool]]
+    """Each account, and whether it is linked to a customer."""
+
+
+class HitEnforcement:
+    """Rescreens, pauses, resumes and ends a bank's pending payments, and freezes its customers."""
+
+    def __init__(
+        self,
+        screener: Screener,
+        account: AccountId,
+        submit: Submit,
+        clock_ms: Callable[[], int] = unix_ms,
+    ) -> None:
+        self._screener, self._books, self._vault = screener, screener.books, screener.vault
+        self._account, self._submit, self._clock_ms = account, submit, clock_ms
+        self._terms = Terms.of(screener.books.genesis)
+        self._applied: dict[bytes, PauseAction] = {}
+        """The latest action that is known to be on the ledger, by payment digest."""
+        self._lists: LoadedLists | None = None
+        self._screened_position = -1
+        """The last pending payment that was screened against `_lists`."""
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        while True:
+            try:
+                delay_s = 0 if await self.run_round() else POLL_S
+                self._screener.set_error(ACTIVITY, "")
+            except (OperationalError, Refused) as error:
+                delay_s = RETRY_DELAY_S
+                self._screener.set_error(ACTIVITY, str(error))
+            await asyncio.sleep(delay_s)
+
+    async def run_round(self) -> bool:
+        """Do one step of each task, and return whether more work is waiting."""
+        if (bank := await self._books.ask(self._find_bank)) is None:
+            return False
+        has_more = await self._rescreen_payments(bank)
+        try:
+            return await self._update_payments(bank) or has_more
+        finally:  # A payment that cannot be updated must not delay a freeze.
+            await self._update_freezes(bank)
+
+    def _find_bank(self, snapshot: ReadSnapshot) -> int | None:
+        """Return the bank whose attester this is, or None if the ledger gives it no such role."""
+        party = parties_by_account(snapshot, [self._account]).get(self._account)
+        if party is None or (bank := party.participant) is None:
+            return None
+        if find_binding_orders_position(snapshot.connection, snapshot.tables) is None:
+            return None
+        return bank if freezes.find_role_holder(snapshot, bank, ATTESTER) == self._account else None
+
+    async def _rescreen_payments(self, bank: int) -> bool:
+        """Screen each pending payment once against the lists in force."""
+        lists = self._screener.lists.get(bank)
+        if lists is None:
+            return False
+        if lists is not self._lists:
+            self._lists, self._screened_position = lists, -1
+        payments = await self._books.ask(
+            list_pending_payments, bank, self._screened_position, BATCH_SIZE
+        )
+        if not payments:
+            return False
+        findings = await self._match_payments(bank, lists, payments)
+
+        def write_findings(connection: Connection) -> None:
+            record_findings(connection, self._vault, findings, self._clock_ms())
+            for payment in payments:
+                extend_request(
+                    connection, outgoing_key(payment.payer, payment.id), payment.until_ms
+                )
+
+        database = self._books.database
+        await (database.write_durably if findings else database.write)(write_findings)
+        self._screened_position = payments[-1].position
+        return len(payments) == BATCH_SIZE
+
+    async def _match_payments(
+        self, bank: int, lists: LoadedLists, payments: Sequence[BankPayment]
+    ) -> list[Finding]:
+        to_screen = [_describe_payment(bank, payment) for payment in payments]
+        parties = await self._books.ask(read_payment_parties, self._vault, bank, to_screen)
+        findings = []
+        for payment, payment_parties in zip(to_screen, parties, strict=True):
+            amount = payment.asset, payment.amount_minor
+            blocked = BlockedPayment(
+                payment.digest, payment.payer, payment.id, *amount, self._clock_ms()
+            )
+            for party in lists.expand_text(payment_parties):
+                await lists.prefetch_matches(party)
+                if matches := lists.matches(party):
+                    findings.append(Finding(bank, party, matches, payment.payer, blocked))
+        return findings
+
+    async def _update_payments(self, bank: int) -> bool:
+        hits = await self._books.ask(find_pending_hits, bank)
+        actions = {digest: _choose_action(states.values()) for digest, states in hits.items()}
+        self._applied = {
+            digest: action
+            for digest, action in self._applied.items()
+            if actions.get(digest) is action
+        }
+        due = [digest for digest in actions if digest not in self._applied]
+        if not due:
+            return False
+        payments = await self._books.ask(load_pending_payments, bank, due[:BATCH_SIZE])
+        # The amount is blocked first, so that it is never available to the payer.
+        ended = [payment for payment in payments if actions[payment.digest] is PauseAction.END]
+        if blocks := [block for payment in ended for block in self._build_blocks(payment)]:
+            _require_accepted(
+                await self._submit(blocks),
+                (RejectReason.NOT_PERMITTED, RejectReason.TOO_MANY_RESTRICTIONS),
+            )
+        reasons = await self._submit(
+            [self._build_pause(payment, actions[payment.digest]) for payment in payments]
+        )
+        for payment, reason in zip(payments, reasons, strict=True):
+            if reason in (None, RejectReason.NOT_PENDING):
+                self._applied[payment.digest] = actions[payment.digest]
+        _require_accepted(reasons, (RejectReason.NOT_PENDING,))
+        log.info("pending payments updated for hits", bank=bank, payments=len(payments))
+        return len(due) > BATCH_SIZE
+
+    async def _update_freezes(self, bank: int) -> None:
+        reasons: list[RejectReason | None] = []
+        for hit, holders in await self._books.ask(self._read_due_freezes, bank):
+            flags, is_due = int(freezes.FREEZE_FLAGS), hit.freeze_state == "due"
+            change = (flags, 0) if is_due else (0, flags)
+            reference = freezes.freeze_reference(hit.id)
+            # An account may have been linked to a customer since it was frozen alone.
+            targets = holders if is_due else {*holders, *((holder, False) for holder, _ in holders)}
+            results = await self._submit(
+                [
+                    Restrict(*self._build_envelope(), *target, False, reference, *change)
+                    for target in targets
+                ]
+            )
+            if set(results) <= {None, RejectReason.NO_RESTRICTION}:
+                await self._books.database.write_durably(freezes.complete_freeze, hit)
+            reasons += results
+        _require_accepted(reasons, (RejectReason.NO_RESTRICTION,))
+
+    def _read_due_freezes(self, snapshot: ReadSnapshot, bank: int) -> list[_Freeze]:
+        viewer = Viewer("screening", participant=bank)
+        return [
+            _Freeze(
+                hit,
+                [
+                    (account, find_customer(snapshot, viewer, account) is not None)
+                    for account in freezes.list_accounts_to_freeze(snapshot, self._vault, bank, hit)
+                ],
+            )
+            for hit in freezes.list_due_freezes(snapshot.connection, self._vault, bank)
+        ]
+
+    def _build_pause(self, payment: BankPayment, action: PauseAction) -> Attest:
+        basis, payer = payment.digest, ZERO
+        if payment.is_instruction:
+            basis, payer = payment.id, payment.payer.rjust(len(ZERO), b"\0")
+        return Attest(*self._build_envelope(payer), int(Subject.PAUSE), int(action), basis)
+
+    def _build_blocks(self, payment: BankPayment) -> list[Restrict]:
+        """Return what blocks a held payment's amounts, as a hit does when it declines a payment."""
+        if payment.state is not PendingState.REVIEW:
+            return []
+        totals = Counter[str]()
+        for leg in payment.legs:
+            totals[leg.asset] += leg.amount_minor
+        target = AccountId(payment.payer), False, False, payment.digest
+        return [
+            Restrict(*self._build_envelope(), *target, int(RestrictionFlag.BLOCK_AMOUNT), 0, *total)
+            for total in totals.items()
+        ]
+
+    def _build_envelope(
+        self, payload_root: bytes = ZERO
+    ) -> tuple[int, int, AccountId, PaymentId, int, bytes]:
+        new_id = PaymentId(token_bytes(32))
+        valid_ms = min(VALID_MS, self._terms.max_validity_ms // 2)
+        return build_envelope(
+            self._terms, self._account, new_id, self._clock_ms(), valid_ms, payload_root
+        )
+
+
+def _choose_action(states: Collection[HitState]) -> PauseAction:
+    if "confirmed" in states:
+        return PauseAction.END
+    return PauseAction.PAUSE if "open" in states else PauseAction.RESUME
+
+
+def _describe_payment(bank: int, payment: BankPayment) -> PaymentToScreen:
+    asset = payment.legs[0].asset
+    total_minor = sum(leg.amount_minor for leg in payment.legs if leg.asset == asset)
+    payees = tuple(leg.payee for leg in payment.legs)
+    return PaymentToScreen(
+        payment.digest, bank, payment.payer, payment.id, payees, asset, total_minor
+    )
+
+
+def _require_accepted(
+    reasons: Sequence[RejectReason | None], harmless: Collection[RejectReason]
+) -> None:
+    for reason in reasons:
+        if reason is not None and reason not in harmless:
+            raise OperationalError(f"the ledger rejected a transaction with {reason.code}")

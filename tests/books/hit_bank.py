@@ -1,0 +1,125 @@
+"""Alder Bank at level 7, with its pages and its screening in one process."""
+
+import json
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
+from tallystick.network.wire.transactions.instructions import InstructionOption
+from tallystick.services.books.compliance.cases.filing import file_alerts
+from tallystick.services.books.compliance.controls.pages import USAGE
+from tallystick.services.fraud.screening.enforcement import Control, HitEnforcement
+from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
+from tallystick.services.fraud.screening.list_import import import_list
+from tests.books.ledgers import ALDER, AccountHolder
+from tests.books.visitor import PageClient, PagesHarness
+from tests.unit.services.books.web.test_control_pages import FakeBank
+from tests.unit.services.fraud.screening.screening_bank import ScreeningBank
+
+DAY_MS = 86_400_000
+
+
+class HitBank(FakeBank):
+    """The bank's attester signs whatever `HitEnforcement` sends, unless it `is_cut_off`."""
+
+    is_cut_off = False
+
+    def start(self, harness: PagesHarness) -> None:
+        self.stage, self.entries = harness, []
+        self.screening = ScreeningBank(self.town, harness.books, harness.vault)
+        self.restart_service()
+
+    def restart_service(self) -> None:
+        self.enforcement = HitEnforcement(
+            self.screening.screener,
+            self.made.attester.account,
+            self._submit,
+            lambda: self.town.now_ms,
+        )
+
+    async def _submit(self, drafts: Sequence[Control]) -> list[RejectReason | None]:
+        if self.is_cut_off:
+            raise OperationalError("no validator responded")
+        signed = [self.town.purse.sign(draft, self.made.attester.key) for draft in drafts]
+        outcomes = self.town.seal(*signed)[: len(signed)] if signed else []
+        return [
+            None if outcome.status == Status.SETTLED else BY_NUMBER[outcome.reason]
+            for outcome in outcomes
+        ]
+
+    def name(self, holder: AccountHolder, name: str) -> None:
+        self.stage.index_new_blocks()
+        self.stage.run(self.screening.name(holder, name))
+
+    def publish(self, name: str, **details: object) -> None:
+        """Add a name to the bank's list, and let the service act on it."""
+        self.entries.append(ListEntry(str(len(self.entries) + 1), "person", name, **details))
+        self.town.now_ms += 1
+        content, now_ms = SanctionsList(tuple(self.entries)), self.town.now_ms
+        self.stage.run(
+            self.stage.database.write_durably(import_list, ALDER, "test", content, now_ms)
+        )
+        self.stage.run(self.screening.screener.reload_lists())
+        self.stage.run(self.screening.run_until_idle())
+        self.enforce()
+
+    def enforce(self) -> None:
+        self.stage.index_new_blocks()
+        while self.stage.run(self.enforcement.run_round()):
+            pass
+        self.stage.index_new_blocks()
+        self.stage.run(file_alerts(self.stage.books, self.town.now_ms))
+
+    def authorize(self, payer: AccountHolder, payee: AccountHolder, amount_minor: int) -> bytes:
+        terms = {"capturer": payee.account, "settle_by_ms": self.town.now_ms + DAY_MS}
+        raw = self.made.make_instruction(payer, (payer, payee, "USD", amount_minor), **terms)
+        self.made.seal("authorized", raw)
+        return raw
+
+    def queue(self, payee: AccountHolder, amount_minor: int) -> bytes:
+        """Queue a payment of the root account that is due in an hour."""
+        raw = self.made.make_instruction(
+            self.root,
+            (self.root, payee, "USD", amount_minor),
+            options=int(InstructionOption.MAY_QUEUE),
+            earliest_ms=self.town.now_ms + 3_600_000,
+            settle_by_ms=self.town.now_ms + DAY_MS,
+        )
+        self.made.seal("queued", raw)
+        return raw
+
+    def sign_in(self, user: str = "anna.keller", scopes: str = "compliance") -> PageClient:
+        token = self.stage.token(f"read:own submit {scopes}", ALDER, sub=user)
+        return PageClient(self.stage).sign_in(token)
+
+    def read_json(self, path: str) -> dict:
+        token = self.stage.token("read:own compliance", ALDER)
+        return json.loads(self.stage.get(path, token).body)
+
+    def find_hit(self, name: str) -> tuple[str, dict]:
+        """Return the path of the newest case with a hit on this name, and the hit."""
+        for summary in self.read_json("/v1/cases?state=all")["cases"]:
+            for hit in self.read_json(f"/v1/cases/{summary['number']}")["hits"]:
+                if hit["screened_name"] == name:
+                    return f"/cases/{summary['number']}", hit
+        raise LookupError(name)
+
+    def decide(self, name: str, action: str, user: str = "anna.keller", **fields: str):
+        path, hit = self.find_hit(name)
+        form = {"action": action, "alert": hit["alerts"][0], "text": "Checked."} | fields
+        return self.sign_in(user).send(path, **form)
+
+
+@contextmanager
+def open_hit_bank(folder: Path) -> Iterator[HitBank]:
+    bank = HitBank()
+    bank.town.raise_level(6)
+    bank.town.raise_level(7)
+    harness = PagesHarness(folder, bank.town, submitter=bank)
+    harness.app[USAGE] = bank.usage
+    with harness:
+        bank.start(harness)
+        yield bank
