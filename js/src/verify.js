@@ -75,7 +75,7 @@ export function verifyRecord({ key, value, blind, state, block }, network) {
 
 /** Verifies that a quorum certified `block`, and then runs the proof-specific `steps`. */
 function verifyBlockAndSteps(block, network, steps) {
-  const formStep = ["form", () => "every field is of its type and within its bounds"];
+  const formStep = ["form", () => "every field has a valid type and is within its limits"];
   const checks = runSteps([formStep, ...buildBlockSteps(block, network), ...steps]);
   if (!checks.at(-1).ok) return { ok: false, exit_code: EXIT_NOT_VERIFIED, checks };
   const { height, time_ms } = block.header;
@@ -124,8 +124,9 @@ function buildBlockSteps(block, network) {
       members = buildValidatorSet(step.members.epoch, step.members.members, network.genesis.engine);
     }
     const changeCount = block.epochs.length;
-    if (changeCount === 0) return "the members of epoch 0 follow from genesis";
-    return `${changeCount} changes lead from genesis to the members of epoch ${changeCount}`;
+    const validatorSet = `the validator set of epoch ${changeCount}`;
+    if (changeCount === 0) return `${validatorSet} is derived from the genesis document`;
+    return `${changeCount} certified changes lead from genesis to ${validatorSet}`;
   }
 
   function checkBlockCertificate() {
@@ -151,14 +152,14 @@ function checkHeader(header, { chain, genesis }, members) {
   assertProof(header.lane === genesis.lane, "the block belongs to another lane");
   assertProof(header.height >= 1n, "height 0 is the genesis document and has no header");
   assertProof(header.epoch === members.epoch, `the members of epoch ${header.epoch} are unknown`);
-  return `the block is height ${header.height} of network ${chain}, lane ${header.lane}`;
+  return `the block is at height ${header.height} of network ${chain}, lane ${header.lane}`;
 }
 
 function checkLink({ header, result, anchor, certificate }, network, members) {
   const link = computeLink(header, result);
   if (anchor === null) {
     assertProof(bytesEqual(link, certificate.link), "the certificate is about another link");
-    return `header and result give link ${toHex(link)}, which the certificate names`;
+    return `the block hash ${toHex(link)} matches the quorum certificate`;
   }
   checkHeader(anchor.header, network, members);
   const anchorLink = computeLink(anchor.header, anchor.result);
@@ -168,7 +169,7 @@ function checkLink({ header, result, anchor, certificate }, network, members) {
     verifyInclusion(hashLeaf(link), header.height, size, anchor.path, root),
     "the later block's history does not lead to this block's link",
   );
-  return `link ${toHex(link)} stands in the history that height ${size} signs`;
+  return `the block hash ${toHex(link)} is in the history tree certified at height ${size}`;
 }
 
 /** Checks that a quorum of `members` voted COMMIT for this header's epoch, height and parent. */
@@ -180,7 +181,7 @@ function checkCommitCertificate(certificate, header, { chain, genesis }, members
   checkCertificate(certificate, chain, genesis.lane, members);
   const signers = certificate.votes.map((vote) => vote.signer).join(", ");
   const quorumText = `${members.quorum} of ${members.count}`;
-  return `members ${signers} signed to commit height ${header.height}; ${quorumText} are needed`;
+  return `validators ${signers} committed block ${header.height}; the quorum is ${quorumText}`;
 }
 
 // Receipt checks: the payer's transaction is in the block, with the outcome that the quorum signed.
@@ -243,20 +244,20 @@ function checkUnknownKind(transaction, { kind, account, id }, { chain, genesis }
   assertProof(bytesEqual(raw.subarray(0, expectedPrefix.length), expectedPrefix), mismatchMessage);
   return (
     `the transaction is for this network, and of kind ${kind}, which this release does not know:` +
-    " its fields and signatures are not judged here, only by the members who signed the block"
+    " only the validators that signed the block have checked its fields and signatures"
   );
 }
 
 function checkBodyId(bodyId, outcome) {
   assertProof(bytesEqual(bodyId, outcome.body_id), "the outcome is about other bytes");
-  return "the bytes give the outcome's body id";
+  return "the transaction matches the outcome's body id";
 }
 
 function checkIdentity(transaction, bodyId, outcome, { separator }) {
   assertProof(bytesEqual(bodyId, outcome.body_id), "the outcome is about other bytes");
   const digest = hashTransaction(separator, transaction);
   assertProof(bytesEqual(digest, outcome.digest), "the outcome is about another digest");
-  return `the bytes give the outcome's body id and digest ${toHex(digest)}`;
+  return `the transaction matches the outcome's body id and digest ${toHex(digest)}`;
 }
 
 function checkSignatures(witnesses, digest) {
@@ -279,7 +280,7 @@ function checkSignatures(witnesses, digest) {
 function checkOrdered(bodyId, { outcome, transaction_path: path, block }, orderedEarlier) {
   if (!orderedEarlier) return checkMerklePath("transaction", bodyId, outcome.index, path, block.header.tx_root);
   assertProof(path.length === 0, "the payment waited, so this block did not order it");
-  return "an earlier block ordered these bytes, which the outcome names";
+  return "the outcome refers to this transaction, which an earlier block ordered";
 }
 
 function checkMerklePath(leafKind, leaf, index, path, root) {
@@ -288,5 +289,6 @@ function checkMerklePath(leafKind, leaf, index, path, root) {
     computedRoot !== null && bytesEqual(computedRoot, root),
     `the path does not lead from the ${leafKind} to the block's root`,
   );
-  return `the ${leafKind} stands at index ${index} under root ${toHex(root)}`;
+  const tree = `the Merkle tree with root ${toHex(root)}`;
+  return `the ${leafKind} is included at index ${index} of ${tree}`;
 }

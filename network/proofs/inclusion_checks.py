@@ -45,7 +45,7 @@ def _check_ordered(leaf: bytes, receipt: Receipt, was_pending: bool) -> str:
         require_proof(
             not receipt.transaction_path, "the payment waited, so this block did not order it"
         )
-        return "an earlier block ordered these bytes, which the outcome names"
+        return "the outcome refers to this transaction, which an earlier block ordered"
     root, path = receipt.block.header.tx_root, receipt.transaction_path
     return _check_inclusion("transaction", leaf, receipt.outcome.index, path, root)
 
@@ -57,4 +57,4 @@ def _check_inclusion(
     require_proof(
         computed_root == root, f"the path does not lead from the {subject} to the block's root"
     )
-    return f"the {subject} stands at index {index} under root {root.hex()}"
+    return f"the {subject} is included at index {index} of the Merkle tree with root {root.hex()}"

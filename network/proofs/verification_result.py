@@ -169,4 +169,4 @@ def check_well_formed(codec: Codec[T], value: T) -> str:
         codec.decode(codec.encode(value)) == value,
         "the proof has a field with an invalid type or value",
     )
-    return "every field is of its type and within its bounds"
+    return "every field has a valid type and is within its limits"

@@ -351,14 +351,14 @@ class Verifier:
         require_proof(
             header.epoch == self._members.epoch, f"the members of epoch {header.epoch} are unknown"
         )
-        return f"the block is height {header.height} of network {self.chain}, lane {header.lane}"
+        return f"the block is at height {header.height} of network {self.chain}, lane {header.lane}"
 
     def _check_epoch_chain(self, epochs: tuple[EpochStep, ...]) -> str:
         """Verify the chain of validator set changes from genesis. Each epoch's quorum certifies the
         next.
         """
         if epochs == self._epochs:
-            return f"the members of epoch {self._members.epoch} follow from genesis"
+            return f"the validator set of epoch {self._members.epoch} is derived from the genesis document"
         self._epochs, self._members, closing_height = None, self._genesis_members, 0
         for step in epochs:
             header, epoch = step.header, self._members.epoch
@@ -380,13 +380,13 @@ class Verifier:
             if step.members.epoch > self._newest_members.epoch:
                 self._newest_members = step.members
         self._epochs = epochs
-        return f"{len(epochs)} changes lead from genesis to the members of epoch {len(epochs)}"
+        return f"{len(epochs)} certified changes lead from genesis to the validator set of epoch {len(epochs)}"
 
     def _check_block_hash(self, block: BlockProof) -> str:
         link, height = compute_link(block.header, block.result), block.header.height
         if block.anchor is None:
             require_proof(link == block.certificate.link, "the certificate is about another link")
-            return f"header and result give link {link.hex()}, which the certificate names"
+            return f"the block hash {link.hex()} matches the quorum certificate"
         anchor = block.anchor
         self._check_header(anchor.header)
         anchor_link = compute_link(anchor.header, anchor.result)
@@ -398,7 +398,7 @@ class Verifier:
             verify_inclusion(leaf_hash(link), height, size, anchor.path, root),
             "the later block's history does not lead to this block's link",
         )
-        return f"link {link.hex()} stands in the history that height {size} signs"
+        return f"the block hash {link.hex()} is in the history tree certified at height {size}"
 
     def _check_certificate(self, block: BlockProof) -> str:
         header = block.header if block.anchor is None else block.anchor.header
@@ -421,9 +421,7 @@ class Verifier:
         check_certificate(certificate, self.chain, self.genesis.lane, keys, verify_vote, quorum)
         signers = ", ".join(str(vote.signer) for vote in certificate.votes)
         requirement = f"{self._members.quorum} of {len(self._members)}"
-        return (
-            f"members {signers} signed to commit height {header.height}; {requirement} are needed"
-        )
+        return f"validators {signers} committed block {header.height}; the quorum is {requirement}"
 
     # Receipt checks: the sender signed the transaction, the block includes it, and the quorum
     # certified its outcome.
@@ -466,12 +464,12 @@ class Verifier:
             require_proof(matches, "the transaction is for another network, or not the outcome's")
             return (
                 f"the transaction is for this network, and of kind {outcome.kind}, which this release does not know:"
-                " its fields and signatures are not judged here, only by the members who signed the block"
+                " only the validators that signed the block have checked its fields and signatures"
             )
 
         def check_body_id() -> str:
             require_proof(body_id(raw) == outcome.body_id, "the outcome is about other bytes")
-            return "the bytes give the outcome's body id"
+            return "the transaction matches the outcome's body id"
 
         return run_checks(
             [
@@ -504,7 +502,7 @@ class Verifier:
         require_proof(body_id(raw) == outcome.body_id, "the outcome is about other bytes")
         digest = self.digest(transaction)
         require_proof(digest == outcome.digest, "the outcome is about another digest")
-        return f"the bytes give the outcome's body id and digest {digest.hex()}"
+        return f"the transaction matches the outcome's body id and digest {digest.hex()}"
 
 
 def _check_signatures(transaction: Transaction, digest: bytes) -> str:

@@ -97,7 +97,10 @@ def test_block_verifies_through_two_epoch_changes() -> None:
     verifier = Verifier(GENESIS)
     verdict = verifier.block(THIRD_EPOCH_PROOF)
     assert verdict.ok, verdict.failed
-    assert verdict.checks[1].sentence == "2 changes lead from genesis to the members of epoch 2"
+    assert (
+        verdict.checks[1].sentence
+        == "2 certified changes lead from genesis to the validator set of epoch 2"
+    )
     # One verifier can check blocks from any epoch, in any order.
     for epoch, height, signers, steps in (
         (0, 3, (0, 1, 3), ()),
