@@ -24,9 +24,9 @@ from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.books.governance import pages as limits_and_roles
 from tallystick.services.books.history import account_detail, account_list, downloads, search
 from tallystick.services.books.history import pages as payments
+from tallystick.services.books.payments import approval_pages as approvals
 from tallystick.services.books.payments import control_signing, issuance, redemption, signed_actions
 from tallystick.services.books.payments import form as payment_form
-from tallystick.services.books.payments.approvals import pages as approvals
 from tallystick.services.books.payments.form import TransactionSubmitter
 from tallystick.services.books.payments.pending import deal_pages as deals
 from tallystick.services.books.payments.pending import pages as pending_payments

@@ -99,11 +99,11 @@ async def handle_approval_form(page_request: PageRequest) -> web.StreamResponse:
             typed_reason=form.get("reason", ""),
         )
     if view.state is ApprovalState.APPROVED:
-        return await _submit_approved(page_request, actions, view)
+        return await _submit_transaction(page_request, actions, view)
     return redirect(f"/approvals/{view.id}")
 
 
-async def _submit_approved(
+async def _submit_transaction(
     page_request: PageRequest, actions: ApprovalActions, view: ApprovalView
 ) -> web.StreamResponse:
     signed = encode_signed(build_signed_transaction(view.stored), actions.digester)
