@@ -83,6 +83,7 @@ nav:
       - guides/fraud-scoring.md
       - guides/monitoring-rules.md
       - guides/sanctions-screening.md
+      - guides/name-matching.md
       - guides/investigate-cases.md
       - guides/data-subject-requests.md
       - JavaScript package: repository/js/package/README.md

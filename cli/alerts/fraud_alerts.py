@@ -78,7 +78,7 @@ FRAUD_ALARMS: Final = (
         "tallystick_fraud_sanctions_list_age_seconds > 259200",
         300,
         "A sanctions list of {{ $labels.node }} is out of date",
-        "It was last imported {{ $value | humanizeDuration }} ago. Newer listings are not screened.",
+        "It is {{ $value | humanizeDuration }} old. Newer listings are not screened.",
     ),
     AlertRule(
         "ScreeningFailing",

@@ -6,11 +6,13 @@ two matchers alternate.
 """
 
 import argparse
+import json
 import random
 import time
+from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
-from statistics import median, quantiles
+from statistics import mean, median, quantiles
 from typing import Any
 
 from rapidfuzz import fuzz, process
@@ -22,6 +24,7 @@ from tallystick.services.fraud.screening import evaluation
 from tallystick.services.fraud.screening.entries import ListEntry
 from tallystick.services.fraud.screening.list_import import READERS
 from tallystick.services.fraud.screening.name_index import NameIndex
+from tallystick.services.fraud.screening.namesakes import parse_details
 from tallystick.services.fraud.screening.similarity import DEFAULT_THRESHOLD
 
 BASELINE_THRESHOLD = 87
@@ -98,7 +101,35 @@ def run_benchmark(_: Path, options: argparse.Namespace) -> dict[str, Any]:
     if options.pairs:
         for name, figures in evaluate_accuracy(options.pairs).items():
             results[name] |= figures
+    if options.variants:
+        results["Tallystick"] |= measure_variants(index, options.variants)
+    if options.customers:
+        results["Tallystick"] |= measure_false_hits(index, options.customers)
     return {"machine": describe_machine(), "names": len(index), "matchers": results}
+
+
+def measure_variants(index: NameIndex, path: Path) -> dict[str, float]:
+    """Return the share of each kind of variant that finds an entry with its listed name."""
+    outcomes: dict[str, list[bool]] = defaultdict(list)
+    for row in map(json.loads, path.read_text("utf-8").splitlines()):
+        entries = (match.entry for match in index.search(row["variant"], DEFAULT_THRESHOLD))
+        is_found = any(row["listed"] in (entry.name, *entry.aliases) for entry in entries)
+        outcomes[f"variants found: {row['kind']}"].append(is_found)
+    return {label: mean(values) for label, values in outcomes.items()}
+
+
+def measure_false_hits(index: NameIndex, path: Path) -> dict[str, float]:
+    """Return the share of unlisted customers that are hits, without and with their details."""
+    rows = list(map(json.loads, path.read_text("utf-8").splitlines()))
+    hits = [row for row in rows if index.search(row["name"], DEFAULT_THRESHOLD)]
+    remaining_count = 0
+    for row in hits:
+        details = parse_details(*(row.get(key, "") for key in ("type", "birth_date", "country")))
+        remaining_count += bool(index.search(row["name"], DEFAULT_THRESHOLD, details))
+    return {
+        "false hits by name": len(hits) / len(rows),
+        "false hits with details": remaining_count / len(rows),
+    }
 
 
 def evaluate_accuracy(path: Path) -> dict[str, dict[str, float]]:
@@ -131,6 +162,10 @@ def main(words: list[str]) -> int:
     parser.add_argument("--ofac", type=Path, help="folder with OFAC's SDN and consolidated files")
     parser.add_argument("--un", type=Path, help="the UN list's XML file")
     parser.add_argument("--pairs", type=Path, help="CSV file with name1, name2 and is_match")
+    parser.add_argument("--variants", type=Path, help="JSON lines with kind, listed and variant")
+    parser.add_argument(
+        "--customers", type=Path, help="JSON lines with name, type, birth_date and country"
+    )
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", type=Path, help="also write the results to this file")
     return run_and_report(run_benchmark, build_table, parser.parse_args(words))
@@ -140,5 +175,6 @@ def build_table(result: dict[str, Any]) -> Table:
     matchers = result["matchers"]
     table = Table("", *matchers, title=f"One name against {result['names']:,} (CPU time)")
     for figure in matchers["Tallystick"]:
-        table.add_row(figure, *(f"{figures[figure]:.3f}" for figures in matchers.values()))
+        cells = (f"{row[figure]:.3f}" if figure in row else "" for row in matchers.values())
+        table.add_row(figure, *cells)
     return table
