@@ -87,6 +87,7 @@ def import_(
     version, is_new, warnings = _run_for_bank(
         config, bank, as_json, store_list, "Nothing was imported."
     )
+    warnings += _list_stale_warnings([version])
     print_result(
         as_json,
         _list_version_to_json(version) | {"changed": is_new, "warnings": warnings},
@@ -179,11 +180,13 @@ def status(
             "unnamed_accounts": unnamed_count,
             "problem": problem or None,
             "unprotected": gaps,
+            "warnings": _list_stale_warnings(versions),
         },
         *map(_format_list_version, versions),
         problem or "The whole directory has been screened against the lists in force.",
         f"Hits: {', '.join(f'{count:,} {state}' for state, count in screening_status.hits.items())}.",
         f"Accounts that cannot be screened because the directory has no name: {unnamed_count:,}.",
+        *(f"warning: {warning}" for warning in _list_stale_warnings(versions)),
         *(f"warning: {gap} See `tallystick compliance check`." for gap in gaps),
     )
     raise typer.Exit(int(bool(problem)))
@@ -191,9 +194,13 @@ def status(
 
 @screening_app.command("check")
 def check(
-    name: Annotated[list[str], typer.Argument(help="A name, BIC, LEI or IBAN.")],
+    name: Annotated[list[str], typer.Argument(help="A name, or an identifier such as a BIC.")],
     bank: Bank,
     threshold: Threshold = None,
+    *,
+    party_type: Annotated[str, typer.Option("--type", help="person or organization.")] = "",
+    birth_date: Annotated[str, typer.Option(help="Date of birth, such as 1961-03-02.")] = "",
+    country: Annotated[str, typer.Option(help="Nationality or country, such as DE.")] = "",
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
@@ -201,13 +208,18 @@ def check(
     import msgspec
 
     from tallystick.services.fraud.screening.administration import search_lists
+    from tallystick.services.fraud.screening.namesakes import parse_details
 
     matches = _run_for_bank(
         config,
         bank,
         as_json,
         lambda books, bank_id, settings: search_lists(
-            books, bank_id, " ".join(name), threshold or settings.screening_threshold
+            books,
+            bank_id,
+            " ".join(name),
+            threshold or settings.screening_threshold,
+            parse_details(party_type, birth_date, country),
         ),
     )
     lines = []
@@ -377,12 +389,17 @@ def _run_for_bank(
         fail(as_json, ". ".join(filter(None, (format_error(error), consequence))))
 
 
+def _list_stale_warnings(versions: "list[ListVersion]") -> tuple[str, ...]:
+    named = (version for version in versions if version.has_names)
+    return tuple(filter(None, (version.describe_staleness(unix_ms()) for version in named)))
+
+
 def _list_version_to_json(version: "ListVersion") -> dict[str, object]:
     return version._asdict() | {"digest": version.digest.hex()}
 
 
 def _format_list_version(version: "ListVersion") -> str:
-    dates = [f"published {version.published}"] if version.published else []
+    dates = [f"dated {version.published}"] if version.published else []
     dates += ["restored from a backup"] * (version.checked_ms == 0)
     for label, time_ms in (("last imported", version.checked_ms), ("ended", version.ended_ms)):
         if time_ms:

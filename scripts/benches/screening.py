@@ -113,7 +113,10 @@ def measure_variants(index: NameIndex, path: Path) -> dict[str, float]:
     outcomes: dict[str, list[bool]] = defaultdict(list)
     for row in map(json.loads, path.read_text("utf-8").splitlines()):
         entries = (match.entry for match in index.search(row["variant"], DEFAULT_THRESHOLD))
-        is_found = any(row["listed"] in (entry.name, *entry.aliases) for entry in entries)
+        listed = " ".join(row["listed"].split())
+        is_found = any(
+            listed in (entry.name, *entry.aliases, *entry.weak_aliases) for entry in entries
+        )
         outcomes[f"variants found: {row['kind']}"].append(is_found)
     return {label: mean(values) for label, values in outcomes.items()}
 

@@ -80,6 +80,24 @@ def test_only_complete_and_current_list_is_imported(screening):
     assert "No list is in force" in screening("status")[1]
 
 
+def test_old_list_warns_on_import_and_in_status(screening):
+    import_args = ("import", "opensanctions", "eu.csv", "--name", "eu")
+    code, output = screening(*import_args, file=LIST.replace("2026", "2020"))
+    assert (code, "days old" in output) == (0, True)
+    assert "days old" in json.loads(screening("status", "--json")[1])["warnings"][0]
+    assert "days old" not in screening(*import_args, file=LIST.replace("2026", "2999"))[1]
+
+
+def test_check_takes_details_and_document_numbers(screening):
+    file = "id,schema,name,aliases,birth_date,identifiers\n1,Person,Oskel Varnik,,1961,A717288\n"
+    screening("import", "opensanctions", "eu.csv", "--name", "eu", file=file)
+    assert screening("check", "Oskel Varnik", "--birth-date", "1961-03-02")[0] == 3
+    assert screening("check", "Oskel Varnik", "--birth-date", "1988-03-02")[0] == 0
+    assert screening("check", "a 717288")[0] == 3
+    code, output = screening("check", "Oskel Varnik", "--country", "Atlantis")
+    assert (code, "must be a country code" in output) == (1, True)
+
+
 def test_evaluate_lists_missed_matches(screening):
     pairs = [f"Oskel {surname},OSKEL {surname},true\n" for surname in ("Aa", "Bb", "Cc", "Dd")]
     file = "".join(["name1,name2,is_match\n", *pairs, "Ted Quill,Edward Quill,true\n"])
