@@ -51,8 +51,8 @@ class ValidatorAccess:
         """Each validator's own endpoint. A load balancer would reach only some of them."""
         return self.endpoints.all
 
-    async def reload(self) -> bool:
-        """Read the files again, and return whether the validators have changed.
+    async def reload(self) -> None:
+        """Read the files again, and replace `endpoints` if the validators have changed.
 
         Raises:
             OperationalError: A file is unreadable, or describes another network.
@@ -71,12 +71,11 @@ class ValidatorAccess:
             token = read_token(token_path)
         self.endpoints.credentials = Credentials(token)
         if network.endpoints == tuple(validator.entry for validator in self.validators):
-            return False
+            return
         previous, self.endpoints = self.endpoints, self.endpoints.like(network.endpoints)
         digester = Digester(Domain(chain_of(network_hash), network_hash))
         self._credential_checker = Badges(self.endpoints, Checker(self._genesis), digester, unix_ms)
         await previous.close()
-        return True
 
     async def verify_payee_credential(self, text: str, now_ms: int) -> PayeeCredential | None:
         """Return the credential if it is valid and its bank's current keys signed it, else None.

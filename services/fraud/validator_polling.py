@@ -41,6 +41,8 @@ ordered meanwhile.
 """
 KEY_PROOF_VALIDITY_MS: Final = 600_000
 """How long a key proof is valid. It is renewed at half of this time."""
+CLOCK_LEAD_MS_MAX: Final = 60_000
+"""How far a validator's time may be ahead. A later time would prolong an assessment."""
 
 _decode_question: Final = msgspec.msgpack.Decoder(Question).decode
 
@@ -76,9 +78,10 @@ class ValidatorPolling:
             self._status.is_connecting = False
             async with asyncio.TaskGroup() as group:
                 tasks = [group.create_task(self._serve(validator)) for validator in validators]
-                await asyncio.sleep(RELOAD_INTERVAL_S)
-                while not await self._reload_files():  # noqa: ASYNC110  # files have no event
+                endpoints = self._access.endpoints
+                while self._access.endpoints is endpoints:
                     await asyncio.sleep(RELOAD_INTERVAL_S)
+                    await self._reload_files()
                 for task in tasks:
                     task.cancel()
 
@@ -97,7 +100,7 @@ class ValidatorPolling:
             try:
                 attestations += await self._handler.scores(
                     question.payments[start:processed],
-                    question.now_ms,
+                    min(question.now_ms, self._clock_ms() + CLOCK_LEAD_MS_MAX),
                     question.assess,
                     [index - start for index in question.required],
                     math.inf,
@@ -157,14 +160,13 @@ class ValidatorPolling:
             self._key_proofs[validator_id] = now_ms, proof
         return proof
 
-    async def _reload_files(self) -> bool:
+    async def _reload_files(self) -> None:
+        error_message = ""
         try:
-            has_changed = await self._access.reload()
+            await self._access.reload()
         except OperationalError as error:
-            self._log_error("reading network.json and the token", str(error))
-            return False
-        self._log_error("reading network.json and the token", "")
-        return has_changed
+            error_message = str(error)
+        self._log_error("reading network.json and the token", error_message)
 
     def _log_error(self, subject: str, error: str) -> None:
         """Log an error unless it is the same as the subject's last. An empty one is a success."""

@@ -518,3 +518,34 @@ def test_package_includes_licenses_of_bundled_libraries(app: Path) -> None:
     assert bundled
     for folder in set(bundled):
         assert (verifier.SOURCE / folder / "LICENSE").read_text().strip() in licences
+
+
+CREDENTIAL_SCRIPT = """
+import { readFileSync } from "node:fs";
+import { Network, open } from "tallystick";
+const bank = await open("tallystick-demo", { as: "bank-a" });
+const respond = (status, body) => ({ status, bytes: new TextEncoder().encode(JSON.stringify(body)) });
+const credentials = [];
+const nodes = bank.nodes.map((node) => async (method, path, body) => {
+  if (path !== "/v1/transactions") return node(method, path, body);
+  const sent = JSON.parse(body).payee_credentials;
+  if (sent === undefined) return node(method, path, body);
+  credentials.push(...sent);
+  if (credentials.length <= bank.nodes.length) return respond(429, { code: "OVERLOADED" });
+  return respond(400, { code: "BAD_REQUEST", detail: "payee_credentials: Extra inputs are not permitted" });
+});
+const genesis = readFileSync("tallystick-demo/genesis.json");
+const { status } = await new Network({ genesis, nodes, secret: bank.secret }).payRequest(process.argv[2]);
+console.log(JSON.stringify([status, [...new Set(credentials)]]));
+"""
+
+
+def test_credential_is_sent_despite_overload_and_omitted_for_earlier_release(
+    app: Path, network: RunningNetwork
+) -> None:
+    (app / "credential.js").write_text(CREDENTIAL_SCRIPT)
+    with network.blocking_wallet("bank-b") as shop:
+        credential = shop.sign_payee_credential(shop.account, "Bäckerei Müller")
+        request = shop.request("1.00", "USD", "order-credential", badge=credential)
+    output = run_command("node", "credential.js", str(request), folder=app)
+    assert json.loads(output) == ["SETTLED", [str(credential)]]
