@@ -1,0 +1,34 @@
+"""A payee credential is sent beside a payment, except to a node that does not know the field."""
+
+import pytest
+from aiohttp import web
+
+from tallystick.wallet.core.outcomes import Settled
+from tallystick.wallet.submission.attached_credential import attach_payee_credential
+from tests.unit.wallet.fake_node import FakeNode, settle_all
+from tests.unit.wallet.test_client import FakeCluster, world
+
+__all__ = ["world"]  # pytest fixture
+
+
+@pytest.mark.parametrize(
+    ("is_earlier_release", "expected"), [(False, [["B"], None]), (True, [["B"], None, None])]
+)
+async def test_credential_accompanies_only_payment_in_block(
+    world: FakeCluster, monkeypatch: pytest.MonkeyPatch, is_earlier_release: bool, expected: list
+) -> None:
+    received, handle_submit = [], FakeNode._handle_submit
+
+    async def record_credentials(node: FakeNode, request: web.Request) -> web.Response:
+        received.append((await request.json()).get("payee_credentials"))
+        if is_earlier_release and received[-1]:
+            detail = "payee_credentials: Extra inputs are not permitted"
+            return web.json_response({"code": "BAD_REQUEST", "detail": detail}, status=400)
+        return await handle_submit(node, request)
+
+    monkeypatch.setattr(FakeNode, "_handle_submit", record_credentials)
+    wallet = await world.start(settle_all)
+    with attach_payee_credential("B"):
+        assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
+    assert isinstance(await wallet.pay(world.creditor, "5.00", "USD"), Settled)
+    assert received == expected
