@@ -105,10 +105,10 @@ def list_key_files(config: NodeConfig, *, tls: bool = True) -> list[Path]:
 
 def open_vote_signer(config: NodeConfig, files: KeyFiles) -> FileVoteSigner | TokenVoteSigner:
     """Open a validator's vote key. Raises `OperationalError` if it is unusable."""
-    source = require_present(config.vote_key, "validator has no vote key")
+    node, source = NodeId(config.id), config.vote_key
     if isinstance(source, ExternalKey):
-        return TokenVoteSigner(NodeId(config.id), source, config.vote_key_timeout_ms)
-    return files.open_vote_key(NodeId(config.id), source)
+        return TokenVoteSigner(node, source, config.vote_key_timeout_ms)
+    return files.open_vote_key(node, require_present(source, "validator has no vote key"))
 
 
 def rotate_key_files(config: NodeConfig, storage_keys: Sequence[KeyEncryptionKey]) -> None:

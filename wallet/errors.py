@@ -10,7 +10,7 @@ from decimal import Decimal
 from functools import wraps
 from typing import ParamSpec, Self, TypeVar
 
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import BY_CODE, SECOND_SIGNATURE_DETAIL, RejectReason
 from tallystick.wallet.transaction_ref import Reference
 
@@ -92,9 +92,9 @@ class BadKeystore(WalletError):
     hint = "Check the password, and that the file is an unmodified version 3 Ethereum keystore."
 
 
-class SignerUnavailable(WalletError):
+class SignerUnavailable(WalletError, OperationalError):
     """A token or key service did not provide a valid signature. The transaction that it was asked
-    to sign was not sent.
+    to sign was not sent. This is also an `OperationalError`.
     """
 
     code = "SIGNER_UNAVAILABLE"

@@ -290,7 +290,7 @@ def build_fraud_service(settings: "FraudConfig", config: Path, name: str) -> Ser
         config=config,
         code=code(),
         writable=tuple(dict.fromkeys(folders)),
-        private=tuple(resolve_safely(path) for path in secrets if path is not None),
+        private=tuple(map(resolve_safely, secrets)),
         readable=readable,
         uses_pkcs11=isinstance(settings.keystore, ExternalKey),
         ports=(_parse_listen_port(settings.listen),),

@@ -8,6 +8,7 @@ requests for a payment return the same bytes for five minutes, unless its screen
 changed.
 """
 
+import asyncio
 from hashlib import sha256
 from secrets import token_bytes
 from typing import Final, NamedTuple
@@ -21,8 +22,8 @@ from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, TxDigest
 from tallystick.network.wire.score_request import KEY_PROOF_SUBJECT
-from tallystick.network.wire.transactions import Attest, Subject
-from tallystick.network.wire.transactions.codec import encode
+from tallystick.network.wire.transactions import Attest, Subject, Transaction
+from tallystick.network.wire.transactions.codec import TRANSACTION, encode
 from tallystick.network.wire.transactions.controls import POSSIBLE_MATCH, Assessment
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.fraud.payment_record import ObservedPayment
@@ -31,6 +32,7 @@ from tallystick.services.fraud.screening.screener import ScreeningResult
 from tallystick.wallet.core.approvals import Signer, sign_transaction
 from tallystick.wallet.core.hold_builder import build_attest
 from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.keys.external import ExternalSigner, run_signing
 
 SCORE_VALIDITY_MS: Final = 300_000
 """How long a score is valid, and how long an assessment is reused. A short time prevents obtaining
@@ -64,7 +66,11 @@ class _CachedAttestation(Struct, gc=False):
 
 
 class ScoreAttester:
-    """Signs and caches attestations with the fraud service's account and key."""
+    """Signs and caches attestations with the fraud service's account and key.
+
+    An external signer must not block the event loop. With one, the methods that attest return and
+    cache unsigned drafts, which the caller passes to `complete_signatures`.
+    """
 
     def __init__(self, genesis: Genesis, account: AccountId, signer: Signer) -> None:
         network_hash = genesis_hash(genesis)
@@ -72,6 +78,9 @@ class ScoreAttester:
         self._terms = Terms.of(genesis)
         self._account = account
         self._signer = signer
+        self._is_external = isinstance(signer, ExternalSigner)
+        self._unsigned: BoundedCache[bytes, _CachedAttestation] = BoundedCache(limit=CACHED_MAX)
+        """The cache entries by their unsigned draft, so that each gets its signature."""
         self._cache: BoundedCache[tuple[bytes, int], _CachedAttestation] = BoundedCache(
             limit=CACHED_MAX
         )
@@ -157,7 +166,7 @@ class ScoreAttester:
         draft = replace(draft, value=value, valid_until_ms=results.valid_until_ms)
         return self._sign_and_cache(results.payer, draft, now_ms, scored, results)
 
-    def sign_key_proof(self, validator_id: int | None, until_ms: int) -> bytes:
+    async def sign_key_proof(self, validator_id: int | None, until_ms: int) -> bytes:
         """Return an `Exchange.key_proof` for one validator, or for any if its id is unknown."""
         draft = replace(
             self._build_attestation(TxDigest(ZERO), Subject.SCORE, 0, ZERO, until_ms),
@@ -165,6 +174,28 @@ class ScoreAttester:
             value=0 if validator_id is None else validator_id + 1,
             valid_until_ms=until_ms,
         )
+        return await run_signing(self._signer, self._sign, draft)
+
+    async def complete_signatures(self, attestations: list[bytes]) -> list[bytes]:
+        """Return the attestations, with those signed that still lack an external signature.
+
+        Raises:
+            SignerUnavailable: The signer failed. The drafts stay cached for a retry.
+        """
+        if not self._is_external:
+            return attestations
+        return list(await asyncio.gather(*map(self._complete_signature, attestations)))
+
+    async def _complete_signature(self, raw: bytes) -> bytes:
+        draft = TRANSACTION.decode(raw)
+        if draft.witnesses:
+            return raw
+        signed = await run_signing(self._signer, self._sign, draft)
+        if (cached := self._unsigned.get(raw)) is not None:
+            cached.raw = signed
+        return signed
+
+    def _sign(self, draft: Transaction) -> bytes:
         return encode(sign_transaction(draft, self._digester.digest(draft), self._signer))
 
     def _build_attestation(
@@ -189,8 +220,10 @@ class ScoreAttester:
         scored: ScoredPayment | None,
         assessed: PaymentResults | None = None,
     ) -> bytes:
-        raw = encode(sign_transaction(draft, self._digester.digest(draft), self._signer))
+        raw = encode(draft) if self._is_external else self._sign(draft)
         until_ms = min(now_ms + self.validity_ms, draft.valid_until_ms)
         cached = _CachedAttestation(TxDigest(draft.id), raw, until_ms, scored, assessed)
         self._cache.put((payer, id_suffix(draft.id)), cached)
+        if self._is_external:
+            self._unsigned.put(raw, cached)
         return raw

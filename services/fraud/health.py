@@ -22,6 +22,8 @@ class FraudServiceStatus(Collector):
     """
     models_fault: str = ""
     """Why the latest model decision could not be applied, or empty if it was."""
+    key_problem: str = ""
+    """Why the service cannot sign for its account, or empty if it can."""
     height: int = 0
     lag_ms: int = 0
     payments: int = 0
@@ -53,6 +55,7 @@ class FraudServiceStatus(Collector):
                 "" if self.is_caught_up else "still catching up with the ledger",
                 "connecting to the validators" if self.is_caught_up and is_connecting else "",
                 self.waits,
+                self.key_problem,
             )
             if reason
         ]

@@ -164,9 +164,10 @@ class ScoreRequestHandler:
                 if assess
                 else None
             )
-            attestations += self._attest_payments(
+            drafts = self._attest_payments(
                 by_digest, account_info, now_ms, screened, required_digests
             )
+            attestations += await self._attester.complete_signatures(drafts)
             if time.monotonic() > deadline_s:
                 break
         return attestations

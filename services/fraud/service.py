@@ -33,6 +33,7 @@ from tallystick.services.fraud.attestations import ScoreAttester
 from tallystick.services.fraud.config import FraudConfig, open_books_database
 from tallystick.services.fraud.features import VERSION, HistoryOutdated
 from tallystick.services.fraud.http import FraudHttpServer
+from tallystick.services.fraud.key_check import KeyCheck
 from tallystick.services.fraud.model_approval import DecisionLogReader
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.model_store import load_model
@@ -145,6 +146,8 @@ async def _resume_service(
         polling = ValidatorPolling(access, handler, attester, stream.progress)
     if config.network is not None or config.token is not None:
         await access.reload()  # A mistake in these settings stops the service at once.
+    key_check = KeyCheck(books, bytes.fromhex(config.account), signer, stream.progress)
+    await key_check.check()
     server = FraudHttpServer(stream.progress, handler, config.listen)
     try:
         await server.start()
@@ -152,30 +155,31 @@ async def _resume_service(
         on_ready(server.address)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(stream.run())
+            tasks.create_task(key_check.run())
             tasks.create_task(settings.watch_customers_file())
             tasks.create_task(_poll_approvals(config, approvals, stream))
             if polling is not None:
                 tasks.create_task(polling.run())
             if screener is not None:
-                background = BackgroundScreening(
-                    screener, is_caught_up=lambda: stream.progress.is_caught_up
-                )
-                tasks.create_task(background.run())
+                tasks.create_task(_screen_in_background(screener, stream))
             if screener is not None and signer is not None:
                 tasks.create_task(_enforce_hits(config, screener, signer))
     except asyncio.CancelledError:
         await server.stop()
         if screener is not None:
             await screener.flush_findings_or_log()
-        with suppress(
-            OperationalError, RecordedScoresLost
-        ):  # the next start will rescore these payments
+        # The next start will rescore these payments.
+        with suppress(OperationalError, RecordedScoresLost):
             await stream.write_results()
             save_state(config.state, network, scorer)
         raise
     finally:
         await server.stop()
         await access.close()
+
+
+async def _screen_in_background(screener: Screener, stream: ScoringStream) -> None:
+    await BackgroundScreening(screener, is_caught_up=lambda: stream.progress.is_caught_up).run()
 
 
 async def _enforce_hits(config: FraudConfig, screener: Screener, signer: Signer) -> None:

@@ -132,7 +132,7 @@ class ValidatorPolling:
     async def _exchange(
         self, validator: Endpoint, reply: BatchReply | None, poll_ms: int
     ) -> Question | None:
-        exchange = Exchange(self._get_key_proof(validator.entry.node), reply, poll_ms)
+        exchange = Exchange(await self._get_key_proof(validator.entry.node), reply, poll_ms)
         response = await self._access.endpoints.call(
             validator,
             "POST",
@@ -152,11 +152,13 @@ class ValidatorPolling:
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise OperationalError(f"the response is malformed: {error}") from None
 
-    def _get_key_proof(self, validator_id: int | None) -> bytes:
+    async def _get_key_proof(self, validator_id: int | None) -> bytes:
         now_ms = self._clock_ms()
         signed_ms, proof = self._key_proofs.get(validator_id, (0, b""))
         if not proof or abs(now_ms - signed_ms) > KEY_PROOF_VALIDITY_MS // 2:
-            proof = self._attester.sign_key_proof(validator_id, now_ms + KEY_PROOF_VALIDITY_MS)
+            proof = await self._attester.sign_key_proof(
+                validator_id, now_ms + KEY_PROOF_VALIDITY_MS
+            )
             self._key_proofs[validator_id] = now_ms, proof
         return proof
 

@@ -25,7 +25,6 @@ from tallystick.services.iso.payment_status import PENDING, Verdict
 from tallystick.services.iso.responses import GatewayResponses
 from tallystick.services.iso.stored_messages import decrypt_messages
 from tallystick.services.personal_data.vault import Vault
-from tallystick.wallet.errors import SignerUnavailable
 
 BATCH_SIZE: Final = 500
 """Maximum number of messages per batch."""
@@ -152,7 +151,7 @@ class GatewayWorker:
         try:
             await self._dispatch_messages(rows)
             self._error = ""
-        except (OperationalError, Refused, OSError, SignerUnavailable) as error:
+        except (OperationalError, Refused, OSError) as error:
             self._record_error(error)
             await asyncio.sleep(ERROR_PAUSE_S)
         except Exception:  # one message must not keep the others from being answered

@@ -31,7 +31,7 @@ TIMEOUT_S: Final = 10.0
 """Default time limit for one signature."""
 TIMEOUT_VARIABLE: Final = "TALLYSTICK_SIGNER_TIMEOUT_S"
 PAUSE_AFTER_TIMEOUT_S: Final = 1.0
-"""How long calls fail at once after a timeout, so that a backlog does not time out one by one."""
+"""How long calls fail immediately after a timeout, so that a backlog drains quickly."""
 THREADS_MAX: Final = 8
 """Concurrent signatures per signer for asynchronous callers."""
 
@@ -162,6 +162,8 @@ def open_signer(
         public_key = run_key_command(source, "public-key", b"", timeout_s)
         sign_by_command = partial(run_key_command, source, "sign", timeout_s=timeout_s)
         return ExternalSigner(public_key, sign_by_command, str(source))
+    except SignerUnavailable:
+        raise
     except OperationalError as error:
         raise SignerUnavailable(str(error)) from None
 

@@ -14,6 +14,7 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approvals import Signer, sign_transaction
 from tallystick.wallet.core.outcomes import Rejected, Settled
 from tallystick.wallet.errors import Denied, WalletError
+from tallystick.wallet.keys.external import run_signing
 
 TIMEOUT_S: Final = 15.0
 """How long to wait for an outcome before the transaction is built and sent again."""
@@ -47,7 +48,9 @@ async def send_controls(
 
 
 async def _send_control(wallet: Wallet, signer: Signer, draft: Control) -> RejectReason | None:
-    signed = sign_transaction(draft, wallet.digester.digest(draft), signer)
+    signed = await run_signing(
+        signer, sign_transaction, draft, wallet.digester.digest(draft), signer
+    )
     outcome = await wallet.send(signed, timeout_s=TIMEOUT_S)
     if isinstance(outcome, Rejected):
         return outcome.reason
