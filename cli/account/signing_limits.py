@@ -73,7 +73,7 @@ def set_signing_limits(
     """Let one key of a multi-signature account pay up to a limit.
 
     The list replaces all of the account's signing limits. The change itself needs the account's
-    full number of signatures, so it awaits approval. Requires protocol level 7.
+    full number of signatures, so it awaits approval.
     """
 
     async def call(wallet: "Wallet") -> "Outcome":

@@ -276,16 +276,8 @@ class IsoDemo:
             f"{customer.name} has left {services.bank} and requests erasure.",
         )
         customer_args = (customer.iban, "--config", "books.toml")
-        early_code = self.run_and_print(
-            services,
-            1,
-            "personal-data",
-            "erase",
-            *customer_args,
-            "--certificate",
-            "early.json",
-            "--yes",
-        )
+        erase_args = ("personal-data", "erase", *customer_args, "--certificate")
+        early_code = self.run_and_print(services, 1, *erase_args, "early.json", "--yes")
         passed = self.stage.check(
             early_code != 0, "erasure is refused until the retention period has ended"
         )
@@ -295,24 +287,9 @@ class IsoDemo:
         config.write_text(f"{config.read_text()}keep_years = 0\n")
         backup = services.folder.with_name("backup")
         shutil.copytree(services.folder, backup, ignore=shutil.ignore_patterns("people-keys*"))
-        self.facts["records erased"] = sum(
-            map(
-                len,
-                services.run_json_command("personal-data", "show", *customer_args)[
-                    "records"
-                ].values(),
-            )
-        )
-        erase_code = self.run_and_print(
-            services,
-            1,
-            "personal-data",
-            "erase",
-            *customer_args,
-            "--certificate",
-            "erased.json",
-            "--yes",
-        )
+        records = services.run_json_command("personal-data", "show", *customer_args)["records"]
+        self.facts["records erased"] = sum(map(len, records.values()))
+        erase_code = self.run_and_print(services, 1, *erase_args, "erased.json", "--yes")
         passed &= self.stage.check(
             erase_code == 0 and self.facts["records erased"] > 0,
             "the customer's key was destroyed, and a signed certificate records the erasure",

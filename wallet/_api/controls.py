@@ -345,10 +345,10 @@ class ControlsMixin(WalletBase):
 
         Args:
             role: "attester", which attests to scores and screening results; "limit-author",
-                which must endorse every change to the bank's limits; or "settlement-account", from
-                which the bank pays for its customers. From protocol level 7, also
-                "account-opener", which opens accounts; "issuer", which issues and redeems the
-                bank's assets; or "credential-signer", whose keys sign payee credentials.
+                which must endorse every change to the bank's limits; "settlement-account", from
+                which the bank pays for its customers; "account-opener", which opens accounts;
+                "issuer", which issues and redeems the bank's assets; or "credential-signer", whose
+                keys sign payee credentials.
             holder: An account of the bank, or None to vacate the role.
             id: The idempotency key, as in `pay`. Random by default.
             timeout_s: The maximum time to wait, in seconds.

@@ -42,7 +42,7 @@ class SigningLimitsMixin(WalletBase):
 
         The account must have a threshold of 2 or more, and that many keys must sign the result
         (see `wallet.core.approvals`). One key can then sign payments, splits, authorizations, deals
-        and redemptions within the limits. Requires protocol level 7.
+        and redemptions within the limits.
 
         Args:
             limits: The amounts per payment and per 24 hours by asset code, such as
