@@ -1,0 +1,166 @@
+"""A bank that is not the first screens its payments on real nodes, with only its own token."""
+
+import asyncio
+import json
+import subprocess
+import sys
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from tallystick import LocalSigner, Wallet
+from tallystick.cli.bootstrap import tokens
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.server.auth.tokens import Scope
+from tallystick.testing import RunningNetwork, free_base_port, running_network
+from tallystick.wallet.core.outcomes import Interim, Rejected, Settled
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.submission.attached_credential import attach_payee_credential
+
+pytestmark = pytest.mark.slow
+
+KEY = LocalSigner.generate()
+BANK, SHOP_BANK = "bank-b", "bank-c"
+PASSWORD = "a long password"
+RULES = """
+[[bank_role]]
+role = "attester"
+holder = "{attester}"
+
+[[bank_rule]]
+asset = "USD"
+tier = "all"
+measure = "screening"
+action = "reject"
+if_missing = "reject"
+"""
+SETTINGS = """
+books = "books/books.toml"
+account = "{attester}"
+keystore = "attester.json"
+password_file = "attester.password"
+listen = "127.0.0.1:{port}"
+token = "tokens/bank-b.jwt"
+"""
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    deadline_s = time.monotonic() + 120
+    while not condition():
+        assert time.monotonic() < deadline_s
+        time.sleep(0.2)
+
+
+@dataclass
+class ScreenedNetwork:
+    net: RunningNetwork
+    payer: AccountId
+    shops: list[AccountId]
+    """Accounts at another bank, which the payer's bank has no names for."""
+
+    def wallet(self):
+        return self.net.blocking_wallet(BANK, self.payer, KEY)
+
+    def request(self, shop: AccountId, name: str):
+        with (
+            self.net.blocking_wallet(SHOP_BANK) as bank,
+            self.net.blocking_wallet(SHOP_BANK, shop, KEY) as seller,
+        ):
+            return seller.request(
+                "1.00", "USD", "order", badge=bank.sign_payee_credential(shop, name)
+            )
+
+
+def write_service_files(folder: Path, attester: AccountId, port: int) -> None:
+    files = {
+        "attester.json": json.dumps(KEY.to_keystore(PASSWORD, fast=True)),
+        "attester.password": PASSWORD,
+        "fraud.toml": SETTINGS.format(attester=attester.hex(), port=port),
+        "rules.toml": RULES.format(attester=attester.hex()),
+        "list.csv": "id,schema,name,aliases\nX-1,LegalEntity,Drovenhal Shipping,\n",
+    }
+    for name, text in files.items():
+        (folder / name).touch(0o600)
+        (folder / name).write_text(text)
+
+
+@pytest.fixture(scope="module")
+def screened(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ScreenedNetwork]:
+    with running_network(tmp_path_factory.mktemp("screening") / "net", members=4) as net:
+        net.raise_to_latest_level()
+        attester, payer = (net.open_account(BANK, KEY) for _ in range(2))
+        shops = [net.open_account(SHOP_BANK, KEY) for _ in range(2)]
+        net.fund(payer, "100.00")
+        write_service_files(net.folder, attester, port := free_base_port(1))
+        with net.blocking_wallet(BANK) as bank:
+            assert bank.apply_change(net.folder / "rules.toml")
+        net.start_books()
+        fraud = [sys.executable, "-m", "tallystick", "fraud"]
+        import_list = ["screening", "import", "opensanctions", "list.csv", "--name", "test"]
+        subprocess.run([*fraud, *import_list, "--bank", BANK], cwd=net.folder, check=True)
+
+        def is_connected() -> bool:
+            try:
+                with urllib.request.urlopen(
+                    f"http://127.0.0.1:{port}/readyz", timeout=5
+                ) as response:
+                    return json.load(response)["validators"]["connected"] == 4
+            except OSError:
+                return False
+
+        with subprocess.Popen([*fraud, "run"], cwd=net.folder) as service:
+            try:
+                wait_until(is_connected)
+                yield ScreenedNetwork(net, payer, shops)
+            finally:
+                service.kill()
+
+
+def test_payee_is_clear_only_with_genuine_credential(screened: ScreenedNetwork) -> None:
+    shop = screened.shops[0]
+    request = screened.request(shop, "Corner Bakery")
+    with screened.wallet() as wallet:
+        assert isinstance(wallet.pay_request(request), Settled)
+        for credential in ("", "nonsense", replace(request.badge, name="Another Bakery")):
+            with attach_payee_credential(credential):
+                outcome = wallet.pay(shop, "1.00", "USD")
+            assert isinstance(outcome, Rejected)
+            assert outcome.reason is RejectReason.DECLINED
+        with attach_payee_credential(request.badge):
+            assert isinstance(wallet.pay(shop, "1.00", "USD"), Settled)
+
+
+async def clear_only_hit(net: RunningNetwork) -> None:
+    genesis, issuer = net.file.genesis, tokens.load_issuer(net.folder / "tokens")
+    bank = next(entry.id for entry in genesis.participants if entry.name == BANK)
+    scopes, expires_s = frozenset({Scope.COMPLIANCE, Scope.READ_OWN}), int(time.time()) + 3_600
+    token = tokens.issue_token(issuer, Terms.of(genesis).chain, "anna", scopes, bank, expires_s)
+    async with Wallet(net.file, token=token) as officer, asyncio.timeout(120):
+        while not (hits := await officer.books.hits.listed()):  # another process
+            await asyncio.sleep(0.2)
+        (hit,) = hits
+        await officer.books.hits.clear(hit, "Another company of the same name.")
+
+
+def test_possible_match_is_held_and_settles_once_cleared(screened: ScreenedNetwork) -> None:
+    request = screened.request(screened.shops[1], "Drovenhal Shipping")
+    with screened.wallet() as wallet:
+        held = wallet.pay_request(request, allow_hold=True)
+        assert isinstance(held, Interim)
+        asyncio.run(clear_only_hit(screened.net))
+        assert isinstance(wallet.wait_for_outcome(held, timeout_s=120), Settled)
+
+
+def test_screening_survives_loss_and_restart_of_validator(screened: ScreenedNetwork) -> None:
+    net, shop = screened.net, screened.shops[0]
+    requests = [screened.request(shop, "Corner Bakery") for _ in range(2)]
+    for change_node, request in zip((net.stop_node, net.start_node), requests, strict=True):
+        change_node("bank-a")
+        with screened.wallet() as wallet:
+            assert isinstance(wallet.pay_request(request), Settled)
