@@ -114,11 +114,11 @@ class HitBank(FakeBank):
 
 
 @contextmanager
-def open_hit_bank(folder: Path) -> Iterator[HitBank]:
+def open_hit_bank(folder: Path, url: str = "") -> Iterator[HitBank]:
     bank = HitBank()
     bank.town.raise_level(6)
     bank.town.raise_level(7)
-    harness = PagesHarness(folder, bank.town, submitter=bank)
+    harness = PagesHarness(folder, bank.town, submitter=bank, url=url)
     harness.app[USAGE] = bank.usage
     with harness:
         bank.start(harness)

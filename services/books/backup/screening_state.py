@@ -11,7 +11,7 @@ current until it has been imported again.
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from sqlalchemy import Connection, Select, Table, insert, inspect, select, update
+from sqlalchemy import Connection, Select, Table, delete, insert, inspect, select, update
 
 from tallystick.services.books.compliance.alerts.store import AlertSource
 from tallystick.services.books.compliance.alerts.tables import ALERTS
@@ -22,7 +22,7 @@ from tallystick.services.books.compliance.screening.lists import (
     put_list,
     require_imports,
 )
-from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, LISTS
+from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, LISTS, SETTINGS
 from tallystick.services.personal_data.vault import Vault
 
 _Rows = Sequence[Mapping[str, Any]]
@@ -37,6 +37,7 @@ class ScreeningState(NamedTuple):
     blocked: _Rows = ()
     alerts: _Rows = ()
     """The sanctions alerts, without their own number and that of their case."""
+    dual_clearing_banks: Sequence[int] = ()
 
 
 class KeptScreening(NamedTuple):
@@ -67,8 +68,16 @@ def read_screening(connection: Connection) -> ScreeningState:
     alerts = (
         select(*columns).filter_by(source=AlertSource.SANCTIONS.value).order_by(ALERTS.c.number)
     )
+    stored = {column["name"] for column in inspect(connection).get_columns(HITS.name)}
+    hits = select(*(column for column in HITS.c if column.name in stored))
+    has_settings = inspect(connection).has_table(SETTINGS.name)
+    banks = select(SETTINGS.c.bank).filter_by(dual_clearing=True)
     return ScreeningState(
-        tuple(lists), fetch_rows(select(HITS)), fetch_rows(select(BLOCKED)), fetch_rows(alerts)
+        tuple(lists),
+        fetch_rows(hits),
+        fetch_rows(select(BLOCKED)),
+        fetch_rows(alerts),
+        connection.scalars(banks).all() if has_settings else (),
     )
 
 
@@ -98,6 +107,13 @@ def merge_screening_state(
         hit_count += connection.execute(
             cleared_earlier.values(state="confirmed", decided_ms=hit["decided_ms"])
         ).rowcount
+        # The ledger keeps the freeze, so clearing the hit later must still lift it.
+        if (freeze_state := hit.get("freeze_state")) in ("due", "done"):
+            uncleared = update(HITS).filter_by(id=hit["id"]).where(HITS.c.state != "cleared")
+            connection.execute(uncleared.values(freeze_state=freeze_state))
+    for bank in replaced.dual_clearing_banks:
+        connection.execute(delete(SETTINGS).filter_by(bank=bank))
+        connection.execute(insert(SETTINGS).values(bank=bank, dual_clearing=True))
     reopened_count = _reopen_later_hits(connection, vault, replaced)
     return KeptScreening(list_count, hit_count, bool(list_versions(connection)), reopened_count)
 
@@ -111,7 +127,7 @@ def _reopen_later_hits(connection: Connection, vault: Vault, replaced: Screening
     unerased_people = vault.filter_not_erased(
         row["person"] for row in (*replaced.hits, *replaced.alerts)
     )
-    undecided = {"state": "open", "decided_ms": None}
+    undecided = {"state": "open", "decided_ms": None, "first_approver": None}
     hits = [{**hit, **undecided} for hit in replaced.hits if hit["person"] in unerased_people]
     added_count = _insert_missing_rows(connection, HITS, ("id",), hits)
     hit_ids = {hit["id"] for hit in hits}

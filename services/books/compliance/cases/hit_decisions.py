@@ -52,8 +52,11 @@ def decide_hit(
         return [_clear_or_approve(connection, key.bank, hit, event)]
     if no_freeze_reason and hit.freeze_state == "done":
         _raise_bad_field("The accounts are already frozen. Lift that on their controls page.")
+    # Confirming a customer again repeats a completed freeze, for example for a newer account.
+    may_freeze_again = hit.freeze_state == "done" and hit.party.role == "customer"
     unchanged = ("declined",) if no_freeze_reason else ("due", "done")
-    if hit.state == "confirmed" and hit.freeze_state in unchanged and not hit.first_approver:
+    is_repeated = hit.state == "confirmed" and hit.freeze_state in unchanged
+    if is_repeated and not (may_freeze_again or hit.first_approver):
         _raise_bad_field("The hit is already confirmed.")
     confirm_hit(connection, key.bank, hit.id.hex(), event.time_ms, freeze=not no_freeze_reason)
     if not no_freeze_reason:

@@ -6,20 +6,29 @@ from base64 import b64encode
 
 import pytest
 from msgspec import msgpack
+from sqlalchemy import update
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.transactions import Attest, LinkCustomer, Subject
 from tallystick.network.wire.transactions.codec import decode_canonical
-from tallystick.network.wire.transactions.controls import Assessment, LimitSet, RestrictionFlag
+from tallystick.network.wire.transactions.controls import (
+    POSSIBLE_MATCH,
+    Assessment,
+    LimitSet,
+    RestrictionFlag,
+)
 from tallystick.network.wire.transactions.instructions import ResolveAction
+from tallystick.services.books.backup.screening_state import merge_screening_state, read_screening
 from tallystick.services.books.compliance.cases.blocked_amount_queries import list_blocked_amounts
 from tallystick.services.books.compliance.cases.seizures import _decode_plan
 from tallystick.services.books.compliance.screening.hits import (
     BlockedPayment,
     ListMatch,
     ScreenedParty,
+    load_hits,
+    requires_dual_clearing,
     set_dual_clearing,
 )
 from tallystick.services.books.compliance.screening.requests import (
@@ -28,6 +37,7 @@ from tallystick.services.books.compliance.screening.requests import (
     load_requests,
     outgoing_key,
 )
+from tallystick.services.books.compliance.screening.tables import HITS
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tests.books.hit_bank import open_hit_bank
@@ -38,9 +48,10 @@ from tests.books.visitor import PageClient
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(scope="module")
-def bank(tmp_path_factory):
-    with open_hit_bank(tmp_path_factory.mktemp("hits")) as hit_bank:
+@pytest.fixture(scope="module", params=["sqlite", "postgresql"])
+def bank(request, tmp_path_factory):
+    url = "" if request.param == "sqlite" else request.getfixturevalue("server").create_database()
+    with open_hit_bank(tmp_path_factory.mktemp("hits"), url) as hit_bank:
         yield hit_bank
 
 
@@ -301,3 +312,44 @@ def test_case_cannot_be_reopened_beside_another_open_case(bank):
     )
     close_case(bank, second, "not_suspicious")
     assert officer.send(first, action="reopen", text="News.").status == 303
+
+
+def test_restore_keeps_freezes_and_dual_clearing(bank):
+    list_customer(bank, "Sorrel Vantongir")
+    bank.decide("Sorrel Vantongir", "confirm_hit")
+    bank.enforce()
+    hit_id, vault = bytes.fromhex(bank.find_hit("Sorrel Vantongir")[1]["id"]), bank.stage.vault
+
+    def restore_older_state(connection):
+        with connection.begin_nested() as savepoint:
+            set_dual_clearing(connection, ALDER, True, 1)
+            replaced = read_screening(connection)
+            set_dual_clearing(connection, ALDER, False, 2)
+            connection.execute(update(HITS).values(state="open", freeze_state=None))
+            merge_screening_state(connection, vault, replaced)
+            (hit,) = load_hits(connection, vault, ALDER, [hit_id])
+            result = hit.state, hit.freeze_state, requires_dual_clearing(connection, ALDER)
+            savepoint.rollback()
+        return result
+
+    assert bank.stage.run(bank.stage.database.write(restore_older_state)) == ("open", "done", True)
+
+
+def test_clearing_releases_payment_held_for_possible_match(bank):
+    payer, payee = bank.customer(), bank.town.open(BIRCH)
+    bank.name(payee, "Norric Aldervane")
+    bank.publish("ALDERVANE, Norric")
+    held = bank.town.make_holdable_payment(payer, payee, 7_00)
+    value = Assessment(screening_hit=True).value | POSSIBLE_MATCH
+    fields = {"subject": int(Subject.ASSESSMENT), "value": value, "basis": ZERO}
+    digest = bank.made.digest(held)
+    bank.made.seal(
+        "assessed held",
+        bank.made.make_transaction(Attest, bank.made.attester, id=digest, **fields),
+        held,
+    )
+    bank.enforce()
+    assert (bank.town.balance(payer), bank.town.balance(payee)) == (493_00, 0)
+    bank.decide("Norric Aldervane", "clear_hit")
+    bank.enforce()
+    assert bank.town.balance(payee) == 7_00
