@@ -61,7 +61,7 @@ log = structlog.get_logger("fraud")
 
 class _Freeze(NamedTuple):
     hit: Hit
-    holders: list[tuple[bytes, bool]]
+    holders: list[tuple[AccountId, bool]]
     """Each account, and whether it is linked to a customer."""
 
 
@@ -211,7 +211,7 @@ class HitEnforcement:
             _Freeze(
                 hit,
                 [
-                    (account, find_customer(snapshot, viewer, account) is not None)
+                    (AccountId(account), find_customer(snapshot, viewer, account) is not None)
                     for account in freezes.list_accounts_to_freeze(snapshot, self._vault, bank, hit)
                 ],
             )

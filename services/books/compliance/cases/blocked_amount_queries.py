@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
-from sqlalchemy import Row, select
+from sqlalchemy import select
 
 from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.errors import require_present
@@ -158,18 +158,17 @@ def _load_claims(
     hits = hits.where(HITS.c.bank == restriction.participant, BLOCKED.c.payer == account)
     if not is_shared:
         hits = hits.where(BLOCKED.c.digest == restriction.reference)
-    hits_by_digest: dict[bytes, list[Row[Any]]] = defaultdict(list)
+    hits_by_digest: dict[bytes, list[Any]] = defaultdict(list)
     for row in snapshot.connection.execute(hits.order_by(HITS.c.found_ms, HITS.c.id)):
         if row.digest not in other_references:
             hits_by_digest[row.digest].append(row)
     claims = []
     for digest, rows in hits_by_digest.items():
-        start = versions[0].position, versions[0].amount_minor
-        if digest == restriction.reference:
-            attempt = _find_attempt(snapshot, viewer, restriction, digest, start[0]) or start
-        elif (attempt := _find_attempt(snapshot, viewer, restriction, digest, start[0])) is None:
+        first = versions[0]
+        attempt = _find_attempt(snapshot, viewer, restriction, digest, first.position)
+        if attempt is None and digest != restriction.reference:
             continue
-        position, amount_minor = attempt
+        position, amount_minor = attempt or (first.position, first.amount_minor)
         seized_minor = sum(
             max(0, before.amount_minor - after.amount_minor)
             for before, after in pairwise(versions)

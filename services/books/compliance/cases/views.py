@@ -1,6 +1,6 @@
 """Result types of the case queries, and the display names of their values."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from heapq import merge
@@ -263,4 +263,5 @@ class CaseFile:
     @property
     def timeline(self) -> list[CaseEvent | LedgerEvent]:
         """The history with the ledger's events in between, oldest first."""
-        return list(merge(self.history, self.ledger_events, key=lambda event: event.time_ms))
+        history: Sequence[CaseEvent | LedgerEvent] = self.history
+        return list(merge(history, self.ledger_events, key=lambda event: event.time_ms))

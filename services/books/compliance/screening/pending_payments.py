@@ -112,10 +112,11 @@ def find_pending_hits(
         by_account = pending.join(accounts, accounts.c.number == party)
         queries.append(by_account.join(HITS, HITS.c.id == accounts.c.hit))
     hits: dict[bytes, dict[bytes, HitState]] = defaultdict(dict)
-    for index, query in enumerate(queries):
+    for query in queries:
         statement = query.where(HITS.c.bank == bank).with_only_columns(*columns)
         for row in snapshot.connection.execute(statement).all():
-            if index == 0 or row.state != "cleared" or _began_before_decision(snapshot, row):
+            is_linked = query is queries[0] or row.state != "cleared"
+            if is_linked or _began_by(snapshot, row.position, row.decided_ms + CLEARED_MARGIN_MS):
                 hits[row.digest][row.id] = row.state
     return dict(hits)
 
@@ -174,10 +175,10 @@ def _select_hit_accounts(snapshot: ReadSnapshot, bank: int) -> Any:
     )
 
 
-def _began_before_decision(snapshot: ReadSnapshot, row: Row[Any]) -> bool:
+def _began_by(snapshot: ReadSnapshot, position: int, time_ms: int) -> bool:
     blocks = snapshot.tables.blocks.c
-    query = select(blocks.time_ms).where(blocks.height == decode_position(row.position).height)
-    return bool((snapshot.connection.scalar(query) or 0) <= row.decided_ms + CLEARED_MARGIN_MS)
+    query = select(blocks.time_ms).where(blocks.height == decode_position(position).height)
+    return bool((snapshot.connection.scalar(query) or 0) <= time_ms)
 
 
 def _build_payment(rows: Sequence[Row[Any]]) -> BankPayment:
