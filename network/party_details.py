@@ -49,7 +49,7 @@ def parse_birth_date(text: str) -> str:
     elif parts := _YEAR_LAST.fullmatch(text):
         day, month, year = map(int, parts.group(1, 3, 4))
         if parts[2] != "." and day != month and max(day, month) <= _MONTHS:
-            raise ValueError("could have the day or the month first; write it as 1961-03-02")
+            raise ValueError("could have the day or the month first; write it as YYYY-MM-DD")
         if parts[2] != "." and month > _MONTHS:
             day, month = month, day
     with suppress(ValueError):

@@ -53,7 +53,7 @@ class CandidateFilter:
         self._unspaced, self._words = Postings(unspaced), WordIndex(names)
         self._name_count = len(names)
         self._owners = np.arange(len(names)).repeat([len(name.words) for name in names])
-        price, is_distinctive = cache(_price_unpaired), cache(similarity.is_distinctive)
+        price, is_distinctive = cache(_price_leftover_word), cache(similarity.is_distinctive)
         self._unpaired_costs = np.array(
             [price(word, name.words.count(word)) for name in names for word in name.words]
         )
@@ -74,7 +74,7 @@ class CandidateFilter:
         edits_max = max(0, int((budget - SPACING_COST) / edit_cost))
         numbers = [self._unspaced.find_within(form, edits_max)[0] for form in name.unspaced]
         if name.length >= similarity.SHORT_FIELD_LENGTH:
-            numbers.append(self._unspaced.find_prefixed(name.unspaced[0]))
+            numbers.append(self._unspaced.find_by_prefix(name.unspaced[0]))
         overlap = self._measure_overlap(name, budget)
         numbers.append(overlap.numbers[self._bound_word_pairs(name, overlap, budget) <= budget])
         return sorted(set(np.concatenate(numbers).tolist()))
@@ -116,7 +116,9 @@ class CandidateFilter:
 
     def _bound_word_pairs(self, name: Name, overlap: _Overlap, budget: float) -> Costs:
         """Return the least that each overlapping name costs word by word."""
-        prices = np.array([_price_unpaired(word, name.words.count(word)) for word in name.words])
+        prices = np.array(
+            [_price_leftover_word(word, name.words.count(word)) for word in name.words]
+        )
         prices, costs = prices[prices > 0], overlap.screened_costs[prices > 0]
         screened_total = costs.sum(axis=0)
         if budget >= UNRELATED_WORD_COST or not len(prices):
@@ -137,7 +139,7 @@ class CandidateFilter:
         return bounds
 
 
-def _price_unpaired(word: Word, occurrences: int) -> float:
+def _price_leftover_word(word: Word, occurrences: int) -> float:
     """Return the least that a word costs if it is left over. Particles count as free."""
     if word.text in PARTICLES:
         return 0.0

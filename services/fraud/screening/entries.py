@@ -67,7 +67,7 @@ class SanctionsList(Struct, frozen=True):
     """The publication date in ISO 8601 format, or empty if the files do not state one."""
     warnings: tuple[str, ...] = ()
     file_date: str = ""
-    """The date on which the file was last written. It stands in for a missing `published`."""
+    """The date on which the file was last written. It dates a list without `published`."""
 
     @property
     def names(self) -> int:

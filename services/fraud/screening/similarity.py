@@ -87,7 +87,7 @@ def compare_names(screened: Name, listed: Name) -> Similarity:
         for pairs in list_pairings(screened, listed)
         if not all(_is_particle_pair(screened, pair) for pair in pairs)
     ]
-    readings += ([difference] for difference in _compare_unspaced(screened, listed))
+    readings += ([difference] for difference in _compare_without_spaces(screened, listed))
     if not readings:
         return Similarity(0, ())
     best = min(readings, key=_sum_points)
@@ -127,7 +127,7 @@ def _join_words(name: Name, positions: Sequence[int]) -> str:
     return " ".join(name.words[position].text for position in positions)
 
 
-def _compare_unspaced(screened: Name, listed: Name) -> Iterator[Difference]:
+def _compare_without_spaces(screened: Name, listed: Name) -> Iterator[Difference]:
     """Yield the readings of two names as one word each: whole, and with the screened one cut."""
     edits, text, listed_text = min(
         (OSA.distance(text, listed_text), text, listed_text)
@@ -224,8 +224,8 @@ def _explain_missing_words(listed: Name, missing: list[int], shared_count: int) 
         return []
     names = [position for position, word in enumerate(listed.words) if word.text not in PARTICLES]
     family = [position for position in names if position < listed.family_words]
-    given = names[len(family) :]
-    ends = {family[0], given[0]} if family and given else {*names[:1], *names[-1:]}
+    given_names = names[len(family) :]
+    ends = {family[0], given_names[0]} if family and given_names else {*names[:1], *names[-1:]}
     has_both_ends = shared_count > 1 and ends.isdisjoint(missing)
     costs = _price_unpaired_words(
         listed, missing, shared_count, MIDDLE_NAMES_MAX if has_both_ends else None
@@ -233,7 +233,7 @@ def _explain_missing_words(listed: Name, missing: list[int], shared_count: int) 
     differences = [Difference("only in the listed name", "", word, cost) for word, cost in costs]
     if family and set(family).issubset(missing):
         differences.append(Difference("no family name", "", "", NO_FAMILY_NAME_COST))
-    elif family and given and given[0] in missing:
+    elif family and given_names and given_names[0] in missing:
         differences.append(Difference("no first name", "", "", NO_FIRST_NAME_COST))
     return differences
 

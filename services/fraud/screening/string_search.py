@@ -65,7 +65,7 @@ class Postings:
         """Return the places of this string."""
         return self._find_range(key, key + "\0")
 
-    def find_prefixed(self, prefix: str) -> Indexes:
+    def find_by_prefix(self, prefix: str) -> Indexes:
         """Return the places of the strings that start with `prefix`."""
         return self._find_range(prefix, prefix + chr(sys.maxunicode))
 

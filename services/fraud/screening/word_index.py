@@ -71,7 +71,7 @@ class WordIndex:
             slots, edits = self._joins.find_within(word.sound, edits_max)
             yield Partners(position, slots, _price_joined_word(edits))
         if name.length >= word_pairs.FULL_FIELD_LENGTH and len(name.words[-1].text) > 1:
-            slots = self._texts.find_prefixed(name.words[-1].text)
+            slots = self._texts.find_by_prefix(name.words[-1].text)
             yield Partners(len(name.words) - 1, slots, word_pairs.CUT_WORD_COST)
         for sound, positions in word_pairs.list_joinable_words(name):
             edits_max = int(len(sound) + 1 >= word_pairs.INEXACT_JOIN_LETTERS_MIN)
@@ -109,7 +109,7 @@ class WordIndex:
     def _find_short_forms(self, word: Word, position: int) -> Iterator[Partners]:
         """Yield the words that this one abbreviates, and those that abbreviate it."""
         texts, text = self._texts, word.text
-        initials = texts.find_prefixed(text) if len(text) == 1 else texts.find_equal(text[0])
+        initials = texts.find_by_prefix(text) if len(text) == 1 else texts.find_equal(text[0])
         if text[0].isalpha():
             yield Partners(position, initials, word_pairs.INITIAL_COST, is_initial=True)
         for slots in (self._full_forms.find_equal(text), *map(texts.find_equal, word.full_forms)):

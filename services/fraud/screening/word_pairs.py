@@ -93,7 +93,7 @@ def list_joinable_words(name: Name) -> Iterator[tuple[str, tuple[int, ...]]]:
 
 
 def price_edit(word_length: int, letter_count: int) -> float:
-    """Return the cost of one edit in a word of this length, in a name of so many letters."""
+    """Return the cost of one edit in a word and a name of these lengths."""
     return COST_PER_EDIT + PER_SHARE_OF_WORD / word_length + PER_SHARE_OF_NAME / letter_count
 
 

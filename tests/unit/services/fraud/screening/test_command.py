@@ -105,13 +105,13 @@ def test_evaluate_lists_missed_matches(screening):
     assert (code, "precision 1.000, recall 0.800" in output, "line 6" in output) == (0, True, True)
 
 
-@pytest.mark.parametrize(("hits", "has_case"), [({"ab"}, True), (set(), False)])
-def test_blocked_amount_without_hit_lists_both_commands(screening, monkeypatch, hits, has_case):
+@pytest.mark.parametrize(("hit", "has_case"), [("ab", True), (None, False)])
+def test_blocked_amount_without_hit_lists_both_commands(screening, monkeypatch, hit, has_case):
     asset = SimpleNamespace(code="USD", exponent=2)
     restriction = SimpleNamespace(
         accounts=(bytes(20),), asset=asset, amount_minor=500, reference=bytes(32)
     )
-    blocked = BlockedAmount(restriction, frozenset(hits), "review")
+    blocked = BlockedAmount(restriction, hit, "review", 500)
     monkeypatch.setattr(fraud_screening, "_run_for_bank", lambda *_: [blocked])
     _, output = screening("payments")
     assert ("in its case" in output) == has_case
