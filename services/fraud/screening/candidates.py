@@ -120,7 +120,7 @@ class CandidateFilter:
             [_price_leftover_word(word, name.words.count(word)) for word in name.words]
         )
         prices, costs = prices[prices > 0], overlap.screened_costs[prices > 0]
-        screened_total = costs.sum(axis=0)
+        screened_total: Costs = costs.sum(axis=0)
         if budget >= UNRELATED_WORD_COST or not len(prices):
             # A word without a partner may then be paired with an unrelated word.
             return np.minimum(screened_total, overlap.listed_total)
