@@ -1,15 +1,15 @@
 """Says where a signing key is kept: in a file, in a PKCS#11 token, or behind a command."""
 
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 PKCS11: Final = "pkcs11:"
 COMMAND: Final = "command:"
+_ESCAPED_SLASH: Final = "\0"
+"""Stands for a slash inside a `Path`. No argument or environment variable can contain it."""
 
 
-@dataclass(frozen=True, slots=True)
-class ExternalKey:
+class ExternalKey(NamedTuple):
     """A reference to a private key that never enters this process."""
 
     uri: str
@@ -29,11 +29,20 @@ class ExternalKey:
 KeySource: TypeAlias = Path | ExternalKey
 
 
+def parse_key_argument(text: str) -> Path:
+    """Convert a command's argument to a `Path`, from which `parse_key_source` gets the key.
+
+    A URI's slashes are escaped, because `Path` would turn `https://` into `https:/`.
+    """
+    is_external = isinstance(parse_key_source(text), ExternalKey)
+    return Path(text.replace("/", _ESCAPED_SLASH) if is_external else text)
+
+
 def parse_key_source(source: str | KeySource, folder: Path = Path()) -> KeySource:
     """Return the external key that `source` names, or else the path of a key file in `folder`."""
     if isinstance(source, ExternalKey):
         return source
-    text = str(source).strip()
+    text = str(source).replace(_ESCAPED_SLASH, "/").strip()
     for scheme in (PKCS11, COMMAND):
         if text.lower().startswith(scheme):
             return ExternalKey(scheme + text[len(scheme) :].lstrip(), folder)

@@ -436,7 +436,7 @@ def _record_decision(
     kind: "DecisionKind",
     model: str,
     name: str,
-    keystore: str,
+    keystore: Path,
     config: Path,
     password_file: Path | None,
     as_json: bool,

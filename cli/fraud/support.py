@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
+from tallystick.common.key_source import parse_key_argument
 from tallystick.network.wire.errors import OperationalError, Refused
 
 if TYPE_CHECKING:
@@ -18,9 +19,13 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Config = Annotated[Path, typer.Option("--config", help="Path to fraud.toml.")]
 Keystore = Annotated[
-    str,
+    Path,
     typer.Option(
-        "--keystore", "-k", metavar="KEY", help="Your keystore file, pkcs11: URI or command:."
+        "--keystore",
+        "-k",
+        metavar="KEY",
+        parser=parse_key_argument,
+        help="Your keystore file, pkcs11: URI or command:.",
     ),
 ]
 PasswordFile = Annotated[

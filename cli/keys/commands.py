@@ -10,6 +10,7 @@ from tallystick.cli.wallet_support.options import Force, Json, PasswordFile
 from tallystick.cli.wallet_support.output import report_errors, show_json, show_pairs, show_table
 from tallystick.cli.wallet_support.wallet_factory import read_password
 from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.common.key_source import parse_key_argument
 from tallystick.wallet.errors import BadKeystore, SignerUnavailable
 from tallystick.wallet.keys import keystore
 
@@ -23,7 +24,10 @@ app = typer.Typer(no_args_is_help=True, help="Manage keys in keystore files and 
 
 @app.command()
 def new(
-    path: Annotated[str, typer.Argument(help="Key file to create, or a pkcs11: URI.")],
+    path: Annotated[
+        Path,
+        typer.Argument(parser=parse_key_argument, help="Key file to create, or a pkcs11: URI."),
+    ],
     password_file: PasswordFile = None,
     force: Force = False,
     fast: Annotated[
@@ -126,7 +130,9 @@ def list_(
 
 @app.command()
 def export(
-    path: Annotated[str, typer.Argument(help="Key file, pkcs11: URI or command:.")],
+    path: Annotated[
+        Path, typer.Argument(parser=parse_key_argument, help="Key file, pkcs11: URI or command:.")
+    ],
     password_file: PasswordFile = None,
     private: Annotated[
         bool,

@@ -11,6 +11,7 @@ import typer
 
 from tallystick.cli.wallet_support.option_groups import Group
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.common.key_source import parse_key_argument
 
 
 def _validate_amount(text: str) -> str:
@@ -43,12 +44,13 @@ As = Annotated[
     ),
 ]
 Keystore = Annotated[
-    str | None,
+    Path | None,
     typer.Option(
         "--keystore",
         "-k",
         envvar="TALLYSTICK_KEYSTORE",
         metavar="KEY",
+        parser=parse_key_argument,
         help="Keystore file, pkcs11: URI, or command: for a key service.",
     ),
 ]
