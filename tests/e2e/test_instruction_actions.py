@@ -217,6 +217,21 @@ def test_issuer_redemption_is_idempotent(net: RunningNetwork) -> None:
     assert "Choose an asset that your bank issues" in error_page.text
 
 
+def test_pages_issue_and_redeem_as_the_delegated_issuer(net: RunningNetwork) -> None:
+    delegate = create_user(net, "central-bank")
+    delegate.pages = open_session(net, net.token("central-bank"))
+    with net.blocking_wallet("central-bank") as root:
+        assert root.assign_bank_role("issuer", delegate.account)
+        wait_for_books(delegate)
+        issuance = {"creditor": delegate.account.hex(), "asset": "USD", "amount": "9"}
+        delegate.sign(delegate.submit(delegate.pages.open("/issue"), **issuance))
+        wait_for_books(delegate)
+        delegate.sign(delegate.submit(delegate.pages.open("/redeem"), asset="USD", amount="4"))
+        assert root.assign_bank_role("issuer", None)
+    wait_for_books(delegate)
+    assert delegate.get_funds() == ("5.00", "0.00")
+
+
 @pytest.mark.parametrize(
     ("verdict", "result", "left"),
     [("let-go", "was released", "300.00"), ("deny", "was not paid", "1000.00")],

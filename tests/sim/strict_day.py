@@ -1,12 +1,12 @@
 """Generates the workload of protocol level 7, which most runs reach with payments pending.
 
-It adds new seeds, plain payments between settlement accounts, and orders that recall reserved funds
-to the busy business days of level 6.
+It adds new seeds, delegated issuers, plain payments between settlement accounts, and orders that
+recall reserved funds to the busy business days of level 6.
 """
 
 from typing import ClassVar
 
-from tallystick.network.wire.transactions import Transaction
+from tallystick.network.wire.transactions import NO_ACCOUNT, Issue, Transaction
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tests.sim.busy_day import BusyDay, in_scarce_asset
@@ -45,10 +45,20 @@ class StrictDayWorkload(BusyDay):
             self.restrict(authority, payer, lift=flag, order=3),
         ]
 
+    def issue_through_delegate(self) -> list[Transaction]:
+        """Assign or revoke the `issuer` role of an account's bank, and let that account issue."""
+        delegate, payee = self._sample_accounts(2)
+        holder = self.rng.choice((delegate, delegate, NO_ACCOUNT))
+        return [
+            self.assign_bank_role(self._bank_root_for(delegate), "issuer", holder),
+            self.sign(Issue, delegate, creditor=payee, asset="USD", amount_minor=500),
+        ]
+
     moves: ClassVar[tuple[tuple[int, Move, int], ...]] = (
         *BusyDay.moves,
         (5, BusyDay.split_payment, 3),
         (6, in_scarce_asset(transfer_between_banks), 6),
         (6, recall_reserved_funds, 2),
         (7, renew_seed, 5),
+        (7, issue_through_delegate, 2),
     )

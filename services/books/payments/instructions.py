@@ -8,9 +8,11 @@ from typing import NamedTuple
 
 from sqlalchemy import select
 
+from tallystick.network.proofs.governance_records import ISSUER
 from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.money import asset_decimals
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Instruction, all_parties
@@ -22,6 +24,7 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.block_store.receipts import build_receipt_at
 from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
 from tallystick.services.books.queries.active_limits import last_position, list_asset_codes
+from tallystick.services.books.queries.limit_rows import get_bank_role_holders
 from tallystick.services.books.queries.name_lookup import assets_by_code, parties_by_account
 from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.books.queries.pending import (
@@ -30,6 +33,7 @@ from tallystick.services.books.queries.pending import (
     find_pending_by_digest,
 )
 from tallystick.services.books.queries.periods import height_expression
+from tallystick.wallet.core.tx_builder import Terms
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,3 +151,11 @@ def list_issued_assets(snapshot: ReadSnapshot, viewer: Viewer) -> tuple[str, ...
     table = snapshot.tables.assets.c
     query = select(table.code).where(table.issuer == viewer.bank, table.exponent.is_not(None))
     return tuple(snapshot.connection.scalars(query.order_by(table.code)))
+
+
+def get_issuing_account(snapshot: ReadSnapshot, viewer: Viewer) -> AccountId:
+    """Return the account with the `issuer` role of the viewer's bank, or else its root account."""
+    bank = ParticipantId(viewer.bank or 0)
+    delegate = get_bank_role_holders(snapshot, viewer, bank).get(ISSUER)
+    root = Terms.of(snapshot.genesis).root_account(bank)
+    return root if delegate is None else AccountId(delegate.account)

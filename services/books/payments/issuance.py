@@ -10,11 +10,11 @@ from msgspec import msgpack
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.ids import ParticipantId, PaymentId
+from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.payments.duplicate_check import choose_attempt_key
 from tallystick.services.books.payments.form import ATTEMPTS_MAX, redirect_to_duplicate
-from tallystick.services.books.payments.instructions import list_issued_assets
+from tallystick.services.books.payments.instructions import get_issuing_account, list_issued_assets
 from tallystick.services.books.payments.signed_actions import (
     load_network_terms,
     render_signing_page,
@@ -72,14 +72,13 @@ async def prepare_issuance(page_request: PageRequest) -> web.StreamResponse:
 async def _render_issuance_form(
     page_request: PageRequest, form: Mapping[str, str], error_message: str = ""
 ) -> web.Response:
-    terms = await load_network_terms(page_request)
     return page_request.page(
         "issue.html",
         None,
         400 if error_message else 200,
         form=form,
         codes=await page_request.ask(list_issued_assets),
-        root=terms.root_account(ParticipantId(page_request.viewer.bank or 0)).hex(),
+        account=(await page_request.ask(get_issuing_account)).hex(),
         error_message=error_message,
         occasion=form.get("occasion") or token_hex(32),
     )

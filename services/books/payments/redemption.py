@@ -7,16 +7,17 @@ from typing import Final
 from aiohttp import web
 from msgspec import msgpack
 
+from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId
+from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf, Balance
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.duplicate_check import choose_attempt_key
 from tallystick.services.books.payments.form import ATTEMPTS_MAX, redirect_to_duplicate
-from tallystick.services.books.payments.instructions import list_issued_assets
+from tallystick.services.books.payments.instructions import get_issuing_account, list_issued_assets
 from tallystick.services.books.payments.signed_actions import (
     load_network_terms,
     render_signing_page,
@@ -26,7 +27,6 @@ from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import read_submit_form
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core import instruction_builder as build
-from tallystick.wallet.core.tx_builder import Terms
 
 _FORM_TAG: Final = Tag(b"tallystick/redemption-form")
 
@@ -44,7 +44,12 @@ async def prepare_redemption(page_request: PageRequest) -> web.StreamResponse:
     try:
         if asset not in await page_request.ask(list_issued_assets):
             raise Refused(RejectReason.NOT_ISSUER, "Choose an asset that your bank issues.")
-        account = _root_account(terms, page_request.viewer)
+        # The form names the account, so that a repeated submission finds the same id.
+        account = (
+            parse_account(form["account"])
+            if form.get("account")
+            else await page_request.ask(get_issuing_account)
+        )
         amount = normalize_typed_amount(
             form.get("amount", "").strip(), asset, terms.decimals(asset)
         )
@@ -71,13 +76,14 @@ async def prepare_redemption(page_request: PageRequest) -> web.StreamResponse:
 async def _render_redemption_form(
     page_request: PageRequest, form: Mapping[str, str], error_message: str = ""
 ) -> web.Response:
-    as_of, codes, holdings = await page_request.ask(_load_holdings)
+    as_of, codes, account, holdings = await page_request.ask(_load_holdings)
     return page_request.page(
         "redeem.html",
         as_of,
         400 if error_message else 200,
         said=form,
         codes=codes,
+        account=account.hex(),
         held=holdings,
         fault=error_message,
         occasion=form.get("occasion") or token_hex(32),
@@ -86,16 +92,10 @@ async def _render_redemption_form(
 
 def _load_holdings(
     snapshot: ReadSnapshot, viewer: Viewer
-) -> tuple[AsOf, tuple[str, ...], dict[str, Balance]]:
-    """Return the assets that the viewer's bank issues, and its root account's balances."""
-    codes = list_issued_assets(snapshot, viewer)
+) -> tuple[AsOf, tuple[str, ...], AccountId, dict[str, Balance]]:
+    """Return the assets of the viewer's bank, its issuing account, and the balances."""
+    codes, account = list_issued_assets(snapshot, viewer), get_issuing_account(snapshot, viewer)
     if not codes:
-        return snapshot.as_of, (), {}
-    root_balances = read_balances(
-        snapshot, viewer, _root_account(Terms.of(snapshot.genesis), viewer), snapshot.as_of.height
-    )
-    return snapshot.as_of, codes, {balance.asset.code: balance for balance in root_balances}
-
-
-def _root_account(terms: Terms, viewer: Viewer) -> AccountId:
-    return terms.root_account(ParticipantId(viewer.bank or 0))
+        return snapshot.as_of, (), account, {}
+    balances = read_balances(snapshot, viewer, account, snapshot.as_of.height)
+    return snapshot.as_of, codes, account, {balance.asset.code: balance for balance in balances}

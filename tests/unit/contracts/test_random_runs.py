@@ -14,14 +14,15 @@ from tallystick.network.wire.transactions import Instruction, Payment, Redeem, T
 from tallystick.network.wire.transactions.controls import Period, RestrictionFlag
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.network.wire.transactions.queues import QueueAction
+from tallystick.wallet.core.control_builder import DELEGATED_ROLES
 from tests.ledger_actions import limit_row
 from tests.vectors.levels.authority import recall
+from tests.vectors.levels.delegation import CustodyScenario, signed_alone
 from tests.vectors.levels.play import HOUR_MS
-from tests.vectors.levels.queues import QueueScenario
 from tests.vectors.levels.scenario import DAY_MS, outcome_label
 
 
-class RandomRun(QueueScenario):
+class RandomRun(CustodyScenario):
     """Each move returns a few transactions, many of which the ledger rejects."""
 
     def __init__(self, seed: int) -> None:
@@ -182,6 +183,27 @@ class RandomRun(QueueScenario):
         denial = self.resolve(self.authority, instruction, ResolveAction.DENY)
         return [recall(self, self.authority, payment), denial]
 
+    def sets_signing_limits(self) -> list[Transaction]:
+        holder, per_payment = self.rng.choice(self.banks[:3]), self.random_amount()
+        if self.builder.ledger.accounts[holder].threshold == 1:
+            return [self.share(holder, 78, 79)]
+        return [self.allow(holder, EUR=(per_payment, 3 * per_payment))]
+
+    def signs_alone(self) -> list[Transaction]:
+        """Send debits with one signature, and track them as they were sent."""
+        move = self.rng.choice((self.pay, self.queues, self.reserves, self.deals))
+        debits = [signed_alone(transaction) for transaction in move()]
+        by_id = {debit.id: debit for debit in debits if isinstance(debit, Instruction)}
+        self.instructions = [by_id.get(tracked.id, tracked) for tracked in self.instructions]
+        return debits
+
+    def delegates(self) -> list[Transaction]:
+        holder = self.rng.choice((self.bob, self.carol))
+        return [
+            self.assign_bank_role(self.birch, self.rng.choice(DELEGATED_ROLES), holder),
+            self.rng.choice((self.issue_by(holder, self.alice), self.redeem_by(holder))),
+        ]
+
     MOVES = {
         "pay": 4,
         "queues": 10,
@@ -196,13 +218,22 @@ class RandomRun(QueueScenario):
     }
 
 
+LEVEL_7_MOVES = {
+    "replaces_seed": 3,
+    "recalls": 2,
+    "sets_signing_limits": 3,
+    "signs_alone": 6,
+    "delegates": 1,
+}
+
+
 def run_random_blocks(seed: int, blocks: int, upgrade_at: int | None = None) -> Counter[str]:
     """Return how often each cause and label occurred."""
     run = RandomRun(seed)
     for number in range(blocks):
         if number == upgrade_at:
             run.upgrade()
-            run.MOVES = run.MOVES | {"replaces_seed": 3, "recalls": 2}
+            run.MOVES = run.MOVES | LEVEL_7_MOVES
         run.block()
     for _ in range(3):
         run.skip_to(run.now_ms + 3 * DAY_MS)
