@@ -68,6 +68,8 @@ def create_network(options: argparse.Namespace, folder: Path) -> LocalNetwork:
     for path in list(staging.iterdir()):
         path.rename(folder / path.name)
     staging.rmdir()
+    for config in folder.glob("nodes/bank-*/node.toml"):  # a dozen processes share this machine
+        config.write_text("vote_key_timeout_ms = 10000\n" + config.read_text())
     return LocalNetwork(folder, options.keep)
 
 

@@ -15,6 +15,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core import approvals
+from tallystick.wallet.history.approvals import ApprovalPending
 from tests.e2e.test_seed_upgrade import run_cli
 from tests.unit.cli.whole_command import mount_all_commands
 
@@ -92,6 +93,20 @@ def test_one_key_pays_within_limits_and_two_above(network: RunningNetwork) -> No
     ):
         stranger.pay(payee, "1.00", "USD")
     assert not isinstance(wrong_key.value, SecondSignatureRequired)
+
+
+async def test_refused_payment_is_listed_for_approval(
+    network: RunningNetwork, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tallystick.wallet._api.approvals.LOOKUP_TIMEOUT_S", 0)
+    anna = LocalSigner.generate()
+    account = network.open_account("bank-b", anna)
+    async with network.wallet("bank-b", account, anna) as wallet:
+        assert await wallet.replace_keys([anna.key, LocalSigner.generate().key], 2)
+        network.fund(account, "5.00")
+        wallet.prepares_approvals = True
+        with pytest.raises(ApprovalPending):
+            await wallet.pay(network.account("bank-a"), "1.00", "USD")
 
 
 @pytest.mark.parametrize(

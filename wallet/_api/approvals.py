@@ -203,17 +203,18 @@ class ApprovalsMixin(WalletBase):
             ) from None
 
     async def _redirect_to_approval(
-        self, signed: Signed, timeout_s: float | None
+        self, signed: Signed, timeout_s: float | None, *, was_refused: bool = False
     ) -> Outcome | None:
         """Prepare an approval if a transaction's one signature is not enough, and raise
-        `ApprovalPending`. Return None if it should be sent as it is.
+        `ApprovalPending`. Return None if it should be sent as it is. `was_refused` means that a
+        node has already asked for a second signature.
         """
         transaction = decode(signed.raw)
         if not isinstance(transaction, Approvable) or len(transaction.witnesses) != 1:
             return None
         try:
             async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-                if await self.signatures_required(transaction) == 1:
+                if not was_refused and await self.signatures_required(transaction) == 1:
                     return None
         except (WalletError, TimeoutError):
             return None  # the ledger refuses a missing signature anyway

@@ -331,5 +331,5 @@ class WalletBase:
 
     @abstractmethod
     async def _redirect_to_approval(
-        self, signed: Signed, timeout_s: float | None
+        self, signed: Signed, timeout_s: float | None, *, was_refused: bool = False
     ) -> Outcome | None: ...

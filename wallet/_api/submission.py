@@ -29,7 +29,14 @@ from tallystick.wallet.core.outcomes import (
 )
 from tallystick.wallet.core.signed_transaction import Signed, encode_signed
 from tallystick.wallet.core.tx_builder import has_same_intent
-from tallystick.wallet.errors import BadFile, NotAccepted, NotSent, OutcomeUnknown, WalletError
+from tallystick.wallet.errors import (
+    BadFile,
+    NotAccepted,
+    NotSent,
+    OutcomeUnknown,
+    SecondSignatureRequired,
+    WalletError,
+)
 from tallystick.wallet.event_loop_thread import run_on_caller_thread
 from tallystick.wallet.keys.external import ExternalSigner, run_signing
 from tallystick.wallet.submission.retry import RetryingSubmission, Wait
@@ -277,7 +284,15 @@ class SubmissionMixin(WalletBase):
             fresh=height_before is None,
             merger=self._merger,
         )
-        return await submission.run()
+        try:
+            return await submission.run()
+        except SecondSignatureRequired:  # the lookup timed out, or the limit was used up meanwhile
+            if not self.prepares_approvals:
+                raise
+            outcome = await self._redirect_to_approval(signed, timeout_s, was_refused=True)
+            if outcome is None:
+                raise
+            return outcome
 
     async def _recover_held_outcome(
         self, error: OutcomeUnknown, intended_transaction: Transaction | None

@@ -11,7 +11,7 @@ def get_settlement_accounts(snapshot: ReadSnapshot) -> dict[int, bytes]:
     """Return the current holder of each bank's `settlement-account` role, by bank.
 
     Like a root account, such an account serves many customers, and identifies none of them. A shard
-    knows only the roles of its own banks.
+    knows only the roles of the banks that it stores.
     """
     roles = snapshot.tables.controls.bank_roles.c
     query = select(roles.bank, roles.holder).where(
