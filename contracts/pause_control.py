@@ -18,13 +18,14 @@ from tallystick.contracts.resolutions import complete_release
 from tallystick.contracts.roles import is_bank_attester
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.hold_records import waiting_key
+from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.proofs.pending_records import PauseRecord, PendingState, pending_key
 from tallystick.network.proofs.queue_records import NEVER_MS
 from tallystick.network.proofs.receipts import Cause
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Attest, Subject
-from tallystick.network.wire.transactions.controls import PauseAction
+from tallystick.network.wire.transactions import Attest, Instruction, Payment, Subject
+from tallystick.network.wire.transactions.controls import PauseAction, RestrictionFlag
 
 _NOT_PENDING: Final = rejected(RejectReason.NOT_PENDING)
 _ACCOUNT_BYTES: Final = 20
@@ -60,7 +61,7 @@ def _apply_to_held_payment(working: WorkingSet, transaction: Attest, bank: int) 
         return outcomes.STALE
     if transaction.value == PauseAction.END:
         holds.resolve_held_payment(working, key, record, Cause.DENIED)
-    elif pause.is_released and not find_pending_stop_reason(working, payment):
+    elif pause.is_released and _may_release(working, payment):
         holds.resolve_held_payment(working, key, record, Cause.RELEASED)
     return outcomes.SETTLED
 
@@ -80,9 +81,20 @@ def _apply_to_instruction(working: WorkingSet, transaction: Attest, bank: int) -
         pending.reject(working, payment, Cause.DENIED, reason)
     elif is_queued:
         _reschedule_queued(working, bank, payment, pause.is_paused)
-    elif pause.is_released and not find_pending_stop_reason(working, payment.instruction):
+    elif pause.is_released and _may_release(working, payment.instruction):
         complete_release(working, payment)
     return outcomes.SETTLED
+
+
+def _may_release(working: WorkingSet, payment: Payment | Instruction) -> bool:
+    """Return whether a resumed hold can settle now without a reviewer.
+
+    It cannot if the payer has been placed under manual review since it was held.
+    """
+    profiles = (working.controls.profiles[leg.debtor, leg.asset] for leg in own_legs(payment))
+    if any(profile and profile.flags & RestrictionFlag.REVIEW for profile in profiles):
+        return False
+    return find_pending_stop_reason(working, payment) is None
 
 
 def _update_pause(

@@ -2,12 +2,16 @@
 
 import pytest
 
-from tallystick.network.wire.transactions import Subject
-from tallystick.network.wire.transactions.controls import POSSIBLE_MATCH, Assessment
+from tallystick.network.wire.transactions import Ruling, Subject
+from tallystick.network.wire.transactions.controls import (
+    POSSIBLE_MATCH,
+    Assessment,
+    RestrictionFlag,
+)
 from tests.ledger_actions import limit_row
 from tests.vectors.levels.controls import HELD
-from tests.vectors.levels.instructions import AUTHORIZED, CAPTURE
-from tests.vectors.levels.pauses import FREEZE, PAUSE, SCENARIOS
+from tests.vectors.levels.instructions import AUTHORIZED, CAPTURE, MAY_HOLD, RELEASE
+from tests.vectors.levels.pauses import FREEZE, PAUSE, RESUME, SCENARIOS
 from tests.vectors.levels.scenario import Scenario
 
 
@@ -52,3 +56,25 @@ def test_possible_match_is_either_held_or_blocked(level, network_hit, is_funded,
         (payment, label),
     )
     assert bool(s.read_controls(s.alice).restrictions) is (label != HELD)
+
+
+@pytest.mark.parametrize("is_split", [False, True])
+def test_resuming_does_not_replace_a_review_that_was_ordered_meanwhile(is_split):
+    s = Scenario(7)
+    s.expect(s.set_limits(s.alder, limit_row("screening", 0), holder=s.alice))
+    payment = (
+        s.split(s.alice, (s.bob, 20), options=MAY_HOLD)
+        if is_split
+        else s.payment(s.alice, s.bob, 10)
+    )
+    value = Assessment(screening_hit=True).value | POSSIBLE_MATCH
+    s.expect(s.attest(s.attester, payment, Subject.ASSESSMENT, value), (payment, HELD))
+    s.expect(s.restrict(s.reviewer, s.alice, RestrictionFlag.REVIEW))
+    s.expect(s.pause(s.attester, payment, RESUME))
+    assert s.final_label(payment) is None
+    s.expect(
+        s.resolve(s.reviewer, payment, RELEASE)
+        if is_split
+        else s.decide(s.reviewer, payment, Ruling.LET_GO)
+    )
+    assert s.final_label(payment) == "SETTLED"
