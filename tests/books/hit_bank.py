@@ -56,6 +56,12 @@ class HitBank(FakeBank):
 
     def publish(self, name: str, **details: object) -> None:
         """Add a name to the bank's list, and let the service act on it."""
+        self.import_name(name, **details)
+        self.stage.run(self.screening.run_until_idle())
+        self.enforce()
+
+    def import_name(self, name: str, **details: object) -> None:
+        """Add a name to the bank's list, and let the service load it."""
         self.entries.append(ListEntry(str(len(self.entries) + 1), "person", name, **details))
         self.town.now_ms += 1
         content, now_ms = SanctionsList(tuple(self.entries)), self.town.now_ms
@@ -63,8 +69,6 @@ class HitBank(FakeBank):
             self.stage.database.write_durably(import_list, ALDER, "test", content, now_ms)
         )
         self.stage.run(self.screening.screener.reload_lists())
-        self.stage.run(self.screening.run_until_idle())
-        self.enforce()
 
     def enforce(self) -> None:
         self.stage.index_new_blocks()

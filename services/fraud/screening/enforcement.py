@@ -117,10 +117,10 @@ class HitEnforcement:
     async def _rescreen_payments(self, bank: int) -> bool:
         """Screen each pending payment once against the lists in force."""
         lists = self._screener.lists.get(bank)
-        if lists is None:
-            return False
         if lists is not self._lists:
             self._lists, self._screened_position = lists, -1
+        if lists is None:
+            return False
         payments = await self._books.ask(
             list_pending_payments, bank, self._screened_position, BATCH_SIZE
         )
@@ -168,7 +168,15 @@ class HitEnforcement:
         due = [digest for digest in actions if digest not in self._applied]
         if not due:
             return False
-        payments = await self._books.ask(load_pending_payments, bank, due[:BATCH_SIZE])
+        due.sort(key=lambda digest: actions[digest] is PauseAction.RESUME)
+        # Resuming can settle a payment, so it waits until the lists in force have been applied.
+        payments = [
+            payment
+            for payment in await self._books.ask(load_pending_payments, bank, due[:BATCH_SIZE])
+            if actions[payment.digest] is not PauseAction.RESUME or self._is_screened(payment)
+        ]
+        if not payments:
+            return False
         # The amount is blocked first, so that it is never available to the payer.
         ended = [payment for payment in payments if actions[payment.digest] is PauseAction.END]
         if blocks := [block for payment in ended for block in self._build_blocks(payment)]:
@@ -185,6 +193,9 @@ class HitEnforcement:
         _require_accepted(reasons, (RejectReason.NOT_PENDING,))
         log.info("pending payments updated for hits", bank=bank, payments=len(payments))
         return len(due) > BATCH_SIZE
+
+    def _is_screened(self, payment: BankPayment) -> bool:
+        return self._lists is None or payment.position <= self._screened_position
 
     async def _update_freezes(self, bank: int) -> None:
         reasons: list[RejectReason | None] = []

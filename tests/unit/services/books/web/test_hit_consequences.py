@@ -39,6 +39,7 @@ from tallystick.services.books.compliance.screening.requests import (
 )
 from tallystick.services.books.compliance.screening.tables import HITS
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.fraud.screening import enforcement
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tests.books.hit_bank import open_hit_bank
 from tests.books.ledgers import ALDER, BIRCH
@@ -353,3 +354,22 @@ def test_clearing_releases_payment_held_for_possible_match(bank):
     bank.decide("Norric Aldervane", "clear_hit")
     bank.enforce()
     assert bank.town.balance(payee) == 7_00
+
+
+def test_payment_is_not_resumed_before_it_is_screened_against_a_new_list(bank, monkeypatch):
+    payer, payee = bank.customer(), bank.town.open(BIRCH)
+    bank.authorize(bank.customer(), bank.made.shop, 1_00)
+    authorization = bank.authorize(payer, payee, 5_00)
+    bank.name(payer, "Ostrin Velmarck")
+    bank.name(payee, "Jorunn Kesteval")
+    bank.publish("VELMARCK, Ostrin")
+    bank.decide("Ostrin Velmarck", "clear_hit")
+    monkeypatch.setattr(enforcement, "BATCH_SIZE", 1)
+    bank.import_name("KESTEVAL, Jorunn")
+    bank.stage.run(bank.enforcement.run_round())
+    assert not can_capture(bank, payee, authorization)
+    bank.enforce()
+    assert not can_capture(bank, payee, authorization)
+    bank.decide("Jorunn Kesteval", "clear_hit")
+    bank.enforce()
+    assert can_capture(bank, payee, authorization)
