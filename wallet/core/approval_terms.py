@@ -50,6 +50,9 @@ Fact: TypeAlias = tuple[str, str]
 CLOCK_SKEW_MARGIN_MS: Final = 60_000
 """Margin for clock skew, subtracted from the network's maximum validity period."""
 
+_YEAR_9999_MS: Final = 253_370_764_800_000
+"""A transaction can state times that `datetime` cannot represent."""
+
 _RESOLVE_TITLES: Final = {
     ResolveAction.RELEASE: "Release a held payment of {}",
     ResolveAction.DENY: "Deny a pending payment of {}",
@@ -115,7 +118,7 @@ class TransactionDescriber:
             facts.append(("Request or message", transaction.payload_root.hex()))
         facts += [
             ("ID", transaction.id.hex()),
-            ("Valid until", self.format_time(transaction.valid_until_ms)),
+            ("Valid until", self._describe_time(transaction.valid_until_ms)),
         ]
         return Description(title, tuple(facts))
 
@@ -178,7 +181,7 @@ class TransactionDescriber:
         if isinstance(transaction, Payment | Instruction) and transaction.request != ZERO:
             yield "Payment request", transaction.request.hex()
         if isinstance(transaction, Transfer | Instruction) and transaction.settle_by_ms:
-            yield "Settle by", self.format_time(transaction.settle_by_ms)
+            yield "Settle by", self._describe_time(transaction.settle_by_ms)
         if isinstance(transaction, ReplaceKeys):
             yield "Account", self._full_name(transaction.holder)
             yield from (
@@ -210,7 +213,10 @@ class TransactionDescriber:
         if instruction.options & InstructionOption.FOR_CUSTOMER:
             yield "Cut-off", "The cut-off for customer payments applies"
         if instruction.earliest_ms:
-            yield "Not before", self.format_time(instruction.earliest_ms)
+            yield "Not before", self._describe_time(instruction.earliest_ms)
+
+    def _describe_time(self, time_ms: int) -> str:
+        return self.format_time(time_ms) if time_ms < _YEAR_9999_MS else "In the year 9999 or later"
 
     def _amount(self, amount_minor: int, asset: str) -> str:
         return format_grouped_amount(amount_minor, asset, self.terms)

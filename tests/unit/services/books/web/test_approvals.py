@@ -10,6 +10,7 @@ import pytest
 from msgspec import structs
 from sqlalchemy import select
 
+from tallystick.network.wire.bounds import TIME_MS_MAX
 from tallystick.network.wire.transactions import ReplaceSeed, Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database.store.tables import APPROVALS
@@ -305,3 +306,10 @@ def test_queued_payment_and_its_cancellation_are_approved(bank: ApprovingBank) -
         approve_in_form(bank, path)
         assert bank.state(path.rpartition("/")[2]) == "settled"
     assert bank.state(digest) == "rejected"
+
+
+def test_unrepresentable_time_does_not_break_the_list(bank: ApprovingBank) -> None:
+    transfer = structs.replace(build_transfer(bank), settle_by_ms=TIME_MS_MAX)
+    id_, ben = prepare(bank, transfer).document["id"], bank.sign_in(BEN)
+    assert "Pay 2,500.00 USD" in ben.open("/approvals").text
+    assert "Settle by In the year 9999 or later" in ben.open(f"/approvals/{id_}").text
