@@ -1,5 +1,6 @@
 """Says where a signing key is kept: in a file, in a PKCS#11 token, or behind a command."""
 
+import re
 from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
 
@@ -22,8 +23,14 @@ class ExternalKey(NamedTuple):
         return self.uri.startswith(PKCS11)
 
     def __str__(self) -> str:
-        """Name the key without the URI's query or the command's arguments, which may be secret."""
-        return self.uri.partition("?" if self.is_in_token else " ")[0].partition(";pin-value")[0]
+        """Name the key without what may be secret: the URI's query and PIN, or the command's
+        arguments and the value of a variable that precedes it.
+        """
+        secret_start = r"\?|[;&]?pin-value" if self.is_in_token else r"[\s=]"
+        return re.split(secret_start, self.uri, maxsplit=1, flags=re.IGNORECASE)[0]
+
+    def __repr__(self) -> str:
+        return f"ExternalKey({str(self)!r})"
 
 
 KeySource: TypeAlias = Path | ExternalKey

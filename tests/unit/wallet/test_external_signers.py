@@ -15,6 +15,7 @@ from typer.testing import CliRunner
 from servers.softhsm import SoftHsm
 from tallystick import ExternalSigner, LocalSigner, open_signer
 from tallystick.cli.keys.commands import app
+from tallystick.common.key_source import parse_key_source
 from tallystick.errors import BadKeystore, SignerUnavailable
 from tallystick.network.pkcs11_session import TOKEN_LOCK
 from tallystick.network.wire.keys import SECP256K1_ORDER, verify_spend
@@ -188,3 +189,20 @@ async def test_slow_signer_does_not_block_the_event_loop() -> None:
 
     signer = ExternalSigner(LOCAL.key, sign_after_the_loop_ran, "the vault")
     assert await run_signing(signer, signer.sign, DIGEST) == LOW_S
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "command:KMS_TOKEN=s3cret ./sign",
+        "command:./missing-signer\t--token=s3cret",
+        "command:./missing-signer\n--token=s3cret",
+        "pkcs11:pin-value=s3cret;token=bank?pin-source=env:PIN",
+        "pkcs11:token=bank&pin-value=s3cret",
+    ],
+)
+def test_secret_in_a_key_source_is_never_shown(source: str) -> None:
+    with pytest.raises(SignerUnavailable) as error:
+        open_signer(source)
+    assert "s3cret" not in f"{error.value} {parse_key_source(source)!r}"
+    assert "s3cret" not in str(parse_key_source(source))
