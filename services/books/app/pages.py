@@ -19,6 +19,7 @@ from tallystick.services.books.compliance.cases import pages as cases
 from tallystick.services.books.compliance.controls import list_pages as control_lists
 from tallystick.services.books.compliance.controls import pages as account_controls
 from tallystick.services.books.compliance.fraud_alerts import pages as fraud_alerts
+from tallystick.services.books.compliance.screening.pending_payments import list_payment_hits
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.books.governance import pages as limits_and_roles
@@ -162,7 +163,7 @@ def add_pages(
     renderer = PageRenderer(books.genesis, zone, sessions)
     recorder = AccessRecorder(books)
     app[WEB_DEPENDENCIES] = WebDependencies(
-        books, sign_in, sessions, renderer, zone, now_ms, recorder, issuers
+        books, sign_in, sessions, renderer, zone, now_ms, recorder, list_payment_hits, issuers
     )
     routes: list[tuple[str, str, Handler]] = [
         (hdrs.METH_GET, path, require_sign_in(handler)) for path, handler in _AUTHENTICATED_PAGES

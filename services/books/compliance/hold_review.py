@@ -32,10 +32,6 @@ from tallystick.services.books.compliance.fraud_alerts.pages import (
 from tallystick.services.books.compliance.fraud_alerts.queries import find_fraud_alert
 from tallystick.services.books.compliance.fraud_alerts.views import FraudAlertView
 from tallystick.services.books.compliance.holds.queries import require_held_payment
-from tallystick.services.books.compliance.screening.pending_payments import (
-    PaymentHit,
-    list_payment_hits,
-)
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.database.view_models import AsOf, Case
@@ -107,7 +103,7 @@ async def prepare_decision(page_request: PageRequest) -> web.StreamResponse:
     ruling = RULINGS.get(form.get("verdict", ""))
     if ruling is None:
         raise Refused(RejectReason.BAD_FIELD, "Choose a decision for this held payment.")
-    if ruling is Ruling.LET_GO and await _load_hits(page_request):
+    if ruling is Ruling.LET_GO and await page_request.load_payment_hits(case.digest):
         return await _render_case(page_request, _HIT_MESSAGE, 409, account_text)
     fraud = _disposition_from_form(page_request, form, details)
     if ruling is Ruling.LET_GO and FRAUD_CHOICES.get(fraud):
@@ -288,7 +284,7 @@ async def _render_case(
         root=root,
         chosen=account_text,
         notice=details.notice,
-        hits=await _load_hits(page_request),
+        hits=await page_request.load_payment_hits(digest),
         judges=can_record_disposition(page_request),
         fault=error_message,
         poll=None if details.case.ended else f"/waiting/{digest.hex()}",
@@ -305,11 +301,6 @@ async def _fetch_reviewers(page_request: PageRequest, bank: int, root: bytes) ->
         log.warning("cannot read the appointed reviewers", error=str(error) or "timeout")
         return ()
     return (root, *(reviewer for reviewer in appointed if reviewer != root))
-
-
-async def _load_hits(page_request: PageRequest) -> list[PaymentHit]:
-    digest, compliance = _parse_digest_param(page_request), page_request.identity.compliance
-    return await page_request.ask(list_payment_hits, digest, compliance)
 
 
 def _load_case(snapshot: ReadSnapshot, viewer: Viewer, digest: bytes) -> _CaseDetails:

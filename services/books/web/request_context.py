@@ -4,7 +4,7 @@ errors to error pages.
 The pages themselves are listed in `routes`.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Concatenate, Final, ParamSpec, TypeAlias, TypeVar
 from urllib.parse import urlencode
@@ -46,6 +46,8 @@ class WebDependencies:
     zone: Zone
     now_ms: Callable[[], int]
     recorder: AccessRecorder
+    list_payment_hits: Callable[[ReadSnapshot, Viewer, bytes, bool], Sequence[object]]
+    """The compliance package's query, which the payment pages cannot import."""
     issuers: IssuerSignIn | None = None
     """Identity providers offered in addition to token sign-in."""
 
@@ -131,6 +133,10 @@ class PageRequest:
             return query(with_payee_names(snapshot), self.viewer, *args, **kwargs)
 
         return await self.pages.books.ask(run)
+
+    async def load_payment_hits(self, digest: bytes) -> Sequence[object]:
+        """Return the uncleared sanctions hits on a pending payment that the user may see."""
+        return await self.ask(self.pages.list_payment_hits, digest, self.identity.compliance)
 
     def page(
         self, template: str, as_of: AsOf | None = None, status: int = 200, **values: object

@@ -17,10 +17,6 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Leg
-from tallystick.services.books.compliance.screening.pending_payments import (
-    PaymentHit,
-    list_payment_hits,
-)
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.duplicate_check import choose_attempt_key
@@ -98,11 +94,9 @@ async def review_deal(page_request: PageRequest) -> web.StreamResponse:
     committed = await page_request.ask(_find_committed_side, deal)
     differences = () if committed is None else compare_deal_terms(committed.instruction, draft)
     payers = {leg.payer.account: leg.payer for leg in legs}
-    hits: list[PaymentHit] = []
+    hits = () if committed is None else await page_request.load_payment_hits(committed.digest)
     if committed is not None:
         del payers[committed.payer.account]
-        compliance = page_request.identity.compliance
-        hits = await page_request.ask(list_payment_hits, committed.digest, compliance)
     return page_request.page(
         "deal.html",
         deal=deal,

@@ -3,6 +3,7 @@
 `deals` handles terms that the user enters or pastes, and `hold_review` handles review holds.
 """
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -14,10 +15,6 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.api.dependencies import run_query
-from tallystick.services.books.compliance.screening.pending_payments import (
-    PaymentHit,
-    list_payment_hits,
-)
 from tallystick.services.books.database.cursor import parse_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf, Page, Party
@@ -59,7 +56,7 @@ class _PendingDetails(NamedTuple):
     as_of: AsOf
     payment: PendingPayment
     ending: FinalOutcome | None
-    hits: list[PaymentHit]
+    hits: Sequence[object]
 
 
 async def show_pending_page(page_request: PageRequest) -> web.StreamResponse:
@@ -188,15 +185,15 @@ async def _load_pending_details(page_request: PageRequest) -> _PendingDetails:
     except ValueError:
         digest = b""
 
+    hits = await page_request.load_payment_hits(digest)
+
     def read_details(snapshot: ReadSnapshot) -> _PendingDetails:
         payment, ending = get_authorization_or_deal(snapshot, page_request.viewer, digest)
         return _PendingDetails(
             snapshot.as_of,
             _with_party_names(with_payee_names(snapshot), page_request.viewer, payment),
             ending,
-            list_payment_hits(
-                snapshot, page_request.viewer, digest, page_request.identity.compliance
-            ),
+            hits,
         )
 
     return await run_query(page_request.request, read_details)

@@ -17,9 +17,6 @@ from tallystick.network.wire.transactions import ManageQueue, Priority, Resolve
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.network.wire.transactions.queues import QueueAction
 from tallystick.services.books.api.dependencies import run_query
-from tallystick.services.books.compliance.screening.pending_payments import (
-    list_payment_hits,
-)
 from tallystick.services.books.database.cursor import Place
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf
@@ -71,9 +68,7 @@ async def show_queued_payment_page(page_request: PageRequest) -> web.StreamRespo
         "queued_payment.html",
         as_of,
         payment=payment,
-        hits=await page_request.ask(
-            list_payment_hits, payment.digest, page_request.identity.compliance
-        ),
+        hits=await page_request.load_payment_hits(payment.digest),
         signers=tuple(dict.fromkeys((payment.payer.account, *staff_signers)))
         if staff_signers
         else (),
