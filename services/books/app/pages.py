@@ -16,10 +16,10 @@ from tallystick.services.books.compliance import overview as compliance
 from tallystick.services.books.compliance.cases import access_log_pages as access_log
 from tallystick.services.books.compliance.cases import blocked_amount_pages as blocked_amounts
 from tallystick.services.books.compliance.cases import pages as cases
+from tallystick.services.books.compliance.cases.pending_payments import list_payment_hits
 from tallystick.services.books.compliance.controls import list_pages as control_lists
 from tallystick.services.books.compliance.controls import pages as account_controls
 from tallystick.services.books.compliance.fraud_alerts import pages as fraud_alerts
-from tallystick.services.books.compliance.screening.pending_payments import list_payment_hits
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.books.governance import pages as limits_and_roles

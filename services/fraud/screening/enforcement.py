@@ -22,15 +22,15 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Attest, Restrict, Subject
 from tallystick.network.wire.transactions.controls import PauseAction, RestrictionFlag
-from tallystick.services.books.compliance.restrictions.customers import find_customer
-from tallystick.services.books.compliance.screening import freezes
-from tallystick.services.books.compliance.screening.hits import BlockedPayment, Hit, HitState
-from tallystick.services.books.compliance.screening.pending_payments import (
+from tallystick.services.books.compliance.cases import freezes
+from tallystick.services.books.compliance.cases.pending_payments import (
     BankPayment,
     find_pending_hits,
     list_pending_payments,
     load_pending_payments,
 )
+from tallystick.services.books.compliance.restrictions.customers import find_customer
+from tallystick.services.books.compliance.screening.hits import BlockedPayment, Hit, HitState
 from tallystick.services.books.compliance.screening.requests import extend_request, outgoing_key
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer

@@ -14,13 +14,13 @@ from sqlalchemy import select
 
 from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.errors import require_present
+from tallystick.services.books.compliance.cases.freezes import list_pooled_accounts
 from tallystick.services.books.compliance.cases.views import CaseFile
 from tallystick.services.books.compliance.holds.queries import load_legs_at
 from tallystick.services.books.compliance.restrictions.queries import (
     KnownRestriction,
     list_active_restrictions,
 )
-from tallystick.services.books.compliance.screening.freezes import list_pooled_accounts
 from tallystick.services.books.compliance.screening.hits import HitState, NextStep
 from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS
 from tallystick.services.books.database.read_snapshot import ReadSnapshot

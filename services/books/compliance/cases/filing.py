@@ -22,6 +22,7 @@ from tallystick.services.books.compliance.alerts.store import (
     raise_alerts,
 )
 from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.cases.freezes import list_pooled_accounts
 from tallystick.services.books.compliance.cases.queries import (
     CASE_ALERTS_MAX,
     list_customer_accounts,
@@ -34,7 +35,6 @@ from tallystick.services.books.compliance.cases.store import (
     create_case,
 )
 from tallystick.services.books.compliance.fraud_alerts.queries import load_fraud_alerts_at
-from tallystick.services.books.compliance.screening.freezes import list_pooled_accounts
 from tallystick.services.books.database.cursor import decode_position, last_position_in
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import lock_head

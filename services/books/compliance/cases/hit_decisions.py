@@ -14,9 +14,9 @@ from tallystick.services.books.compliance.alerts.store import (
     decrypt_alert_details,
 )
 from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.cases import freezes
 from tallystick.services.books.compliance.cases.store import CaseKey, EventKind, NewEvent
 from tallystick.services.books.compliance.cases.views import CaseOutcome
-from tallystick.services.books.compliance.screening import freezes
 from tallystick.services.books.compliance.screening.hits import (
     Hit,
     clear_hit,

@@ -9,13 +9,13 @@ from sqlalchemy import Row, select
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.transactions import Seize
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
+from tallystick.services.books.compliance.cases import freezes
 from tallystick.services.books.compliance.cases.views import (
     AlertView,
     HitView,
     LedgerEvent,
     LedgerEventKind,
 )
-from tallystick.services.books.compliance.screening import freezes
 from tallystick.services.books.compliance.screening.hits import Hit, load_hits
 from tallystick.services.books.compliance.screening.lists import ListVersion, list_versions
 from tallystick.services.books.compliance.screening.tables import BLOCKED
