@@ -17,7 +17,7 @@ from tests.unit.contracts import test_holds
 )
 def payment_outlives_the_stolen_key(patch: pytest.MonkeyPatch) -> None:
     """Release a held payment even though the key that signed it has since been replaced."""
-    patch.setattr(holds, "meets_threshold", lambda *_: True)
+    patch.setattr(holds, "is_authorized", lambda *_: True)
 
 
 @mutant(
