@@ -23,6 +23,7 @@ from tallystick.cli.wallet_support.wallet_factory import read_secret
 from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.compliance.screening.hits import set_dual_clearing
 from tallystick.services.books.compliance.screening.lists import list_versions
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.fraud import model_builder
@@ -94,6 +95,11 @@ class BankSetup:
                 if rules:
                     await self._confirm_rules(books, config, list(rules))
                 await self._import_lists(books)
+                if is_new and len(options.officers) > 1:
+                    await books.database.write_durably(
+                        set_dual_clearing, self._bank, True, unix_ms()
+                    )
+                    self._report("Clearing a hit now requires two officers.")
                 if is_new:
                     config = await self._create_config(ledger)
                 await ledger.assign_attester(bytes.fromhex(config.account))

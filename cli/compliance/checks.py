@@ -20,6 +20,7 @@ from tallystick.cli.doctor.findings import (
 )
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.compliance.screening.hits import requires_dual_clearing
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.queries.active_limits import get_protocol_level
 from tallystick.services.books.queries.name_lookup import lookup_participant
@@ -67,6 +68,7 @@ async def check_bank(path: Path, bank_text: str) -> list[Finding]:
             await checks.check_connection(),
             *checks.check_lists(await books.database.read(read_bank_status, bank)),
             checks.check_names(await count_unnamed_customers(books, config, path, bank)),
+            checks.check_dual_clearing(await books.database.read(requires_dual_clearing, bank)),
             checks.check_monitoring(),
             checks.check_model(),
         ]
@@ -177,6 +179,12 @@ class _BankChecks:
             return warning_finding("customers", message, remedy)
         message += " Their holders can pay without being screened."
         return error_finding("customers", message, f"{remedy}, and set require_payer_name = true")
+
+    def check_dual_clearing(self, is_required: bool) -> Finding:
+        if is_required:
+            return ok_finding("clearing", "Clearing a hit needs two officers.")
+        remedy = f"tallystick fraud screening set --dual-clearing --bank {self._name}{self._option}"
+        return warning_finding("clearing", "One officer can clear a hit alone.", remedy)
 
     def check_monitoring(self) -> Finding:
         remedy = 'See "Activate the rules" in docs/guides/monitoring-rules.md.'

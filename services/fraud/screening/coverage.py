@@ -64,11 +64,15 @@ def read_coverage(snapshot: ReadSnapshot, bank: int) -> Coverage:
             break
     without_rule, fail_open = [], []
     for asset in list_asset_codes(snapshot):
-        asked = [tier for tier in TIERS if any(row.wait_ms for row in rules[asset, tier])]
-        without_rule += _label_tiers(asset, (tier for tier in TIERS if tier not in asked))
+        screened_tiers = [tier for tier in TIERS if any(row.wait_ms for row in rules[asset, tier])]
+        without_rule += _label_tiers(asset, (tier for tier in TIERS if tier not in screened_tiers))
         fail_open += _label_tiers(
             asset,
-            (tier for tier in asked if all(row.if_missing < HOLD for row in rules[asset, tier])),
+            (
+                tier
+                for tier in screened_tiers
+                if all(row.if_missing < HOLD for row in rules[asset, tier])
+            ),
         )
     attester = get_bank_role_holders(snapshot, viewer, bank).get(ATTESTER)
     return Coverage(attester.account if attester else None, without_rule, fail_open)
