@@ -7,6 +7,7 @@ intermediaries and a return's chain. Of an address, only the country is extracte
 from typing import Final
 from xml.etree.ElementTree import Element, fromstring
 
+from tallystick.network.country_names import find_country_code
 from tallystick.services.books.compliance.screening.hits import REMITTANCE_TEXT, ScreenedParty
 from tallystick.services.personal_data.identifiers import iban_mark, number_mark
 from tallystick.services.personal_data.payee_entry import bank_mark
@@ -84,6 +85,12 @@ def _parse_locations(element: Element, iban: str, bic: str) -> tuple[str, ...]:
     for child in element.iter():
         if child.tag in ("Ctry", "CtryOfRes"):
             countries.add(child.text or "")
+        elif child.tag == "AdrLine":  # pain.001.001.03 allows an address without `Ctry`
+            line = child.text or ""
+            parts = line, line.rpartition(",")[2]
+            countries.update(
+                find_country_code(part) or "" for part in parts if len(part.strip()) > 2
+            )
     return tuple(sorted(countries - {""}))
 
 

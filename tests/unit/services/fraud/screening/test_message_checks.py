@@ -2,6 +2,7 @@
 
 import pytest
 
+from tallystick.network.iso20022.messages import iter_messages
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.compliance.screening.lists import EMBARGO_LIST
 from tallystick.services.fraud.screening.administration import read_bank_status
@@ -9,6 +10,7 @@ from tallystick.services.fraud.screening.embargoes import read_embargoes, replac
 from tallystick.services.fraud.screening.entries import ListEntry
 from tallystick.services.fraud.screening.free_text import PhraseFinder
 from tallystick.services.fraud.screening.list_import import remove_list
+from tallystick.services.iso.named_parties import extract_parties
 from tests.books.ledgers import ALDER
 from tests.unit.network.iso20022.samples import sample_document
 from tests.unit.services.fraud.screening.screening_bank import VARNIK
@@ -84,6 +86,17 @@ async def test_party_in_embargoed_country_is_a_hit(bank, parties, old, new):
     await bank.database.write_durably(remove_list, ALDER, EMBARGO_LIST, 2)
     await bank.screener.reload_lists()
     assert await screen_message(bank, parties, old, new) is False
+
+
+@pytest.mark.parametrize(
+    ("line", "locations"),
+    [("Nampo, North Korea", ("DE", "KP")), ("IRAN", ("DE", "IR")), ("Pierre, SD", ("DE",))],
+)
+def test_country_name_ends_unstructured_address(line, locations):
+    address = "<TwnNm>Bonn</TwnNm><Ctry>DE</Ctry>", f"<AdrLine>{line}</AdrLine>"
+    order = next(iter_messages([sample_document("pain.001.001.03").replace(*address).encode()]))
+    roles = {party.role: party for party in extract_parties(order.canonical)}
+    assert roles["creditor"].locations == locations
 
 
 async def test_embargoes_without_sanctions_list_clear_no_payment(bank, parties):
