@@ -114,6 +114,10 @@ class FraudServiceStatus(Collector):
             ("rule_alerts", self.rule_alerts, "Alerts raised by monitoring rules."),
         ):
             yield CounterMetricFamily(f"tallystick_fraud_{name}", description, value)
+        yield from self._collect_connections()
+        yield from self.screening.collect()
+
+    def _collect_connections(self) -> Iterator[Metric]:
         yield GaugeMetricFamily(
             "tallystick_fraud_validators_connected",
             "Validators from which the service receives payments to assess.",
@@ -124,4 +128,3 @@ class FraudServiceStatus(Collector):
             "Validators in network.json that the service cannot reach, or that refuse it.",
             len(self.validators) - self.connected_validators,
         )
-        yield from self.screening.collect()

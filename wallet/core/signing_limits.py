@@ -49,6 +49,10 @@ def build_allowance(usage: LimitUsage, terms: Terms, time_ms: int) -> SigningAll
     )
 
 
+def _is_pair(value: object) -> bool:
+    return isinstance(value, tuple | list) and len(value) == 2
+
+
 def parse_signing_limits(amounts: LimitAmounts, terms: Terms) -> tuple[SigningLimit, ...]:
     """Convert decimal amounts to the limits of a transaction. Raises `Refused` or `NotSent`."""
     if len(amounts) > bounds.SIGNING_LIMITS_MAX:
@@ -58,7 +62,7 @@ def parse_signing_limits(amounts: LimitAmounts, terms: Terms) -> tuple[SigningLi
         )
     limits = []
     for asset, pair in amounts.items():
-        if not isinstance(pair, tuple | list) or len(pair) != 2:
+        if not _is_pair(pair):
             detail = f"give two amounts for {asset}: per payment and per 24 hours"
             raise Refused(RejectReason.BAD_FIELD, detail)
         minor_amounts = (terms.minor(amount, asset) for amount in pair)

@@ -44,7 +44,8 @@ class _KeysResponse(Struct, frozen=True):
     credential_signer: "_KeysResponse | None" = None
 
     def to_root_keys(self) -> RootKeys:
-        delegate = self.credential_signer and self.credential_signer.to_root_keys()
+        signer = self.credential_signer
+        delegate = None if signer is None else signer.to_root_keys()
         return RootKeys(frozenset(map(bytes.fromhex, self.keys)), self.threshold, delegate)
 
 
