@@ -26,7 +26,8 @@ def _find_install_source() -> str:
         )
     except (metadata.PackageNotFoundError, OSError, ValueError):
         return PLACEHOLDER_URL
-    url, vcs_info = direct_url.get("url"), direct_url.get("vcs_info")
+    url = direct_url.get("url")
+    vcs_info = direct_url.get("vcs_info")
     if not isinstance(url, str) or not url.isprintable() or '"' in url:
         return PLACEHOLDER_URL
     if not isinstance(vcs_info, dict):

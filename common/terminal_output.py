@@ -85,7 +85,8 @@ def safe_output() -> Iterator[SafeStream]:
     """Temporarily wrap stdout and stderr in `SafeStream` streams, and yield the stdout wrapper."""
     _reserve_standard_fds()
     original_streams = sys.stdout, sys.stderr
-    output, errors = SafeStream(original_streams[0]), SafeStream(original_streams[1])
+    output = SafeStream(original_streams[0])
+    errors = SafeStream(original_streams[1])
     sys.stdout, sys.stderr = cast("tuple[TextIO, TextIO]", (output, errors))
     try:
         yield output

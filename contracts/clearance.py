@@ -92,7 +92,8 @@ def check_debit(
     holds the payment.
     """
     profile = working.controls.profiles[payment.account, asset]
-    amount_minor, window = attempt.amount_minor, debtor.window(asset)
+    amount_minor = attempt.amount_minor
+    window = debtor.window(asset)
     sent_minor = 0 if window is None else window.sent_minor(working.hour)
     sent_minor += 0 if profile is None else profile.deferred_minor()
     limits = working.rules.get((asset, debtor.tier), NO_LIMITS)

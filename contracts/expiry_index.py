@@ -84,7 +84,8 @@ def unschedule_expiry(working: WorkingSet, position: DuePosition, bank: int) -> 
     if position[1] < FIRST_BANK_NUMBER:
         _remove_shared_entry(working, position)
         return None
-    slot_key, entry_key = bank_slot_key(bank, position[0]), bank_entry_key(bank, position)
+    slot_key = bank_slot_key(bank, position[0])
+    entry_key = bank_entry_key(bank, position)
     slot = require_present(
         _read_bank_slot(working, slot_key), "an entry of the expiry index has no slot"
     )

@@ -116,10 +116,8 @@ def decide_held_payment(working: WorkingSet, transaction: Decide, sender: Accoun
     and SECOND_PERSON. A sender who can neither review nor cancel the payment gets the same result
     whether or not it is held, because the sender could be the payee.
     """
-    is_cancellation, is_reviewer = (
-        transaction.verdict == Ruling.CANCEL,
-        may_decide(working, transaction.account, sender),
-    )
+    is_cancellation = transaction.verdict == Ruling.CANCEL
+    is_reviewer = may_decide(working, transaction.account, sender)
     if not (is_cancellation or is_reviewer):
         return outcomes.NOT_PERMITTED
     key = waiting_key(sender.participant, transaction.payment)

@@ -48,10 +48,8 @@ def execute_instruction(working: WorkingSet, instruction: Instruction, debtor: A
         error = deals.check_commit_and_end_stale_side(working, instruction)
     if error is not None:
         return rejected(error)
-    attempts, may_hold = (
-        build_attempts(working, instruction),
-        bool(instruction.options & InstructionOption.MAY_HOLD),
-    )
+    attempts = build_attempts(working, instruction)
+    may_hold = bool(instruction.options & InstructionOption.MAY_HOLD)
     clearances = [
         check_debit(working, instruction, debtor, *asset_attempt, may_hold)
         for asset_attempt in attempts.items()
@@ -92,11 +90,9 @@ def _find_party_error(working: WorkingSet, instruction: Instruction) -> RejectRe
 
 def build_attempts(working: WorkingSet, instruction: Instruction) -> dict[str, Attempt]:
     """Return what the sender pays in each asset, as its limit rows see it."""
-    digest, legs, attempts = (
-        working.used_ids[instruction.account + instruction.id],
-        instruction.own_legs,
-        {},
-    )
+    digest = working.used_ids[instruction.account + instruction.id]
+    legs = instruction.own_legs
+    attempts = {}
     for asset, total_minor in instruction.totals_by_asset().items():
         payees = [leg.creditor for leg in legs if leg.asset == asset]
         attempts[asset] = Attempt(total_minor, len(payees), payees[0], digest)
@@ -112,10 +108,8 @@ def _combine_clearances(clearances: list[Clearance]) -> Clearance:
     refusal = next(
         (clearance.refusal for clearance in clearances if clearance.refusal is not None), None
     )
-    funded, action = (
-        all(clearance.funded for clearance in clearances),
-        max(clearance.action for clearance in clearances),
-    )
+    funded = all(clearance.funded for clearance in clearances)
+    action = max(clearance.action for clearance in clearances)
     return Clearance(findings, rows, refusal, funded, action)
 
 

@@ -71,7 +71,8 @@ def check_pending_outcomes(
     block. Returns the net increase in reserved funds per asset code, in minor units, which is read
     from the state records only.
     """
-    opened, closed = list(interim), [bytes(resolved.digest) for resolved in result.ended]
+    opened = list(interim)
+    closed = [bytes(resolved.digest) for resolved in result.ended]
     reserved_changes = dict[str, int]()
     for key, value in result.records.items():
         if not key.startswith((b"waiting/", b"pending/")):

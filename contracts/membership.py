@@ -143,10 +143,8 @@ def _collect_used_ids(current: Membership) -> set[NodeId]:
     """Return all validator ids that are taken: those of current and former validators, and those
     reserved for replacements.
     """
-    members, spares = (
-        {entry.id for entry in current.members},
-        {entry.id for entry in current.spares},
-    )
+    members = {entry.id for entry in current.members}
+    spares = {entry.id for entry in current.spares}
     return members | spares | {entry.id for entry in current.retired}
 
 

@@ -75,7 +75,8 @@ def _apply_to_instruction(working: WorkingSet, transaction: Attest, bank: int) -
     pause = _update_pause(working, transaction, payer_id, record.digest)
     if pause is None:
         return outcomes.STALE
-    payment, is_queued = pending.decode_pending(key, record), record.state == PendingState.QUEUED
+    payment = pending.decode_pending(key, record)
+    is_queued = record.state == PendingState.QUEUED
     if transaction.value == PauseAction.END:
         reason = RejectReason.REVOKED if is_queued else RejectReason.DENIED
         pending.reject(working, payment, Cause.DENIED, reason)

@@ -160,7 +160,8 @@ def _end_instruction(
     )
     due = schedule_expiry(working, until_ms, key, payer.participant)
     if (usage := unschedule_expiry(working, record.due, payer.participant)) is not None:
-        unpaid, was_held = _unpaid_amounts(instruction, moved), record.state == PendingState.REVIEW
+        unpaid = _unpaid_amounts(instruction, moved)
+        was_held = record.state == PendingState.REVIEW
         release_usage(working, instruction.account, usage, unpaid.items(), was_held)
     marker = replace(record, state=0, reserved=(), instruction=b"", reason=reason)
     marker = replace(marker, until_ms=until_ms, due=due, height=working.height)
@@ -173,7 +174,8 @@ def _end_instruction(
     elif record.state == PendingState.QUEUED:
         queue = working.queues.get_queue_for_update(payer.participant, instruction.legs[0].asset)
         queue.remove(instruction.account, instruction.id)
-    digest, raw = TxDigest(record.digest), record.instruction
+    digest = TxDigest(record.digest)
+    raw = record.instruction
     ended = ResolvedPayment(digest, raw, instruction, int(status), reason, int(cause), moved)
     working.ended_payments.append(EndingInstruction(ended, record.reserved))
 

@@ -193,7 +193,8 @@ class QueueBook:
     @cached_property
     def _parent_counts(self) -> Counter[int | bytes]:
         """The number of queued payments in all assets before the block, by bank and by account."""
-        assets_record, counts = self._read(QUEUED_ASSETS_KEY), Counter[int | bytes]()
+        assets_record = self._read(QUEUED_ASSETS_KEY)
+        counts = Counter[int | bytes]()
         for asset in (
             () if assets_record is None else QUEUED_ASSETS.decode_trusted(assets_record).assets
         ):
@@ -232,7 +233,9 @@ class QueueBook:
 
     def summarize_debtors(self, bank: int, asset: str) -> list[QueuedDebtor]:
         """Summarize a queue by account."""
-        entries, now_ms, rows = self.get_entries(bank, asset), self._time_ms, []
+        entries = self.get_entries(bank, asset)
+        now_ms = self._time_ms
+        rows = []
         for debtor in sorted({entry.debtor for entry in entries}):
             debtor_entries = [entry for entry in entries if entry.debtor == debtor]
             starts = [entry.from_ms for entry in debtor_entries]

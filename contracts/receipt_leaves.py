@@ -61,7 +61,10 @@ def _encode_leaves_v1(
     """Encode a block's transaction outcomes as Merkle leaves in format version 1, in which every
     outcome is final.
     """
-    lane, height, encode, kinds = block.lane, block.height, OUTCOME.encode, NUMBER_BY_KIND
+    lane = block.lane
+    height = block.height
+    encode = OUTCOME.encode
+    kinds = NUMBER_BY_KIND
     # A tuple in `Outcome` field order encodes to the same bytes and is twice as fast to build.
     outcomes = [
         encode(
@@ -94,7 +97,10 @@ def _encode_leaves_v2(
     """Encode a block's transaction outcomes as Merkle leaves in format version 2, which marks the
     outcome of a payment held for review as provisional.
     """
-    lane, height, encode, kinds = block.lane, block.height, OUTCOME.encode, NUMBER_BY_KIND
+    lane = block.lane
+    height = block.height
+    encode = OUTCOME.encode
+    kinds = NUMBER_BY_KIND
     findings = _encode_findings(block, decisions, accounts)
     hashes = commitments_to(findings)
     outcomes = []

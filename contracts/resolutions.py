@@ -132,10 +132,8 @@ def _capture_authorization(
         return rejected(RejectReason.CAPTURE_TOO_LARGE)
     if stop_reason := find_pending_stop_reason(working, pending_payment.instruction):
         return rejected(stop_reason)
-    moved, credit = (
-        (resolution.amount_minor,),
-        Credit(leg.debtor, leg.creditor, leg.asset, resolution.amount_minor),
-    )
+    moved = (resolution.amount_minor,)
+    credit = Credit(leg.debtor, leg.creditor, leg.asset, resolution.amount_minor)
     if pending.is_stopped(working, pending_payment, moved) or not working.controls.admit_credits(
         [credit], resolution.payment
     ):
@@ -177,7 +175,8 @@ def complete_release(working: WorkingSet, pending_payment: Pending) -> None:
     """Settle a released instruction, or reject it if it can no longer settle."""
     instruction = pending_payment.instruction
     payer = require_present(working.accounts[instruction.account], "a held payment has no payer")
-    moved, incoming_credits = instruction.own_amounts, pending.legs_to_credits(instruction.legs)
+    moved = instruction.own_amounts
+    incoming_credits = pending.legs_to_credits(instruction.legs)
     if not is_authorized(working, instruction, payer):
         pending.reject(working, pending_payment, Cause.RELEASED, RejectReason.KEYS_REPLACED)
     elif pending.is_stopped(working, pending_payment, moved) or not working.controls.admit_credits(

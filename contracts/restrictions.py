@@ -176,10 +176,8 @@ def seize_funds(working: WorkingSet, seizure: Seize, sender: Account) -> Decisio
     holder = _authorize_target(working, seizure, sender)
     if isinstance(holder, Decision):
         return holder
-    trusts_keys, may_cosign = (
-        _has_trusted_keys(working, seizure, sender),
-        _may_cosign(working, seizure, sender),
-    )
+    trusts_keys = _has_trusted_keys(working, seizure, sender)
+    may_cosign = _may_cosign(working, seizure, sender)
     if not has_two_approvals(working, seizure, trusts_keys=trusts_keys, may_cosign=may_cosign):
         return rejected(RejectReason.ENDORSEMENT_MISSING)
     asset, creditor = seizure.asset, working.accounts[seizure.creditor]

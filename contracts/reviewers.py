@@ -110,7 +110,8 @@ def approve_release(
     rejection. A reviewer cannot approve twice, or approve a payment that they signed or that comes
     from an account of their own customer.
     """
-    reviewer, payer = get_signer(transaction), get_signer(payment)
+    reviewer = get_signer(transaction)
+    payer = get_signer(payment)
     if is_same_person(working, reviewer, payer):
         return outcomes.OWN_PAYMENT
     appointment = get_appointment(working, sender.participant)

@@ -81,7 +81,8 @@ def count_single_signer_debit(working: WorkingSet, transaction: Transaction) -> 
     value = require_present(
         _read_limits(working, transaction.account), "one key signed without signing limits"
     )
-    record, totals = SIGNING_LIMITS.decode_trusted(value), debit_totals(transaction)
+    record = SIGNING_LIMITS.decode_trusted(value)
+    totals = debit_totals(transaction)
     usages = tuple(
         usage.with_debit(totals[usage.limit.asset], working.time_ms)
         if usage.limit.asset in totals

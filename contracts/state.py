@@ -488,10 +488,8 @@ class MeteredState:
 
     def __init__(self, state: StateReader, meter: WorkMeter) -> None:
         self.account, self.find_used_ids = state.account, state.find_used_ids
-        self.find_rejected_without_id, self.read_window_entries = (
-            state.find_rejected_without_id,
-            state.read_window_entries,
-        )
+        self.find_rejected_without_id = state.find_rejected_without_id
+        self.read_window_entries = state.read_window_entries
         self._read, self._meter = state.record, meter
 
     def record(self, key: bytes, /) -> bytes | None:

@@ -318,13 +318,12 @@ def _execute_within_budget(
     working: WorkingSet, block: BlockInput, contracts: _Contracts
 ) -> list[Decision]:
     """Execute transactions until the block's budget is spent. The first one always runs."""
-    meter, budget = working.meter, transaction_budget(block.parameters)
+    meter = working.meter
+    budget = transaction_budget(block.parameters)
     decisions = []
     for checked in block.transactions:
-        transaction, decision = (
-            checked.transaction,
-            _execute_transaction(working, checked, contracts),
-        )
+        transaction = checked.transaction
+        decision = _execute_transaction(working, checked, contracts)
         decisions.append(decision)
         if type(transaction) in PLAIN_PAYMENTS and not decision.reason:
             meter.work += WORK_TRANSACTION + WORK_SIGNATURE * len(transaction.witnesses)

@@ -75,7 +75,8 @@ def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -
     if working.level.controls:
         unchecked = working.controls.unchecked[code]
         if (deferred_minor := unchecked[payer_id]) is None:
-            deferred_minor, is_checked = working.controls.deferred_minor(payer_id, code), True
+            deferred_minor = working.controls.deferred_minor(payer_id, code)
+            is_checked = True
         else:
             is_checked = unchecked[transaction.creditor] is None
         sent_minor += deferred_minor
@@ -115,7 +116,8 @@ def _pay_under_controls(
 ) -> Decision:
     """Execute a payment with the general checks of level 4 and later."""
     payer_id, code, amount_minor = transaction.account, transaction.asset, transaction.amount_minor
-    digest, may_hold = working.used_ids[payer_id + transaction.id], type(transaction) is Payment
+    digest = working.used_ids[payer_id + transaction.id]
+    may_hold = type(transaction) is Payment
     attempt = Attempt(amount_minor, 1, transaction.creditor, digest)
     clearance = check_debit(working, transaction, debtor, code, attempt, may_hold)
     credit = Credit(payer_id, transaction.creditor, code, amount_minor)

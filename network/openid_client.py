@@ -162,11 +162,9 @@ class Issuer:
         response = _parse_json_object(
             await self._send_request(endpoints.token, body, headers), endpoints.token
         )
-        token, lifetime_s, id_token = (
-            response.get("access_token"),
-            response.get("expires_in", 0),
-            response.get("id_token", ""),
-        )
+        token = response.get("access_token")
+        lifetime_s = response.get("expires_in", 0)
+        id_token = response.get("id_token", "")
         if not isinstance(token, str) or not isinstance(id_token, str):
             raise OperationalError(
                 f"the response from identity provider {self.url} contains no token"

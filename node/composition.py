@@ -341,10 +341,8 @@ class _SharedComponents:
         applies it on the event loop.
         """
         new_config = load_config(self.config.source)
-        identity, peers = (
-            KeyFiles.from_config(new_config).open_tls_identity(new_config),
-            load_peers(new_config),
-        )
+        identity = KeyFiles.from_config(new_config).open_tls_identity(new_config)
+        peers = load_peers(new_config)
         if read_certificate_key_hash(new_config.tls_certificate) != self._tls_key_hash:
             raise OperationalError(
                 f"{new_config.tls_certificate} is for a different key than this node is running with, "

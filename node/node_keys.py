@@ -65,7 +65,8 @@ class KeyFiles:
 
     def read_plaintext(self, path: Path) -> bytes:
         """Return the content of a key file, decrypted if necessary."""
-        content, password = _read_key_file(path), self.read_password(path)
+        content = _read_key_file(path)
+        password = self.read_password(path)
         try:
             return content if password is None else key_files.decrypt_key(content, password)
         except (ValueError, TypeError) as error:
@@ -85,7 +86,8 @@ class KeyFiles:
         """Encrypt files under `storage_key`, or decrypt them if it is None. Return those that
         changed. Each file is replaced atomically.
         """
-        key_id, contents = None if storage_key is None else storage_key.id, {}
+        key_id = None if storage_key is None else storage_key.id
+        contents = {}
         for path in paths:
             if key_files.read_storage_key_id(_read_key_file(path)) != key_id:
                 plaintext = self.read_plaintext(path)
@@ -105,7 +107,8 @@ def list_key_files(config: NodeConfig, *, tls: bool = True) -> list[Path]:
 
 def open_vote_signer(config: NodeConfig, files: KeyFiles) -> FileVoteSigner | TokenVoteSigner:
     """Open a validator's vote key. Raises `OperationalError` if it is unusable."""
-    node, source = NodeId(config.id), config.vote_key
+    node = NodeId(config.id)
+    source = config.vote_key
     if isinstance(source, ExternalKey):
         return TokenVoteSigner(node, source, config.vote_key_timeout_ms)
     return files.open_vote_key(node, require_present(source, "validator has no vote key"))

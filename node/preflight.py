@@ -162,7 +162,8 @@ def check_members(
     A node that is waiting to be added may list only some validators, of this or a later epoch,
     because it can follow blocks from any of them.
     """
-    epoch, is_validator = ledger.members.epoch, config.id in ledger.members
+    epoch = ledger.members.epoch
+    is_validator = config.id in ledger.members
     source = f"epoch {epoch}" if epoch else "genesis"
     peer_ids = {peer.id for peer in config.peers}
     for member in ledger.voters:

@@ -156,7 +156,8 @@ class Campaign:
         """Fill a node's disk, check that it halts and writes a diagnosis, and then free the space
         again.
         """
-        disk, child = self.disks[victim], self.network.running.pop(victim)
+        disk = self.disks[victim]
+        child = self.network.running.pop(victim)
         disk.fill()
         try:
             status = child.process.wait(HALT_SECONDS_MAX)

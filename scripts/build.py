@@ -24,7 +24,8 @@ def build(target: Path) -> tuple[Path, Path]:
     sbom = components.build_wheel_sbom()
     target.mkdir(parents=True, exist_ok=True)
     with TemporaryDirectory() as folder:
-        built_folder, unpacked_folder = Path(folder, "plain"), Path(folder, "open")
+        built_folder = Path(folder, "plain")
+        unpacked_folder = Path(folder, "open")
         run_module(
             "pip", "wheel", "--no-deps", "--no-build-isolation", "-w", str(built_folder), str(ROOT)
         )

@@ -182,7 +182,8 @@ def _resolve_dependencies(pending: dict[str, set[str]]) -> dict[str, set[str]]:
         name, extras = pending.popitem()
         seen.setdefault(name, set()).update(extras)
         for requirement in map(Requirement, _list_requirements(name)):
-            marker, dependency = requirement.marker, canonicalize_name(requirement.name)
+            marker = requirement.marker
+            dependency = canonicalize_name(requirement.name)
             if marker is None or any(marker.evaluate({"extra": extra}) for extra in extras):
                 dependencies.setdefault(name, set()).add(dependency)
                 if new_extras := {"", *requirement.extras} - seen.get(dependency, set()):

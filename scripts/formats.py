@@ -260,8 +260,10 @@ def build_epoch_vectors(
     """Return vectors for an epoch change: block 3 closes epoch 0, the validators of epoch 1 certify
     a receipt in block 4, and the spare sends two conflicting PREPAREs for that block.
     """
-    members, activation = example_epoch_1_members(network), example_validator_changes(network)[1]
-    parent_link, empty_root = compute_link(parent, parent_result), Tree([]).root
+    members = example_epoch_1_members(network)
+    activation = example_validator_changes(network)[1]
+    parent_link = compute_link(parent, parent_result)
+    empty_root = Tree([]).root
     history.append(leaf_hash(parent_link))
 
     def build_header(epoch: int, height: int, previous_link: Link, tx_root: bytes) -> Header:
@@ -313,10 +315,8 @@ def build_receipt_v2_vectors(network: ExampleNetwork) -> dict[str, Any]:
     released_receipt = make_receipt_v2(
         builder, example_payment(network), OVER_LIMIT_FINDINGS, A_DAY_LATER, cause=Cause.RELEASED
     )
-    leaf, findings = (
-        OUTCOME.encode(receipt.outcome),
-        require_present(receipt.findings, "made with findings"),
-    )
+    leaf = OUTCOME.encode(receipt.outcome)
+    findings = require_present(receipt.findings, "made with findings")
     return {
         "outcome": leaf,
         "leaf": leaf_hash(leaf),
@@ -349,7 +349,9 @@ def build_record_vectors(state: dict[str, Any], proof: bytes) -> dict[str, Any]:
     """Return state record proofs after block 1: one for the account's record, and one that
     asset/EUR does not exist.
     """
-    block, split, account = BLOCK_PROOF.decode(proof), state["split"], state["leaves"][1]
+    block = BLOCK_PROOF.decode(proof)
+    split = state["split"]
+    account = state["leaves"][1]
     cases = {
         "present": (account["key"], account["value"], account["blind"], split["proof_of_account"]),
         "absent": (split["absent_key"], None, NO_BLIND, split["proof_of_absence"]),

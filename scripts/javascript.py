@@ -37,7 +37,8 @@ def build_package() -> Path:
     if (reason := verifier.find_missing_requirement()) is not None:
         raise verifier.NotInstalled(reason)
     with verifier.build_lock():
-        digest, stamp = _compute_source_digest(), BUILD_FOLDER / "javascript.stamp"
+        digest = _compute_source_digest()
+        stamp = BUILD_FOLDER / "javascript.stamp"
         if not (PACKAGE.is_dir() and stamp.is_file() and stamp.read_text() == digest):
             _assemble_package()
             stamp.write_text(digest)

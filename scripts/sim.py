@@ -45,7 +45,8 @@ def main() -> int:
     options = parser.parse_args()
     seeds, deadline = _parse_seed_range(parser, options)
 
-    campaign, start_s = Campaign(options.engine), time.monotonic()
+    campaign = Campaign(options.engine)
+    start_s = time.monotonic()
     for result in run_seeds(options.engine, seeds, deadline, options.jobs):
         campaign.add(result)
         if result.invariant is not None:

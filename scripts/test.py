@@ -145,10 +145,8 @@ def select_stages(options: argparse.Namespace) -> list[Stage]:
     """
     if options.fast:
         return [PARALLEL]
-    service_stages, long_stages = (
-        [WITH_SERVICES] * (options.all or options.long),
-        [LONG] * options.long,
-    )
+    service_stages = [WITH_SERVICES] * (options.all or options.long)
+    long_stages = [LONG] * options.long
     return [*service_stages, PARALLEL, SIDE_BY_SIDE, UNDER_LOAD, *long_stages]
 
 

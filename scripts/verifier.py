@@ -65,7 +65,8 @@ def build() -> tuple[Path, Path]:
     if (reason := find_missing_requirement()) is not None:
         raise NotInstalled(reason)
     with build_lock():
-        digest, stamp = hash_sources(), BUILD_FOLDER / "stamp"
+        digest = hash_sources()
+        stamp = BUILD_FOLDER / "stamp"
         if not (stamp.is_file() and stamp.read_text() == digest):
             install_packages()
             bundle_module("batch.js", BATCH, "--platform=node", "--format=esm")

@@ -131,7 +131,8 @@ class _SettingsReader:
 
         `settings_type` is the dataclass. `header` is the table's name, or empty at the top level.
         """
-        hints, prefix = get_type_hints(settings_type), f"{header}." if header else ""
+        hints = get_type_hints(settings_type)
+        prefix = f"{header}." if header else ""
         fields_by_name = {
             setting.name: setting for setting in fields(settings_type) if setting.name not in fixed
         }

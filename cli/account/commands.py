@@ -218,7 +218,8 @@ def _read_balance(options: WalletOptions, confirmed: bool) -> "tuple[Balance, Te
 
     async def call(wallet: "Wallet") -> "tuple[Balance, Terms]":
         account_balance = await wallet.balance(confirmed=confirmed)
-        usage, headroom = await read_usage(wallet.reader, wallet.terms, account_balance.account), {}
+        usage = await read_usage(wallet.reader, wallet.terms, account_balance.account)
+        headroom = {}
         for code, headroom_minor in account_balance.headroom_minor.items():
             limit_minor = usage.headroom_minor(code, wallet.terms)
             headroom[code] = (

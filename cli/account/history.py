@@ -198,7 +198,8 @@ async def _read_without_markers(
     With `keeps_rejections`, include the markers that record a payment's rejection by the gateway.
     """
     page = await read_page(limit=limit)
-    entries, is_full = [], len(page) >= limit
+    entries = []
+    is_full = len(page) >= limit
     while True:
         entries += [
             entry
@@ -323,7 +324,8 @@ def _collect_advice(entries: "Sequence[Entry]") -> list[str]:
     """
     from tallystick.wallet.history.entries import OPEN_STATUSES
 
-    advice, ended = set(), set()
+    advice = set()
+    ended = set()
     for entry in entries:
         payment = entry.id, entry.counterparty, entry.leg
         if entry.status not in OPEN_STATUSES or payment not in ended:

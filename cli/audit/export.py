@@ -44,7 +44,8 @@ class Sources:
 
 def export_days(sources: Sources, folder: Path, through: date | None, as_json: bool) -> None:
     """Export the closed days, print the result, and exit with the corresponding code."""
-    today, display = utc_date(unix_ms()), ProgressDisplay(as_json)
+    today = utc_date(unix_ms())
+    display = ProgressDisplay(as_json)
     through = through or today - timedelta(days=1)
     if through >= today:
         fail(as_json, f"{through} has not ended in UTC; set --through to an earlier day")
@@ -64,7 +65,8 @@ def export_days(sources: Sources, folder: Path, through: date | None, as_json: b
         if isinstance(error.__context__, FolderInUse):
             message = "the node is running: pass --token to read its blocks through its API"
         fail(as_json, message)
-    seconds, written = display.finish(), exporter.written
+    seconds = display.finish()
+    written = exporter.written
     document = {
         "complete": problem is None,
         "through": str(through),
@@ -85,7 +87,8 @@ def verify_export(folder: Path, genesis: Path, through: date | None, as_json: bo
     """Verify an export, print the result, and exit with the corresponding code."""
     from tallystick.node.maintenance.export.verifier import ExportVerifier  # only this needs DuckDB
 
-    display, problem = ProgressDisplay(as_json), None
+    display = ProgressDisplay(as_json)
+    problem = None
     if not folder.is_dir():
         fail(as_json, f"{folder} is not a directory")
     try:
@@ -98,7 +101,8 @@ def verify_export(folder: Path, genesis: Path, through: date | None, as_json: bo
     except (OperationalError, OSError) as error:
         display.finish()
         fail(as_json, format_error(error, gettempdir()))
-    seconds, days = display.finish(), verifier.verified
+    seconds = display.finish()
+    days = verifier.verified
     rows = sum(table.rows for manifest in days for table in manifest.tables.values())
     document: dict[str, object] = {
         "sound": problem is None,

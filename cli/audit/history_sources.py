@@ -31,10 +31,12 @@ def open_history(
     source is never used, because the source is what is being audited. Raises `OperationalError` if
     a source cannot be opened or belongs to another network.
     """
-    keys, optional = load_keys(key_sources), []
+    keys = load_keys(key_sources)
+    optional = []
     if config is not None:
         settings = load_config(config)
-        keys, genesis = (*keys, *load_node_keys(settings)), genesis or settings.genesis
+        keys = (*keys, *load_node_keys(settings))
+        genesis = genesis or settings.genesis
         folders = [settings.data, *folders]
         optional = [path for path in (settings.storage.archive, settings.storage.snapshots) if path]
     if not folders:
@@ -45,7 +47,8 @@ def open_history(
             raise OperationalError(f"{folder} is not a directory{hint}")
     if genesis is None:
         raise OperationalError("--genesis is required: give your own copy of the genesis file")
-    history, required = History(read_genesis(genesis)), {path.resolve() for path in folders}
+    history = History(read_genesis(genesis))
+    required = {path.resolve() for path in folders}
     with ExitStack() as stack:
         for resolved, folder in {path.resolve(): path for path in (*folders, *optional)}.items():
             if not _add_folder(history, folder, keys, stack) and resolved in required:
@@ -63,7 +66,8 @@ def _add_folder(history: History, folder: Path, keys: Keys, stack: ExitStack) ->
         ledger_keys = keys if is_backup or has_keyring(folder) else ()
         location = LedgerLocation(folder, history.genesis, is_backup, ledger_keys)
         history.add_ledger(str(folder), stack.enter_context(open_ledger_location(location))[0])
-    archive, snapshots = Archive(folder, keys), list_snapshots(folder, keys)
+    archive = Archive(folder, keys)
+    snapshots = list_snapshots(folder, keys)
     if has_archive := archive.has_files:
         history.add_archive(archive)
     history.add_snapshots(snapshots)

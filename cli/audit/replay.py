@@ -131,10 +131,8 @@ def _report_to_json(report: ReplayReport, seconds: float) -> dict[str, object]:
 
 def _format_report(report: ReplayReport, seconds: float) -> Iterator[str]:
     verified, segments, problems = report.verified, report.segments, report.problems
-    first, transactions = (
-        segments[0][0].first,
-        sum(position.transactions for _, _, position in segments),
-    )
+    first = segments[0][0].first
+    transactions = sum(position.transactions for _, _, position in segments)
     yield (
         f"{transactions:,} transactions in {seconds:.1f} s; segments: {len(segments):,}, workers: "
         f"{report.workers:,}, workers lost: {report.workers_lost:,}"

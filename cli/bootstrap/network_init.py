@@ -207,7 +207,8 @@ def _create_wallets(plan: NetworkPlan) -> Iterator[ParticipantEntry]:
     folder.mkdir()
     names = ["central-bank", *(bank_name(index) for index in range(plan.banks))]
     for number, name in enumerate(names, start=1):
-        key, password = PrivateKey(), secrets.token_urlsafe(18)
+        key = PrivateKey()
+        password = secrets.token_urlsafe(18)
         # A random password of 144 bits needs no slow key derivation.
         document = keystore.encrypt(key.secret, password, fast=True)
         write_private(folder / f"{name}.keystore.json", json.dumps(document).encode())

@@ -75,7 +75,8 @@ class NetworkRunner:
         Returns:
             An object that yields the wallet when it is awaited or used with `async with`.
         """
-        signer, token = signer or self.signer(participant), self.token(participant)
+        signer = signer or self.signer(participant)
+        token = self.token(participant)
         return Wallet.connect(self.file, signer, account, token)
 
     def blocking_wallet(
@@ -95,7 +96,8 @@ class NetworkRunner:
         Returns:
             The connected wallet. Use it in a `with` block, or call `close`.
         """
-        signer, token = signer or self.signer(participant), self.token(participant)
+        signer = signer or self.signer(participant)
+        token = self.token(participant)
         return BlockingWallet.connect(self.file, signer, account, token)
 
     def fund(self, account: AccountId | str, amount: str, asset: str = "USD") -> None:
@@ -225,10 +227,12 @@ class NetworkRunner:
         Returns:
             A bearer token that is valid for one day.
         """
-        genesis, bound = self.file.genesis, parse_account_id(account).hex()
+        genesis = self.file.genesis
+        bound = parse_account_id(account).hex()
         bank = next(entry.id for entry in genesis.participants if entry.name == participant)
         scopes = frozenset({Scope.SUBMIT, Scope.READ_ACCOUNTS})
-        key, expires_s = tokens.load_issuer(self.folder / "tokens"), int(time.time()) + 86_400
+        key = tokens.load_issuer(self.folder / "tokens")
+        expires_s = int(time.time()) + 86_400
         return tokens.issue_token(
             key, Terms.of(genesis).chain, bound, scopes, bank, expires_s, [bound]
         )

@@ -114,7 +114,8 @@ def prepare_spare(
             "a new label"
         )
     _check_spare_approved(old_config, spare_id)
-    peer_port, api_port = peer_port or old_config.peer_port, api_port or old_config.api_port
+    peer_port = peer_port or old_config.peer_port
+    api_port = api_port or old_config.api_port
     overrides = {"id": spare_id, "peer_port": peer_port, "api_port": api_port}
     text = _update_toml_settings(
         old_config.source.read_text("utf-8-sig"), {**_NODE_LOCAL_PATHS, **overrides}

@@ -93,9 +93,11 @@ def create_member_keys(
         return plaintext if storage_key is None else encrypt_key(plaintext, storage_key)
 
     if token_key is None:
-        vote_key, setting = write_vote_key(keys_dir / "vote.key", protect=protect), ""
+        vote_key = write_vote_key(keys_dir / "vote.key", protect=protect)
+        setting = ""
     else:
-        vote_key, setting = token_key.public_key, token_key.uri.to_portable_uri()
+        vote_key = token_key.public_key
+        setting = token_key.uri.to_portable_uri()
     GuardFile.create(keys_dir / "guard")
     checkpoint_key, possession = write_checkpoint_key(keys_dir / "checkpoint.key", protect)
     tls_key_hash = create_identity(name, keys_dir / "tls.key", keys_dir / "tls.crt")

@@ -151,7 +151,8 @@ def set_(
     """
 
     async def call(wallet: "Wallet") -> "Outcome":
-        holiday_file, current_calendar = holidays(), await wallet.calendar(asset)
+        holiday_file = holidays()
+        current_calendar = await wallet.calendar(asset)
         period = parse_date(first) if first else None, parse_date(last) if last else None
         renewal = plan_renewal(current_calendar, hours, period, holiday_file.dates, replace)
         preview = _describe_renewal(asset, renewal, holiday_file, resolve_time_zone(hours.zone))

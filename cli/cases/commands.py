@@ -103,10 +103,8 @@ def access_log(
     )
 
     async def show_entries(books: "Books", _: "BooksConfig") -> None:
-        institution_id, query = (
-            _resolve_institution(books, institution),
-            AccessQuery(user, before=before, limit=limit),
-        )
+        institution_id = _resolve_institution(books, institution)
+        query = AccessQuery(user, before=before, limit=limit)
         page = await books.database.read(list_access_entries, books.keys, institution_id, query)
         view_record = Access(institution_id, unix_ms(), OPERATOR_AUTHOR, "view", "access log")
         await books.database.write_durably(append_access, view_record)

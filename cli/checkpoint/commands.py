@@ -144,7 +144,8 @@ def audit(
     from tallystick.wallet.errors import Untrusted
 
     with report_errors(json):
-        trusted_genesis, fetch = load_genesis_file(genesis), make_tile_fetcher(tiles)
+        trusted_genesis = load_genesis_file(genesis)
+        fetch = make_tile_fetcher(tiles)
         try:
             document = document_from_bytes(fetch("checkpoint.json"))
             verdict = verify_checkpoint(document, trusted_genesis)

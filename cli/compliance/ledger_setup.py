@@ -48,7 +48,10 @@ class LedgerSetup:
     def __init__(
         self, wallet: Wallet, bank: int, config: Path, report: Callable[[str], None]
     ) -> None:
-        self._wallet, self._bank, self._config, self._report = wallet, bank, config, report
+        self._wallet = wallet
+        self._bank = bank
+        self._config = config
+        self._report = report
 
     async def fetch_attester(self) -> bytes | None:
         """Return the account that has the bank's attester role, if any."""
@@ -123,7 +126,8 @@ class LedgerSetup:
 
     async def apply_rules(self, tables: Mapping[str, str]) -> None:
         """Apply the result of `plan_rules`, in as many changes as the ledger's limit requires."""
-        path, assets = self._config.with_name(POLICY_FILE), iter(tables)
+        path = self._config.with_name(POLICY_FILE)
+        assets = iter(tables)
         while batch := list(islice(assets, bounds.LIMIT_SETS_CHANGED_MAX // len(TIERS))):
             write_output(path, "".join(tables[asset] for asset in batch).encode())
             try:

@@ -52,7 +52,8 @@ def build_haproxy_plan(
     for unusable input.
     """
     file = _resolve_network_path(network)
-    network_file, base_address = NetworkFile.load(file), parse_address(listen)
+    network_file = NetworkFile.load(file)
+    base_address = parse_address(listen)
     services = [
         haproxy.build_nodes_service(
             base_address, build_backends(network_file.endpoints, file.parent)

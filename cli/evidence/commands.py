@@ -68,7 +68,8 @@ def verify(
                 json,
                 EXIT_NOT_VERIFIED,
             )
-        evidence, name = evidence_file.evidence, get_signer_name(evidence_file, document)
+        evidence = evidence_file.evidence
+        name = get_signer_name(evidence_file, document)
         if json:
             show_json(
                 {

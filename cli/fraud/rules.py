@@ -232,7 +232,8 @@ def _print_status(as_json: bool, store: "RuleStore", *advice: str) -> None:
         document[state] = None
         if version is not None:
             actions = {entry.name: entry.action for entry in store.load(version).rules}
-            author, path = approval.authors[version], str(store.path(version))
+            author = approval.authors[version]
+            path = str(store.path(version))
             document[state] = {"version": version, "author": author, "file": path, "rules": actions}
             lines += [f"{version[:12]}: {state}; written by {author}", f"  file: {path}"]
             lines += [f"  {rule}: {action}" for rule, action in actions.items()]

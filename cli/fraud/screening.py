@@ -75,10 +75,8 @@ def import_(
     async def store_list(
         books: "Books", number: int, _: "FraudConfig"
     ) -> "tuple[ListVersion, bool, tuple[str, ...]]":
-        parsed_list, list_name = (
-            READERS[list_format](path),
-            name.strip().lower() or list_format.value,
-        )
+        parsed_list = READERS[list_format](path)
+        list_name = name.strip().lower() or list_format.value
         stored = await books.database.write_durably(
             import_list, number, list_name, parsed_list, unix_ms(), force=force
         )
@@ -168,10 +166,8 @@ def status(
     screening_status, versions, unnamed_count, gaps = _run_for_bank(
         config, bank, as_json, read_status
     )
-    problem, lists = (
-        screening_status.describe_problem(unix_ms()),
-        list(map(_list_version_to_json, versions)),
-    )
+    problem = screening_status.describe_problem(unix_ms())
+    lists = list(map(_list_version_to_json, versions))
     print_result(
         as_json,
         {
@@ -279,7 +275,8 @@ def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False)
         return await books.ask(list_blocked_amounts, Viewer("screening", participant=bank_id))
 
     amounts = _run_for_bank(config, bank, as_json, read_blocked_amounts)
-    documents, lines = list(map(_blocked_amount_to_json, amounts)), []
+    documents = list(map(_blocked_amount_to_json, amounts))
+    lines = []
     for blocked, document in zip(amounts, documents, strict=True):
         lines.append("{step:8}{amount} {asset} on account {account}".format_map(document))
         lines += [f"        {line}" for line in _format_next_steps(blocked)]
@@ -304,7 +301,9 @@ def _build_next_step_commands(blocked: "BlockedAmount") -> dict[str, str]:
     """Return the commands that release and seize a blocked amount."""
     from tallystick.network.wire.money import format_amount
 
-    restriction, account, asset = blocked.restriction, blocked.account.hex(), blocked.asset
+    restriction = blocked.restriction
+    account = blocked.account.hex()
+    asset = blocked.asset
     amount = format_amount(blocked.amount_minor, asset.exponent)
     reference_option = f"--reference {restriction.reference.hex()}"
     return {

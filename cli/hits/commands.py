@@ -77,7 +77,8 @@ def list_(
         fetched = reader.run(
             lambda wallet: wallet.books.hits.listed(decided=decided, limit=limit + 1), key=False
         )
-        hits, has_more = fetched[:limit], len(fetched) > limit
+        hits = fetched[:limit]
+        has_more = len(fetched) > limit
         if json:
             show_json({"hits": hits, "more": has_more})
         elif not hits:
@@ -168,7 +169,8 @@ def _decide_hit(
     state, reason, reverse, no_freeze_reason = decision
 
     async def submit_decision(wallet: "Wallet") -> "ScreeningHit":
-        target, hits = await _find_hit(wallet, *case_and_hit), wallet.books.hits
+        target = await _find_hit(wallet, *case_and_hit)
+        hits = wallet.books.hits
         if target.state not in ("open", state) and not reverse:
             raise BadFile(
                 f"the hit is already {target.state}",

@@ -36,7 +36,8 @@ def back_up_ledger(
     """Back up a node's ledger to a directory and print a summary. If an access token is given, the
     data is fetched from the running node.
     """
-    settings, display = load_node_settings(config, as_json), ProgressDisplay(as_json)
+    settings = load_node_settings(config, as_json)
+    display = ProgressDisplay(as_json)
     try:
         keys = load_node_keys(settings) if key is None else load_keys([key])
         encryption_key = keys[-1] if keys else None
@@ -106,7 +107,8 @@ def restore_ledger(
     """Restore a ledger from a backup, and print what was verified and whether the node may vote."""
     if depth not in ("merkle", "execute"):
         fail(as_json, f"--depth must be merkle or execute; got {depth!r}")
-    settings, display = load_node_settings(config, as_json), ProgressDisplay(as_json)
+    settings = load_node_settings(config, as_json)
+    display = ProgressDisplay(as_json)
     try:
         result = restore_backup(
             source,

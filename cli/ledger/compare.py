@@ -117,7 +117,8 @@ class RemoteLedger:
         self._client = client
         self._blocks: dict[int, dict[str, Any]] = {}
         status = self._fetch_json("/v1/status")
-        self.height, self.first = int(status["height"]), int(status["first"])
+        self.height = int(status["height"])
+        self.first = int(status["first"])
 
     def link(self, height: int) -> bytes:
         if height == self.first - 1:  # use the first block's parent hash

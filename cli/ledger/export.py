@@ -87,7 +87,8 @@ def add_cosignatures(folder: Path, cosigned: bytes) -> int:
     """
     file = folder / CHECKPOINT_FILE
     try:
-        exported_note, cosigned_note = parse_note(file.read_bytes()), parse_note(cosigned)
+        exported_note = parse_note(file.read_bytes())
+        cosigned_note = parse_note(cosigned)
     except (OSError, Refused) as error:
         raise OperationalError(f"{file} or the cosigned note cannot be read: {error}") from None
     if exported_note.head != cosigned_note.head:

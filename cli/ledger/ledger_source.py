@@ -70,7 +70,8 @@ def locate_ledger(
         config = target
     if config is not None:
         settings = load_config(config)
-        genesis_file, archive = read_genesis(settings.genesis), settings.storage.archive
+        genesis_file = read_genesis(settings.genesis)
+        archive = settings.storage.archive
         return LedgerLocation(settings.data, genesis_file, False, load_node_keys(settings), archive)
     folder = target or Path()
     if (folder / MANIFEST).is_file():

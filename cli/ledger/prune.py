@@ -24,7 +24,8 @@ def prune_ledger(
     """Archive or restore blocks and print how many were moved. Exit with 1, listing each gap and
     damaged file, if some blocks could not be restored.
     """
-    settings, display = load_node_settings(config, as_json), ProgressDisplay(as_json)
+    settings = load_node_settings(config, as_json)
+    display = ProgressDisplay(as_json)
     try:
         block_archive = Archive(archive, (*load_keys(key_sources), *load_node_keys(settings)))
         with open_node_ledger(settings) as store:

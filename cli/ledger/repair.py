@@ -39,7 +39,8 @@ def repair_ledger(
     """Repair a node's ledger and print the result. Exit with 4 if re-executing certified blocks
     gives a different result.
     """
-    settings, display = load_node_settings(config, as_json), ProgressDisplay(as_json)
+    settings = load_node_settings(config, as_json)
+    display = ProgressDisplay(as_json)
     configure_logging(settings.name, "error")  # keep logs out of the command's output
     try:
         lock_data_folder(settings.data).release()

@@ -45,7 +45,8 @@ def verify_ledger(
     as_json: bool,
 ) -> None:
     """Verify a ledger, print the findings, and exit with the corresponding code."""
-    parsed_depth, display = parse_depth(depth, as_json), ProgressDisplay(as_json)
+    parsed_depth = parse_depth(depth, as_json)
+    display = ProgressDisplay(as_json)
     archive_report: ArchiveReport | None = None
     try:
         if target is not None and target.is_dir() and Archive(target).has_files:
@@ -64,10 +65,8 @@ def verify_ledger(
     except OperationalError as error:
         fail(as_json, str(error))
     seconds = display.finish()
-    document, lines = (
-        _report_to_json(report, seconds),
-        _format_report(report, location.folder, seconds),
-    )
+    document = _report_to_json(report, seconds)
+    lines = _format_report(report, location.folder, seconds)
     if archive is not None and archive_report is not None:
         document["archive"] = _archive_report_to_json(archive.folder, archive_report)
         lines += _format_archive_report(archive.folder, archive_report)

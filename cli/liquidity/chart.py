@@ -10,7 +10,10 @@ from tallystick.cli.liquidity.report import format_settled_share
 from tallystick.cli.liquidity.simulation import LevelResult, RunMetrics
 
 WIDTH, HEIGHT = 900, 540
-LEFT, RIGHT, TOP, BOTTOM = 80, 860, 120, 470
+LEFT = 80
+RIGHT = 860
+TOP = 120
+BOTTOM = 470
 
 TEXT_COLOUR, MUTED_COLOUR, GRID_COLOUR = "#1d2733", "#5b6673", "#d8dde3"
 GROSS_COLOUR, NETTING_COLOUR = "#b45309", "#1d5fa8"
@@ -107,10 +110,8 @@ def _render_markers(
     points: Sequence[tuple[float, float]], runs: Sequence[RunMetrics], colour: str
 ) -> Iterator[str]:
     for (x, y), run in zip(points, runs, strict=True):
-        fill, share = (
-            "white" if run.unsettled_payments else colour,
-            f"{format_settled_share(run)} settled",
-        )
+        fill = "white" if run.unsettled_payments else colour
+        share = f"{format_settled_share(run)} settled"
         yield (
             f'<circle cx="{x}" cy="{y}" r="5" fill="{fill}" stroke="{colour}" stroke-width="2">'
             f"<title>{run.delay_s / 60:.1f} min, {share}</title></circle>"

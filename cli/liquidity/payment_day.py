@@ -178,7 +178,8 @@ def _find_header(
         raise _bad_field_error(
             f"unknown field {unknown[0]!r} in --column; use {', '.join(_COLUMNS)}"
         )
-    candidates, required_columns = [], {column for column, name in header_overrides.items() if name}
+    candidates = []
+    required_columns = {column for column, name in header_overrides.items() if name}
     for table in read_tables(content):
         if sheet and normalize_bank_name(table.name) != normalize_bank_name(sheet):
             continue
@@ -220,11 +221,11 @@ class _RowReader:
     def __init__(
         self, table: Table, header: Row, column_indexes: Mapping[str, int], options: DayOptions
     ) -> None:
-        self._table, self._header, self._column_indexes = table, header, dict(column_indexes)
-        self._options, self._is_single_bank = (
-            options,
-            not {"payer", "payee"} <= column_indexes.keys(),
-        )
+        self._table = table
+        self._header = header
+        self._column_indexes = dict(column_indexes)
+        self._options = options
+        self._is_single_bank = not {"payer", "payee"} <= column_indexes.keys()
         self._bank_indexes: dict[str, int] = {}
         self.banks: list[str] = []
         unused = format_unused_headers(header.cells, column_indexes)
@@ -255,7 +256,10 @@ class _RowReader:
         has_clocks = self._table.is_grid and any(
             "T" in self._get_time_cells(row)[0] for row in rows
         )
-        payments, times, has_dates, rejected_count = [], [], set(), 0
+        payments = []
+        times = []
+        has_dates = set()
+        rejected_count = 0
         for row in rows:
             try:
                 if any(row.cells[len(self._header.cells) :]) and not self._table.is_grid:
@@ -315,13 +319,15 @@ class _RowReader:
 
     def _parse_payment(self, row: Row, asset: str, sign: DecimalSeparator) -> DayPayment:
         text, is_negative = _split_sign(self.get_cell(row, "amount"))
-        decimals, number = asset_decimals(asset), row.numbers.get(self._column_indexes["amount"])
+        decimals = asset_decimals(asset)
+        number = row.numbers.get(self._column_indexes["amount"])
         if number is None:
             text = normalize_amount(
                 text, asset, decimals, sign, prefers_point=self._table.prefers_point
             )
         else:
-            text, is_negative = f"{abs(number.held):.{decimals}f}", number.held < 0
+            text = f"{abs(number.held):.{decimals}f}"
+            is_negative = number.held < 0
             if not is_negative:
                 text = read_cell_amount(number, asset, decimals)
         if self._is_single_bank:
@@ -333,10 +339,8 @@ class _RowReader:
         elif is_negative:
             raise _bad_field_error("the amount is negative; swap the payer and the payee instead")
         else:
-            payer, payee = (
-                self._register_bank(self.get_cell(row, "payer")),
-                self._register_bank(self.get_cell(row, "payee")),
-            )
+            payer = self._register_bank(self.get_cell(row, "payer"))
+            payee = self._register_bank(self.get_cell(row, "payee"))
         if payer == payee:
             raise _bad_field_error(
                 "the payer and the payee are the same bank; remove internal transfers"

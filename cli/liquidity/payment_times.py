@@ -73,7 +73,8 @@ def build_timeline(times: Sequence[RowTime], opens: timedelta | None) -> tuple[l
         opens, warning = _infer_opening(clocks)
     instants = []
     for time in times:
-        day, clock = time.calendar_date or time.value_date, time.clock or timedelta()
+        day = time.calendar_date or time.value_date
+        clock = time.clock or timedelta()
         is_previous_evening = opens is not None and time.calendar_date is None and clock >= opens
         elapsed = (
             _DAY * ((day.toordinal() if day else 0) - is_previous_evening) + clock - time.utc_offset

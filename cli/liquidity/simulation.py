@@ -68,7 +68,8 @@ class LevelResult:
 
 def compute_liquidity_bounds(day: PaymentDay) -> tuple[list[int], list[int]]:
     """Return each bank's lower and upper bound, in minor units."""
-    debit, upper = [0] * len(day.banks), [0] * len(day.banks)
+    debit = [0] * len(day.banks)
+    upper = [0] * len(day.banks)
     for payment in day.payments:
         debit[payment.payer] += payment.amount_minor
         debit[payment.payee] -= payment.amount_minor
@@ -99,7 +100,8 @@ def simulate(
 def _simulate_level(day: PaymentDay, step_s: int, bank: int | None, percent: int) -> LevelResult:
     ranges = zip(*compute_liquidity_bounds(day), strict=True)
     opening = [lower + (upper - lower) * percent // 100 for lower, upper in ranges]
-    gross, netting = _GrossRun(day, opening, step_s), _NettingRun(day, opening, step_s)
+    gross = _GrossRun(day, opening, step_s)
+    netting = _NettingRun(day, opening, step_s)
     return LevelResult(percent, gross.run(bank), netting.run(bank))
 
 
@@ -107,9 +109,11 @@ class _SimulationRun(ABC):
     """One day on a new ledger. Payments are named by their position in the day."""
 
     def __init__(self, day: PaymentDay, opening_minor: Sequence[int], step_s: int) -> None:
-        self.payments, self.ledger = day.payments, SimulatedLedger(opening_minor)
+        self.payments = day.payments
+        self.ledger = SimulatedLedger(opening_minor)
         self.step_ms = step_s * 1_000
-        self._opening_balances, self._lowest_balances = opening_minor, list(opening_minor)
+        self._opening_balances = opening_minor
+        self._lowest_balances = list(opening_minor)
         self.banks = range(len(opening_minor))
         self.settlement_steps: dict[int, int] = {}
         """The step in which each payment settled."""
@@ -127,7 +131,8 @@ class _SimulationRun(ABC):
         for next_step, arrivals in groupby(range(len(arrival_steps)), arrival_steps.__getitem__):
             while is_busy and (step := step + 1) < next_step:
                 is_busy = self._run_step(step, ())
-            step, is_busy = next_step, self._run_step(next_step, list(arrivals))
+            step = next_step
+            is_busy = self._run_step(next_step, list(arrivals))
         for _ in range(_QUIET_STEPS_MAX + len(arrival_steps) // BLOCK_PAYMENTS_MAX):  # the close
             if is_busy:
                 is_busy = self._run_step(step := step + 1, ())
@@ -147,7 +152,8 @@ class _SimulationRun(ABC):
             for index, payment in enumerate(self.payments)
             if bank in (None, payment.payer)
         }
-        value_minor, settled = sum(amounts.values()), amounts.keys() & self.settlement_steps.keys()
+        value_minor = sum(amounts.values())
+        settled = amounts.keys() & self.settlement_steps.keys()
         weighted_steps = sum(
             amount_minor
             * (self.settlement_steps.get(index, arrival_steps[-1]) - arrival_steps[index])
@@ -239,7 +245,8 @@ class _NettingRun(_SimulationRun):
         self._quiet_steps = 0
 
     def advance(self, step: int, arrivals: Sequence[int]) -> bool:
-        settled_before, has_netted = len(self.settlement_steps), False
+        settled_before = len(self.settlement_steps)
+        has_netted = False
         self._unsent.extend(arrivals)
         batch = self._take_next_batch()
         while True:

@@ -53,7 +53,8 @@ def activate_spare(
     from tallystick.wallet.core import tx_builder
     from tallystick.wallet.core.tx_builder import parse_id
 
-    vote_key_bytes, tls_hash_bytes = _parse_hex(vote_key), _parse_hex(tls_key_hash)
+    vote_key_bytes = _parse_hex(vote_key)
+    tls_hash_bytes = _parse_hex(tls_key_hash)
     checkpoint_keys = (
         [_parse_checkpoint_key(spare, *_split_fields(checkpoint_key, 2))] if checkpoint_key else []
     )

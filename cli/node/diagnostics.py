@@ -89,7 +89,8 @@ def _fetch_all_evidence(settings: NodeConfig, bearer: str, as_json: bool) -> lis
             response = query_node(settings, f"/v1/evidence?from={len(documents)}", bearer)
         except (OSError, ValueError) as error:
             _fail_no_response(settings, as_json, error)
-        page, total = response.get("evidence"), response.get("total")
+        page = response.get("evidence")
+        total = response.get("total")
         if not isinstance(page, list) or not isinstance(total, int):
             exit_with_node_error(settings, response, as_json)
         documents += page

@@ -102,7 +102,8 @@ def _rekey_running_node(folder: Path, pid: int, key_id: str, wait: bool, as_json
     from tallystick.node.storage.keyring import read_keyring_header
 
     initial_sequence = read_keyring_header(folder).sequence
-    deadline, next_signal_at = time.monotonic() + KEY_SWITCH_TIMEOUT_S, 0.0
+    deadline = time.monotonic() + KEY_SWITCH_TIMEOUT_S
+    next_signal_at = 0.0
     while (head := read_keyring_header(folder)).sequence == initial_sequence or head.key != key_id:
         if time.monotonic() > deadline:
             fail(as_json, f"process {pid} did not switch to key {key_id}; check its log")

@@ -43,7 +43,8 @@ def join_from_snapshot(settings: NodeConfig, as_json: bool) -> None:
 
 
 async def _run_join(settings: NodeConfig, display: ProgressDisplay) -> JoinResult | None:
-    archive_dir, keys = settings.storage.archive, load_node_keys(settings)
+    archive_dir = settings.storage.archive
+    keys = load_node_keys(settings)
     peers = CatchUpClient(lambda: create_peer_connections(settings, WallClock()))
     try:
         return await join(

@@ -239,7 +239,8 @@ def _create_keys(settings: NewNodeSettings) -> str:
 
 
 def _render_node_toml(settings: NewNodeSettings, has_jwks: bool) -> str:
-    keys_dir, is_member = settings.data / "keys", settings.id < OBSERVER_ID_MIN
+    keys_dir = settings.data / "keys"
+    is_member = settings.id < OBSERVER_ID_MIN
     text = _NODE_TOML.format(
         role=toml("member" if is_member else "observer"),
         id=settings.id,

@@ -93,10 +93,8 @@ def list_(
             typer.echo("no such payee" if text else "the directory is empty")
             return
         end_columns = ("until", "ended by") if ended else ()
-        columns, rows = (
-            [*_COLUMNS, *end_columns],
-            [_build_payee_row(entry, ended) for entry in entries],
-        )
+        columns = [*_COLUMNS, *end_columns]
+        rows = [_build_payee_row(entry, ended) for entry in entries]
         details = [
             ", ".join(filter(None, (entry.customer_type, entry.birth_date, entry.country)))
             for entry in entries

@@ -260,7 +260,8 @@ def _parse_time_option(text: str, option: str, default_time: time) -> datetime |
     try:
         if (typed_date := DATE.search(text)) is None:
             return datetime.combine(datetime.now().astimezone(), time()) + parse_time_of_day(text)
-        day, clock = parse_date(text), text[typed_date.end() :].strip(" ,Tt")
+        day = parse_date(text)
+        clock = text[typed_date.end() :].strip(" ,Tt")
         if not clock:
             return datetime.combine(day, default_time)
         elapsed, zone = parse_zoned_time(clock)

@@ -208,10 +208,8 @@ def verify(
 
     with report_errors(json):
         document = load_genesis_file(genesis)
-        verifier, expected = (
-            Verifier(document),
-            ExpectedPayment(payee, payer, amount, asset, reference),
-        )
+        verifier = Verifier(document)
+        expected = ExpectedPayment(payee, payer, amount, asset, reference)
         try:
             content = read_proof(file, STATEMENT_BYTES_MAX)
         except BadFile as read_error:

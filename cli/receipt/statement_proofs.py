@@ -35,7 +35,8 @@ def verify_saved_statement(content: bytes, genesis: "Genesis", json: bool) -> in
     if the statement is malformed.
     """
     statement = statement_from_bytes(content)
-    verdict, terms = verify_statement(statement, genesis), Terms.of(genesis)
+    verdict = verify_statement(statement, genesis)
+    terms = Terms.of(genesis)
     assets = compute_asset_totals(statement) if verdict.ok else ()
     has_reservations = any(asset.reserved_change_minor for asset in assets)
     columns = (*COLUMNS, "reserved_change") if has_reservations else COLUMNS

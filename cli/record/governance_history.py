@@ -58,7 +58,8 @@ def changes(
         wallet: "Wallet",
     ) -> "tuple[list[ChangeAnswer], list[RuleChange], Terms]":
         filters = {k: v for k, v in {"asset": asset, "account": account}.items() if v}
-        change_list, rules = await wallet.books.changes({**filters}, limit), []
+        change_list = await wallet.books.changes({**filters}, limit)
+        rules = []
         with suppress(Denied, NotFound):  # a customer's token, or an older books service
             rules = await wallet.books.control_history.fetch_rule_changes(filters, limit)
         return change_list, rules, wallet.terms
@@ -90,7 +91,8 @@ def _build_rule_rows(rule_change: "RuleChange", terms: "Terms") -> list[tuple[ob
     scope = f"{rule_change.source}: {rule_change.asset}, {rule_change.account or f'tier {rule_change.tier}'}"
     edits = [("new", rule) for rule in rule_change.rows if rule not in before]
     edits += [("removed", rule) for rule in before if rule not in rule_change.rows]
-    signed_at, signer = format_timestamp(change.time_ms)[:16], change.signed_by
+    signed_at = format_timestamp(change.time_ms)[:16]
+    signer = change.signed_by
     signed_by = f"{escape_controls(signer.bank)} ({signer.account[:12]}…)"
     return [
         (

@@ -23,7 +23,8 @@ def show_limits(record: "ProvenRecord", genesis: "Genesis") -> None:
     height = record.block.header.height
     limits = decode_limits(record.value)
     active_limits = set(limits_in_force(limits, height + 1))
-    terms, names = Terms.of(genesis), NameFormatter(genesis)
+    terms = Terms.of(genesis)
+    names = NameFormatter(genesis)
 
     def build_row(limit: "Limit") -> tuple[object, ...]:
         prefix = "since" if limit in active_limits else "not yet: from"

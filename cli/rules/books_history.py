@@ -30,11 +30,9 @@ class BooksHistory(ReplayHistory):
     def __init__(self, snapshot: ReadSnapshot) -> None:
         if snapshot.shard is not None:
             raise OperationalError(NO_FULL_BLOCKS_MESSAGE)
-        self._snapshot, self.genesis, self.height = (
-            snapshot,
-            snapshot.genesis,
-            snapshot.as_of.height,
-        )
+        self._snapshot = snapshot
+        self.genesis = snapshot.genesis
+        self.height = snapshot.as_of.height
 
     def limits(self) -> tuple[Limit, ...]:
         return get_limits_any_format(self._snapshot)

@@ -16,7 +16,10 @@ if TYPE_CHECKING:
     from PIL.ImageDraw import ImageDraw
 
 WIDTH, HEIGHT = 1_200, 520
-LEFT, RIGHT, TOP, BOTTOM = 90, 30, 90, 60
+LEFT = 90
+RIGHT = 30
+TOP = 90
+BOTTOM = 60
 BAR_COUNT: Final = 60
 """Maximum number of bars. Each covers the same length of time."""
 
@@ -42,7 +45,8 @@ def draw_chart(
 
     image = Image.new("RGB", (WIDTH, HEIGHT), "white")
     canvas = ImageDraw.Draw(image)
-    title_font, small_font = ImageFont.load_default(24), ImageFont.load_default(16)
+    title_font = ImageFont.load_default(24)
+    small_font = ImageFont.load_default(16)
     changed_count = sum(replay_result.count_payments(verdict) for verdict in COLOURS)
     canvas.text(
         (LEFT, 18),
@@ -72,10 +76,8 @@ def draw_chart(
 
 def _draw_bars(canvas: "ImageDraw", replay_result: LimitsReplayResult) -> None:
     """Draw one stacked bar per time interval, with refused payments below allowed ones."""
-    baseline, max_height = (
-        HEIGHT - BOTTOM,
-        max(_compute_bar_heights(replay_result).values(), default=1),
-    )
+    baseline = HEIGHT - BOTTOM
+    max_height = max(_compute_bar_heights(replay_result).values(), default=1)
     canvas.line((LEFT, baseline, WIDTH - RIGHT, baseline), GRID_COLOUR, 2)
     canvas.line((LEFT, TOP, WIDTH - RIGHT, TOP), GRID_COLOUR, 1)
     bar_width = (WIDTH - LEFT - RIGHT) / BAR_COUNT

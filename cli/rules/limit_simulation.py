@@ -104,7 +104,8 @@ def replay_limits(
     warmup_height = history.find_height_at(result.began_ms - BUCKETS * BUCKET_MS)
     for block in history.blocks(warmup_height):
         height, time_ms = block.header.height, block.header.time_ms
-        hour, is_reported = time_ms // BUCKET_MS, height >= first
+        hour = time_ms // BUCKET_MS
+        is_reported = height >= first
         for payer, payment_id, creditor, asset, amount_minor, original_reason in _iter_debits(
             block
         ):

@@ -29,7 +29,8 @@ def replay_result_to_json(
     references: Mapping[PaymentKey, str],
 ) -> dict[str, Any]:
     """Return the result of a replay as a JSON document, with amounts as strings."""
-    terms, names = Terms.of(genesis), NameFormatter(genesis)
+    terms = Terms.of(genesis)
+    names = NameFormatter(genesis)
 
     def difference_to_json(difference: Difference) -> dict[str, Any]:
         return {

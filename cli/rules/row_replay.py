@@ -67,7 +67,8 @@ def replay_rows(
     genesis = history.genesis
     terms = Terms.of(genesis).with_assets([limit.asset for limit in history.limits()])
     planner = RulePlanner(genesis, terms, entries)
-    bank, keys = _resolve_bank(genesis, bank_name, planner.for_bank), planner.changed_set_keys()
+    bank = _resolve_bank(genesis, bank_name, planner.for_bank)
+    keys = planner.changed_set_keys()
     for _, _, holder in keys:
         if holder != NO_ACCOUNT and lookup_participant(snapshot, holder) != bank:
             raise OperationalError(f"account {holder.hex()} is not an account of {bank_name}")
@@ -87,7 +88,8 @@ def replay_rows(
     replay = replay_change(snapshot, OPERATOR, change, first_height=first_height)
     descriptions = [*describe_change(change, terms, NameFormatter(genesis), state)]
     fields = build_replay_fields(_to_api_replay(replay), terms)
-    start, end = min(replay.first_height, replay.last_height), replay.last_height
+    start = min(replay.first_height, replay.last_height)
+    end = replay.last_height
     heading = f"Payments replayed from blocks {start:,} to {end:,}: {replay.payments:,}"
     if replay.is_partial:
         heading += " (the earlier blocks exceed the size of one replay)"

@@ -34,11 +34,9 @@ def status(reader: Reader, json: Json = False) -> None:
 
     with report_errors(json):
         statuses = reader.run(fetch_statuses, key=False)
-        nodes, unlisted, is_settling = (
-            [_build_node_document(node) for node in statuses],
-            _find_unlisted_validators(statuses),
-            _can_settle(statuses),
-        )
+        nodes = [_build_node_document(node) for node in statuses]
+        unlisted = _find_unlisted_validators(statuses)
+        is_settling = _can_settle(statuses)
         if json:
             show_json({"nodes": nodes, "unlisted": unlisted, "settles": is_settling})
         else:
@@ -74,7 +72,8 @@ def _find_unlisted_validators(nodes: "Sequence[NodeStatus]") -> list[dict[str, A
     """
     statuses = [node.status for node in nodes if node.status is not None]
     newest = max(statuses, key=lambda report: report.height, default=None)
-    names, ids = {node.name for node in nodes}, {report.node for report in statuses}
+    names = {node.name for node in nodes}
+    ids = {report.node for report in statuses}
     return [
         {"id": member.id, "name": member.name, "up": member.up}
         for member in (() if newest is None else newest.members)

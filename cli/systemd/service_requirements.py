@@ -34,7 +34,9 @@ def resolve_safely(path: Path) -> Path:
     When run as root, raise `OperationalError` for a symlink that root does not own. Its owner could
     point it at any file in order to be given ownership of that file.
     """
-    remaining, resolved, link_count = [*reversed(path.absolute().parts)], Path("/"), 0
+    remaining = [*reversed(path.absolute().parts)]
+    resolved = Path("/")
+    link_count = 0
     while remaining:
         candidate = resolved / remaining.pop()
         if candidate.name == "..":
@@ -201,7 +203,8 @@ def build_web3_service(
 
 def build_relay_service(settings: RelayConfig, config: Path, name: str) -> Service:
     """Return the service definition of the relay, which reads the books database."""
-    config, books_config = config.resolve(), settings.books.resolve()
+    config = config.resolve()
+    books_config = settings.books.resolve()
     secrets = (settings.password, settings.tls_key)
     return Service(
         unit=unit_name(name or config.parent.name),
@@ -221,7 +224,8 @@ def build_relay_service(settings: RelayConfig, config: Path, name: str) -> Servi
 
 def build_gateway_service(settings: IsoConfig, config: Path, name: str) -> Service:
     """Return the service definition of the ISO 20022 gateway, which uses the books database."""
-    config, books_config = config.resolve(), settings.books.resolve()
+    config = config.resolve()
+    books_config = settings.books.resolve()
     books_settings = load_books(books_config)
     secrets = (
         *_list_key_files(settings.keystore, settings.password),

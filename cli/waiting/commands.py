@@ -221,7 +221,8 @@ async def _find_held_reference(wallet: "Wallet", digest: str) -> "Reference | No
         payment_digest = parse_digest(digest)
     with suppress(WalletError):
         payment = (await wallet.books.case(payment_digest)).payment
-        account, id_ = bytes.fromhex(payment.payer.account), bytes.fromhex(payment.id)
+        account = bytes.fromhex(payment.payer.account)
+        id_ = bytes.fromhex(payment.id)
         return Reference(AccountId(account), PaymentId(id_), payment_digest, BodyId(b""))
     return None
 

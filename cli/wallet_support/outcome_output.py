@@ -289,7 +289,8 @@ def _show_outcome_text(document: dict[str, Any], advice: str) -> None:
 
 def show_details(document: dict[str, Any]) -> None:
     """Print a transaction's details, block and rule findings from its outcome document."""
-    height, asset = document.get("height"), document.get("asset", "")
+    height = document.get("height")
+    asset = document.get("asset", "")
     show_pairs(
         {
             "opened": document.get("opened"),

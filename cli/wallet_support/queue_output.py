@@ -84,7 +84,8 @@ def local_time(time_ms: int, zone: tzinfo | None) -> datetime:
 def _format_hours(day: BusinessDay, zone: tzinfo | None) -> tuple[str, ...]:
     """Return a day's four local times, and the UTC offset at its close."""
     instants = day.open_ms, day.customer_cutoff_ms, day.interbank_cutoff_ms, day.close_ms
-    times, texts = [local_time(instant_ms, zone) for instant_ms in instants], []
+    times = [local_time(instant_ms, zone) for instant_ms in instants]
+    texts = []
     for local in times:
         day_offset = (local.date() - date_from_number(day.date)).days
         clock = f"{local:%H:%M:%S}" if local.second else f"{local:%H:%M}"

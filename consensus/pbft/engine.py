@@ -232,7 +232,8 @@ class Pbft:
         """Store a block received from a peer if it is the one carried over into this view by the
         view change. The engine never requests any other block.
         """
-        state, block = self._state, self._state.setup.describe(data)
+        state = self._state
+        block = self._state.setup.describe(data)
         if block is not None and state.tip is not None and block.link == state.tip.link:
             state.blocks.setdefault(block.link, block)
 

@@ -79,7 +79,8 @@ def record_vote(state: PbftState, sender: NodeId, vote: Vote) -> None:
     it. A validator that sends invalid votes only hides its own valid ones, and `held` filters the
     invalid ones out.
     """
-    kind, latest_by_kind = phase_to_kind(vote.phase), state.latest_statements[sender]
+    kind = phase_to_kind(vote.phase)
+    latest_by_kind = state.latest_statements[sender]
     latest = latest_by_kind.get(kind)
     if latest is None or (vote.view, vote.height) > (latest.view, latest.height):
         latest_by_kind[kind] = vote

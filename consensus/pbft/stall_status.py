@@ -47,7 +47,8 @@ def _build_waiting(
 def _describe_view_change_wait(state: PbftState) -> WaitStatus:
     senders = {node for node, change in state.changes.items() if change.view >= state.view}
     if len(senders) < state.quorum:
-        awaited, needed = find_missing_nodes(state.members, senders), state.quorum - len(senders)
+        awaited = find_missing_nodes(state.members, senders)
+        needed = state.quorum - len(senders)
         return _build_waiting(
             state,
             Phase.VIEW_CHANGES,
@@ -103,7 +104,8 @@ def _describe_vote_wait(
 ) -> WaitStatus:
     ballots = state.ballots.get((state.view, height, kind), {})
     voters = {node for node, vote in ballots.items() if vote.link == link}
-    awaited, needed = find_missing_nodes(state.members, voters), max(0, state.quorum - len(voters))
+    awaited = find_missing_nodes(state.members, voters)
+    needed = max(0, state.quorum - len(voters))
     description = (
         f"{kind.name} votes for height {height} in view {state.view} from "
         f"{format_required_members(needed, awaited)}"

@@ -337,7 +337,8 @@ class PbftState:
         """Return a certificate for the block if a quorum voted for it in `view`, or None. Only as
         many signatures as necessary are verified.
         """
-        ballots, quorum = self.ballots.get((view, height, phase)), self.quorum
+        ballots = self.ballots.get((view, height, phase))
+        quorum = self.quorum
         if ballots is None or len(ballots) < quorum:
             return None
         votes = [vote for vote in ballots.values() if vote.link == link]

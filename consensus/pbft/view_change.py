@@ -283,7 +283,8 @@ def enter_view(state: PbftState, new_view: NewView, now_ms: int) -> None:
     """Enter a new view, continuing from the highest certified block in the NEW-VIEW message, and
     process any proposals that arrived early.
     """
-    view, tip = new_view.view, select_tip(new_view.changes)
+    view = new_view.view
+    tip = select_tip(new_view.changes)
     state.begin_view(view, active=True)
     state.new_view = new_view
     signed_votes.record_new_view(state, new_view)

@@ -141,7 +141,8 @@ def _build_certificate(state: RaftState, term: View, height: Height) -> Certific
                 continue
             verified[sender] = CertVote(sender, vote.signature)
             if _has_majority(state, verified):
-                epoch, votes = state.setup.epoch, tuple(verified.values())
+                epoch = state.setup.epoch
+                votes = tuple(verified.values())
                 return Certificate(Phase.COMMIT, epoch, term, height, link, parent_link, votes)
     return None
 

@@ -258,11 +258,13 @@ def _become_leader(state: RaftState, now_ms: int) -> None:
     sync.
     """
     log = state.log
-    next_height, durable_height = Height(log.last_height + 1), log.last_height
+    next_height = Height(log.last_height + 1)
+    durable_height = log.last_height
     if log.is_closed:
         if not _reappend_closing_entry(state):
             return become_follower(state, now_ms)
-        next_height, durable_height = log.last_height, Height(log.last_height - 1)
+        next_height = log.last_height
+        durable_height = Height(log.last_height - 1)
     state.role, state.leader = Role.LEADER, state.me
     state.votes.clear()
     state.opened, state.own_match, state.validating = log.is_closed, durable_height, None

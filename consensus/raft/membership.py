@@ -135,8 +135,10 @@ def leave_joint(configuration: Configuration) -> Configuration:
 
 
 def _apply_changes(configuration: Configuration, changes: Iterable[Change]) -> Configuration:
-    voters, learners = set(configuration.voters), set(configuration.learners)
-    learners_next, outgoing = set(configuration.learners_next), configuration.outgoing or _NO_NODES
+    voters = set(configuration.voters)
+    learners = set(configuration.learners)
+    learners_next = set(configuration.learners_next)
+    outgoing = configuration.outgoing or _NO_NODES
     for change in changes:
         node = change.node
         voters.discard(node)

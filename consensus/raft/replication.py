@@ -187,7 +187,8 @@ def _send_append_entries(
     if prev_term is None:
         return
     wire_entries = tuple([LogEntry(entry.term, entry.block.data, entry.carried) for entry in batch])
-    epoch, prev_height = state.setup.epoch, Height(first_height - 1)
+    epoch = state.setup.epoch
+    prev_height = Height(first_height - 1)
     if progress.probing or needs_compacted_entries:
         # Wait for the reply before sending more. The follower rejects the message if its log does
         # not match.

@@ -84,10 +84,8 @@ def _describe_leader_wait(state: RaftState) -> WaitStatus:
             peer for peer, progress in state.progress.items() if progress.match >= height
         }
         acknowledged |= {state.me} if state.own_match >= height else set()
-        awaited, needed = (
-            find_missing_nodes(_list_voters(state), acknowledged),
-            _count_needed_for_majority(state, acknowledged),
-        )
+        awaited = find_missing_nodes(_list_voters(state), acknowledged)
+        needed = _count_needed_for_majority(state, acknowledged)
         description = f"acknowledgements of the entry at height {height} from {format_required_members(needed, awaited)}"
         return _build_waiting(state, Phase.APPEND_ACKS, awaited, needed, description)
     return _describe_countersignature_wait(state, height)
@@ -109,10 +107,8 @@ def _describe_countersignature_wait(state: RaftState, height: int) -> WaitStatus
         for node, vote in votes.items()
         if state.log.link_at(vote_height) == vote.link
     }
-    awaited, needed = (
-        find_missing_nodes(_list_voters(state), signers),
-        _count_needed_for_majority(state, signers),
-    )
+    awaited = find_missing_nodes(_list_voters(state), signers)
+    needed = _count_needed_for_majority(state, signers)
     description = (
         f"countersignatures for height {height} from {format_required_members(needed, awaited)}"
     )
@@ -142,10 +138,8 @@ def _describe_election_wait(state: RaftState) -> WaitStatus:
     voters = _list_voters(state)
     if state.role in (Role.PRE_CANDIDATE, Role.CANDIDATE):
         supporters = {node for node, granted in state.votes.items() if granted}
-        awaited, needed = (
-            find_missing_nodes(voters, supporters),
-            _count_needed_for_majority(state, supporters),
-        )
+        awaited = find_missing_nodes(voters, supporters)
+        needed = _count_needed_for_majority(state, supporters)
         is_lost = state.configuration.tally(state.votes) is Tally.LOST
         retry_note = (
             "; this election is lost, and the next one starts automatically" if is_lost else ""

@@ -139,10 +139,8 @@ class Controls:
 
     def move_account(self, account_id: bytes, new_seed: bytes) -> None:
         """Move an account's controls to the key of its next seed, which the caller then sets."""
-        old_key, new_key = (
-            CONTROLS + account_id + self._get_account(account_id).seed,
-            CONTROLS + account_id + new_seed,
-        )
+        old_key = CONTROLS + account_id + self._get_account(account_id).seed
+        new_key = CONTROLS + account_id + new_seed
         # Profiles refer to the moved object, so they stay valid.
         self._states[new_key], self._states[old_key] = (
             self._load_state(old_key),
@@ -437,9 +435,7 @@ class Controls:
             rules = rules.with_rows(Source.ACCOUNT, account_state.get_limit_set(asset))
         customer, rings = None, rules.rings
         if account_state.customer:
-            customer, rings = (
-                self.get_customer_state(bank, account_state.customer),
-                rings + policy.customer_rings,
-            )
+            customer = self.get_customer_state(bank, account_state.customer)
+            rings = rings + policy.customer_rings
         self.meter.work += WORK_PROFILE + len(rules.rules) * bool(account_state.limits)
         return Profile(self, (bank, account_id, asset), account_state, customer, rules, rings)

@@ -143,10 +143,8 @@ class RollingCounter(Struct, array_like=True, gc=False):
 
     def hours(self, time_ms: int) -> list[tuple[int, int]]:
         """Return (hours since the Unix epoch, minor units) for the day up to `time_ms`."""
-        ring, oldest = (
-            self._decode_current_rings()[_DAY.ring],
-            time_ms // _DAY.bucket_ms - _DAY.buckets,
-        )
+        ring = self._decode_current_rings()[_DAY.ring]
+        oldest = time_ms // _DAY.bucket_ms - _DAY.buckets
         buckets = () if ring is None else zip(ring.indexes, ring.amounts_minor, strict=True)
         return [bucket for bucket in buckets if bucket[0] > oldest]
 

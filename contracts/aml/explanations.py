@@ -131,7 +131,8 @@ def explain_control(finding: Finding2 | IncomingFinding, format_minor: AmountTex
     rule = decode_rule_number(finding.rule)
     if rule is None:
         return None
-    measure, period = rule.measure, _PERIOD_OF_WINDOW.get(finding.window_s, Period.PAYMENT)
+    measure = rule.measure
+    period = _PERIOD_OF_WINDOW.get(finding.window_s, Period.PAYMENT)
     subject = format_subject(measure, period, rule.per_customer)
     if measure.attested and finding.observed == MISSING:
         observation = f"the check for a {subject} gave no result"

@@ -148,13 +148,16 @@ class Profile:
         verdict = RowVerdict(findings)
         self._around.meter.work += len(rules)
         for rule in rules:
-            row, observed = rule.row, self.observe(rule, attempt)
+            row = rule.row
+            observed = self.observe(rule, attempt)
             if observed is None:
                 observed, outcome, headroom = MISSING, row.if_missing, 0
             elif observed <= rule.allowed_max:
                 outcome, headroom = ALLOW, row.threshold - observed
             else:
-                observed, outcome, headroom = min(observed, AMOUNT_MINOR_MAX), row.action, 0
+                observed = min(observed, AMOUNT_MINOR_MAX)
+                outcome = row.action
+                headroom = 0
                 verdict.visible |= row.visible
                 verdict.blocks_amount |= rule.measure.blocks_amount and outcome == REJECT
             if outcome > verdict.action:

@@ -104,11 +104,10 @@ def build_policy(network: bytes | None, bank: bytes | None) -> Policy:
 
 
 def _build_rule(source: Source, row: LimitRow, height: int) -> Rule:
-    measure, scope = MEASURES[row.measure], CUSTOMER if row.per_customer else ACCOUNT
-    number, allowed_max = (
-        encode_rule_number(source, row),
-        row.threshold - measure.trips_at_threshold,
-    )
+    measure = MEASURES[row.measure]
+    scope = CUSTOMER if row.per_customer else ACCOUNT
+    number = encode_rule_number(source, row)
+    allowed_max = row.threshold - measure.trips_at_threshold
     fields = row, measure, source, number, height, int(measure.unit), allowed_max, scope
     if not row.period or measure.flow is None:
         return Rule(*fields)

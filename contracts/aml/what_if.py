@@ -247,7 +247,8 @@ def _select_most_severe(
     findings: Iterable[RowFinding], account: bytes, unanswered: Collection[int]
 ) -> RowResult:
     """Return the most severe of a payer's findings, leaving out those with an unknown input."""
-    result, skipped = RowResult(), set[str]()
+    result = RowResult()
+    skipped = set[str]()
     for fields in findings:
         finding = Finding2(*fields)
         rule = decode_rule_number(finding.rule) if finding.observed == MISSING else None

@@ -91,7 +91,8 @@ class CycleSearch:
 
     def _close_cycles(self, route: list[_Edge]) -> Iterator[list[int]]:
         """Try each payment of the route's shortest edge, largest first."""
-        lengths, funds = [len(edge.amounts) for edge in route], self._funds
+        lengths = [len(edge.amounts) for edge in route]
+        funds = self._funds
         start = lengths.index(min(lengths))
         route = route[start:] + route[:start]
         first, *others = route

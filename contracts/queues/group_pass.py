@@ -133,7 +133,8 @@ class GroupPass(QueuePass):
             pending.settle(self._working, payment, Cause.FUNDED, moved)
         unchecked = {entry.debtor for entry in self._unchecked}
         for debtor, turns in rounds.items():
-            row, windows = self._debtors[debtor], view.windows if debtor == first_debtor else 0
+            row = self._debtors[debtor]
+            windows = view.windows if debtor == first_debtor else 0
             turns = max(turns, windows + 1, _RECHECK_TURNS * (row.account in unchecked))
             self.served[row.account] = replace(
                 row,
@@ -154,7 +155,8 @@ class GroupPass(QueuePass):
         }
         self._entries = [entry for queue in queues.values() for entry in queue]
         debtor_indexes = {queue[0].debtor: debtor for debtor, queue in queues.items() if queue}
-        controls, outside = self._working.controls, len(self._debtors)
+        controls = self._working.controls
+        outside = len(self._debtors)
         restricted_payees = [
             account for account in debtor_indexes if controls.can_refuse(account, self._asset)
         ]
@@ -177,8 +179,11 @@ class GroupPass(QueuePass):
     def _load_queue(self, debtor: int, due_ms: int) -> list[QueueEntry]:
         """Note a debtor's funds, and return its payments that can settle."""
         working, row = self._working, self._debtors[debtor]
-        account, now_ms = self._get_account(row.account), working.time_ms
-        keys, due, is_interrupted = key_fingerprint(account), [], False
+        account = self._get_account(row.account)
+        now_ms = working.time_ms
+        keys = key_fingerprint(account)
+        due = []
+        is_interrupted = False
         for entry in working.queues.get_entries(row.bank, self._asset):
             if entry.debtor != row.account:
                 continue
@@ -287,7 +292,8 @@ class GroupPass(QueuePass):
 
     def _load_outside_payees(self, group: Queues, candidates: Sequence[int]) -> list[int]:
         """Return the candidates, less those whose payee the turn cannot afford to load."""
-        loaded, interrupted = [], set()
+        loaded = []
+        interrupted = set()
         for position in candidates:
             debtor, creditor, _, is_ordered = self._payments[position]
             if debtor in interrupted:
@@ -331,7 +337,8 @@ class GroupPass(QueuePass):
         funding = [position for position in chosen if position in certain]
         self.steps += PAYEE_STEPS * len(funding)
         if refused := self._find_refused(funding):
-            certain, is_exact = set(funding) - refused, False
+            certain = set(funding) - refused
+            is_exact = False
             chosen, _ = self._solve_group(group, candidates, certain, steps_max)
         return chosen, certain, is_exact
 
@@ -383,7 +390,8 @@ class GroupPass(QueuePass):
                     len(cycle) == 1 and self._payee_work_remaining <= 0
                 ):
                     break
-                outcomes_left, outcomes = outcomes_left - len(cycle), outcomes + len(cycle)
+                outcomes_left = outcomes_left - len(cycle)
+                outcomes = outcomes + len(cycle)
                 if len(cycle) == 1:
                     self._load_payee(group, cycle[0])
                     self._commit_payments(cycle, (), group)

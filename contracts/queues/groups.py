@@ -31,7 +31,8 @@ def _find_unfunded_exits(
 ) -> set[int]:
     """Return the payments that leave a strongly connected component which cannot afford them."""
     payees, payers = _build_graphs(payments, queues)
-    ceilings, unfunded = list(funds), set()
+    ceilings = list(funds)
+    unfunded = set()
     for component in map(set, _find_components(payees, payers, sorted(queues))):
         ceiling_minor = sum([ceilings[debtor] for debtor in component])
         for debtor in component:
@@ -50,7 +51,8 @@ def _drop_above_ceilings(
     funds: Sequence[int], payments: Sequence[Obligation], unfunded: Container[int]
 ) -> Queues:
     """Dropping a payment lowers its creditor's ceiling, which can drop further payments."""
-    ceilings, ordered_totals = list(funds), [0] * len(funds)
+    ceilings = list(funds)
+    ordered_totals = [0] * len(funds)
     needs: dict[int, list[tuple[int, int]]] = {}
     blocked: set[int] = set()
     for position, (debtor, creditor, amount_minor, is_ordered) in enumerate(payments):
@@ -142,7 +144,8 @@ def _traverse(graph: _Graph, roots: Iterable[int]) -> list[list[int]]:
         if root in visited:
             continue
         visited.add(root)
-        tree, path = [], [(root, iter(graph[root]))]
+        tree = []
+        path = [(root, iter(graph[root]))]
         while path:
             for successor in path[-1][1]:
                 if successor not in visited:

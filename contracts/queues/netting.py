@@ -108,7 +108,8 @@ def _settle_queue_heads(
         account: deque(indexes)
         for account, indexes in _group_by_debtor(payments, range(len(payments))).items()
     }
-    released, credited = set(), deque(queues)
+    released = set()
+    credited = deque(queues)
     while credited:
         queue = queues.get(debtor := credited.popleft())
         while queue and payments[queue[0]].amount_minor <= net[debtor]:
@@ -126,7 +127,8 @@ def _filter_fundable(
     funds: Sequence[int], payments: Sequence[Obligation], indexes: list[int]
 ) -> list[int]:
     """Leave out the payments that their debtor could not pay even if it received everything."""
-    ceiling, fundable = list(funds), []
+    ceiling = list(funds)
+    fundable = []
     for index in indexes:
         ceiling[payments[index].creditor] += payments[index].amount_minor
     for index in indexes:
@@ -145,10 +147,8 @@ def _drop_latest_until_funded(
 
     Returns the payments that remain, which are the same in any order of debtors, and the positions.
     """
-    net, queues = (
-        _compute_net_positions(funds, payments, indexes),
-        _group_by_debtor(payments, indexes),
-    )
+    net = _compute_net_positions(funds, payments, indexes)
+    queues = _group_by_debtor(payments, indexes)
     short_debtors = [account for account in queues if net[account] < 0]
     while short_debtors:
         debtor = short_debtors.pop()

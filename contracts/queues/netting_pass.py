@@ -146,9 +146,11 @@ class NettingPass(QueuePass):
     def _load_due_payments(self, bank: int, due_ms: int) -> list[list[QueueEntry]]:
         """Return the payments that can settle, for each of a bank's accounts that may pay."""
         working, queues = self._working, []
-        entries, now_ms = working.queues.get_entries(bank, self._asset), working.time_ms
+        entries = working.queues.get_entries(bank, self._asset)
+        now_ms = working.time_ms
         for account_id in sorted({entry.debtor for entry in entries}):
-            keys, due = key_fingerprint(self._get_account(account_id)), []
+            keys = key_fingerprint(self._get_account(account_id))
+            due = []
             for entry in [queued for queued in entries if queued.debtor == account_id]:
                 if entry.keys != keys or entry.settle_by_ms < now_ms:
                     if not self._checks_left:

@@ -24,7 +24,8 @@ class QueuePass:
 
     def _recheck_payment(self, entry: QueueEntry) -> bool:
         """Check a payment that is overdue or whose debtor has new keys. Return whether it stays."""
-        payment, debtor = self._load_pending(entry), self._get_account(entry.debtor)
+        payment = self._load_pending(entry)
+        debtor = self._get_account(entry.debtor)
         if entry.settle_by_ms < self._working.time_ms:
             self._outcomes_left -= 1
             pending.expire(self._working, payment)

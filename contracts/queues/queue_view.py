@@ -64,7 +64,8 @@ class QueueView:
 
     def _follow_payments(self, waiting: Iterable[QueuedDebtor2]) -> None:
         for row in waiting:
-            reached, unread = {row.bank}, deque([row.bank])
+            reached = {row.bank}
+            unread = deque([row.bank])
             while unread and self._try_read_queue(unread[0]):
                 payee_banks = self._payee_banks[unread.popleft()]
                 new_banks = [

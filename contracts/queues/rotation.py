@@ -54,7 +54,8 @@ def run_rotation(
 
 def _refresh_schedule(working: WorkingSet, asset: str, changes_controls: bool) -> NettingRecord2:
     """Return an asset's schedule, updated with what has happened in this block."""
-    queues, value = working.queues, working.record(netting_key(asset))
+    queues = working.queues
+    value = working.record(netting_key(asset))
     calendar = queues.calendar(asset)
     close_ms = calendar.last_close_ms(working.time_ms)
     if value is None:
@@ -150,17 +151,16 @@ def _run_pass(
     budget: PassBudget,
 ) -> NettingRecord2:
     """Run one pass, and return the asset's new schedule."""
-    now_ms, calendar = working.time_ms, working.queues.calendar(asset)
+    now_ms = working.time_ms
+    calendar = working.queues.calendar(asset)
     close_ms = calendar.last_close_ms(now_ms)
     is_closing = _is_closing(record, close_ms)
     due_ms = close_ms - 1 if is_closing else now_ms
     waiting = _list_waiting_debtors(record, close_ms if is_closing else None)
     is_served = True
     if waiting and not (is_closing and record.closed_ms == close_ms):
-        first_account, ended_before = (
-            record.debtors[waiting[0]].account,
-            len(working.ended_payments),
-        )
+        first_account = record.debtors[waiting[0]].account
+        ended_before = len(working.ended_payments)
         netting_pass.run_netting(budget, due_ms, waiting, record.passes + 1)
         is_served = first_account in netting_pass.served
         debtors = tuple(netting_pass.served.get(row.account, row) for row in record.debtors)

@@ -59,10 +59,8 @@ def run_passes(working: WorkingSet, block: BlockInput) -> list[PassReport]:
     if assets_record is None and not working.queues.changed:
         return []
     stored = () if assets_record is None else QUEUED_ASSETS.decode_trusted(assets_record).assets
-    assets, changes_controls = (
-        sorted({*stored, *working.queues.changed}),
-        may_change_controls(block),
-    )
+    assets = sorted({*stored, *working.queues.changed})
+    changes_controls = may_change_controls(block)
     run_version = _run_v1_passes if working.level.netting == 1 else run_rotation
     records, reports = run_version(working, block, assets, changes_controls)
     _write_queue_state(working, records, stored)
@@ -75,7 +73,8 @@ def _run_v1_passes(
     records = {
         asset: _refresh_schedule(working, asset, changes_controls) for asset in queued_assets
     }
-    reports, assets = [], _select_assets_for_pass(working, records)
+    reports = []
+    assets = _select_assets_for_pass(working, records)
     for index, asset in enumerate(assets):
         outcomes_left = block.parameters.block_transactions_max - len(working.ended_payments)
         if outcomes_left > 0:
@@ -90,7 +89,8 @@ def _run_v1_passes(
 
 def _refresh_schedule(working: WorkingSet, asset: str, changes_controls: bool) -> NettingRecord:
     """Return an asset's schedule, updated with what has happened in this block."""
-    value, now_ms = working.record(netting_key(asset)), working.time_ms
+    value = working.record(netting_key(asset))
+    now_ms = working.time_ms
     if value is None:
         # An asset whose queues were empty waits behind those that are already due.
         closed_ms = working.queues.calendar(asset).last_close_ms(now_ms)
@@ -130,7 +130,8 @@ def _run_pass(
     working: WorkingSet, asset: str, record: NettingRecord, steps_max: int, outcomes_max: int
 ) -> tuple[NettingRecord, PassReport]:
     """Run one pass, and return the asset's new schedule."""
-    now_ms, ended_before = working.time_ms, len(working.ended_payments)
+    now_ms = working.time_ms
+    ended_before = len(working.ended_payments)
     close_ms = working.queues.calendar(asset).last_close_ms(now_ms)
     is_closing = any(row.oldest_ms < close_ms for row in record.debtors)
     netting_pass = NettingPass(working, asset, record, steps_max, outcomes_max)

@@ -309,10 +309,8 @@ def _get_payer(reader: LedgerReader, params: Params) -> object:
 
 def _get_fee_history(reader: LedgerReader, params: Params) -> object:
     """Handle `eth_feeHistory`. All fees are zero."""
-    block_count, newest = (
-        parse_quantity(_get_param(params, 0), "blockCount"),
-        resolve_height(reader, _get_param(params, 1)),
-    )
+    block_count = parse_quantity(_get_param(params, 0), "blockCount")
+    newest = resolve_height(reader, _get_param(params, 1))
     block_count = min(block_count, newest + 1, FEE_HISTORY_BLOCKS_MAX)
     percentiles = _get_param(params, 2) or []
     history: dict[str, object] = {

@@ -114,7 +114,8 @@ def _check_order(order: Element, _: Element) -> Iterator[RuleViolation]:
 
 def _check_totals(element: Element, prefix: str) -> Iterator[RuleViolation]:
     """Check the stated `NbOfTxs` and `CtrlSum` against the actual payments."""
-    count, total = element.find(f"{prefix}NbOfTxs"), element.find(f"{prefix}CtrlSum")
+    count = element.find(f"{prefix}NbOfTxs")
+    total = element.find(f"{prefix}CtrlSum")
     if count is not None and count.text != str(element.payments):
         yield (
             f"{prefix}NbOfTxs",

@@ -225,7 +225,8 @@ def _build_summary(report: Report) -> str:
 
 
 def _build_entry(money: Money, entry: Entry) -> str:
-    details, amount = entry.details, _build_amount(money, entry.moved_minor)
+    details = entry.details
+    amount = _build_amount(money, entry.moved_minor)
     family = "ICDT" if entry.moved_minor < 0 else "RCDT"
     reference = text_element("AcctSvcrRef", entry.reference)
     booked_on = None if entry.is_pending else entry.business_date or entry.booked.date()

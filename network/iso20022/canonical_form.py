@@ -35,7 +35,8 @@ class CanonicalWriter:
         if namespace is None and not attributes:
             self._pieces.append(f"<{tag}>")
             return
-        declarations, plain_attributes = [] if namespace is None else [("xmlns", namespace)], []
+        declarations = [] if namespace is None else [("xmlns", namespace)]
+        plain_attributes = []
         for number, (name, value) in enumerate(sorted(attributes, key=_attribute_sort_key), 1):
             uri, _, local = name.rpartition(" ")
             if uri == "http://www.w3.org/XML/1998/namespace":

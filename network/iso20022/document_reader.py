@@ -52,7 +52,8 @@ class DocumentReader:
         parent = self._stack[-1]
         self._check_no_text(parent)
         if name.startswith(self._prefix):
-            namespace, tag = self._namespace, name[len(self._prefix) :]
+            namespace = self._namespace
+            tag = name[len(self._prefix) :]
         else:
             namespace, _, tag = name.rpartition(" ")
         element = Element(tag, FREE, line, namespace=namespace, misfits_before=self._schema_errors)

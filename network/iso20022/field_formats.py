@@ -126,9 +126,11 @@ _NUMBER: Final = re.compile(r"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)")
 def normalize_number(text: str) -> str:
     """Normalize a decimal number: strip whitespace, a plus sign and insignificant zeros."""
     text = text.strip(_WHITESPACE)
-    sign, text = ("-" if text[0] == "-" else ""), text.lstrip("+-")
+    sign = "-" if text[0] == "-" else ""
+    text = text.lstrip("+-")
     integer_part, _, fraction = text.partition(".")
-    integer_part, fraction = integer_part.lstrip("0") or "0", fraction.rstrip("0")
+    integer_part = integer_part.lstrip("0") or "0"
+    fraction = fraction.rstrip("0")
     unsigned = f"{integer_part}.{fraction}" if fraction else integer_part
     return unsigned if unsigned == "0" else sign + unsigned
 

@@ -200,7 +200,8 @@ def build_initiation_rejection(
 def parse_status(response: bytes) -> Status | None:
     """Return the payment status in a pacs.002 or pain.002 that this module wrote, else None."""
     text = response.decode()
-    status, reason = _STATUS_PATTERN.search(text), _REASON_PATTERN.search(text)
+    status = _STATUS_PATTERN.search(text)
+    reason = _REASON_PATTERN.search(text)
     if status is None:
         return None
     explanation = unescape("".join(_TEXT_PATTERN.findall(text))) or None
@@ -217,13 +218,12 @@ def _build_customer_report(
     response_id: str,
 ) -> bytes:
     """Return a pain.002 file in the version that corresponds to the pain.001."""
-    name, bank = "pain.002.001.10", agent_element("DbtrAgt", responder.agent)
+    name = "pain.002.001.10"
+    bank = agent_element("DbtrAgt", responder.agent)
     if message.name == PAIN_001_2009:
-        name, bank = (
-            "pain.002.001.03",
-            agent_element("DbtrAgt", _adapt_to_2009_schema(responder).agent).replace(
-                "BICFI>", "BIC>"
-            ),
+        name = "pain.002.001.03"
+        bank = agent_element("DbtrAgt", _adapt_to_2009_schema(responder).agent).replace(
+            "BICFI>", "BIC>"
         )
     original = text_element("OrgnlMsgId", message_id) + text_element("OrgnlMsgNmId", message.name)
     content = parent_element(

@@ -84,7 +84,9 @@ def _expand_shorthand(parts: str) -> str:
 
 def _populate_group(group: Group, parts: str, groups: dict[str, Group]) -> None:
     for position, match in enumerate(_PART_PATTERN.finditer(parts)):
-        tag, cardinality, type_spec = match[1], match[2] or "", match[3]
+        tag = match[1]
+        cardinality = match[2] or ""
+        type_spec = match[3]
         min_occurs, max_occurs = _CARDINALITIES.get(cardinality) or (0, int(cardinality[1:]))
         group.parts[tag] = Part(
             tag, position, min_occurs, max_occurs, _resolve_content_type(type_spec, groups)

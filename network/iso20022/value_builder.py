@@ -292,7 +292,8 @@ def _build_resolved_payment(payment: Element, message: Element) -> values.Resolv
 
 
 def _build_recall_resolution(message: Element, _: Element) -> values.RecallResolution:
-    status, case = message.find_text("Sts/Conf"), _build_case(message, "RslvdCase")
+    status = message.find_text("Sts/Conf")
+    case = _build_case(message, "RslvdCase")
     return values.RecallResolution(
         require_text(message, "Assgnmt/Id"),
         require_text(message, "Assgnmt/CreDtTm"),

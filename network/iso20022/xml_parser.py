@@ -79,7 +79,8 @@ def parse_incrementally(chunks: Iterable[bytes], listener: Listener) -> Iterator
     document: _DocumentParser | None = None
     line, document_count = 1, 0
     for text, encoding, is_last in _decode_chunks(chunks):
-        chunk, offset = text.encode(), 0
+        chunk = text.encode()
+        offset = 0
         while True:
             if document is None:
                 start = require_present(
@@ -96,15 +97,16 @@ def parse_incrementally(chunks: Iterable[bytes], listener: Listener) -> Iterator
                     raise Unreadable(
                         f"The file contains more than {bounds.MESSAGES_MAX} documents: split it."
                     )
-                document, offset = (
-                    _DocumentParser(listener, line, None if document_count == 1 else encoding),
-                    start,
+                document = _DocumentParser(
+                    listener, line, None if document_count == 1 else encoding
                 )
+                offset = start
             remainder = document.feed(chunk, offset, is_last)
             if remainder is None:
                 break
             chunk, offset = remainder
-            line, document = document.close(), None
+            line = document.close()
+            document = None
         yield
     if document is not None:
         document.close()

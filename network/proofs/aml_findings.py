@@ -117,7 +117,8 @@ def label_findings(findings: Sequence[Finding2]) -> list[str]:
     A limit row's number says who set it and what it measures, so rows can share one. The label adds
     the period and, for findings that still coincide, a count in the receipt's order (`R101#2`).
     """
-    labels, seen = [], Counter[str]()
+    labels = []
+    seen = Counter[str]()
     for finding in findings:
         label = f"R{finding.rule:02}"
         if finding.rule >= FIRST_CONTROL_RULE and finding.window_s:

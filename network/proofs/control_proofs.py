@@ -70,7 +70,8 @@ def verify_controls_proof(
         and proof.account.blind == blind_of(seed, proof.written_height),
         "the controls record does not belong to the account",
     )
-    account_controls, customer_record = _decode_controls(proof.controls), proof.customer
+    account_controls = _decode_controls(proof.controls)
+    customer_record = proof.customer
     expected_key = (
         customer_key(bank, account_controls.customer) if account_controls.customer else None
     )

@@ -188,7 +188,8 @@ def encode_statement(
 
     `context` is (chain, lane, epoch, view).
     """
-    link, parent = Link(message.link), Link(message.parent_link)
+    link = Link(message.link)
+    parent = Link(message.parent_link)
     match kind:
         case Kind.PROPOSAL:
             return vote_signing.build_proposal_message(*context, height, link, parent)

@@ -44,7 +44,8 @@ def verify_evidence_file(file: EvidenceFile, genesis: Genesis) -> Verdict:
     The result is as reliable as a receipt: only a quorum that certifies a false validator set
     change could frame an innocent validator.
     """
-    verifier, evidence = Verifier(genesis), file.evidence
+    verifier = Verifier(genesis)
+    evidence = file.evidence
 
     def check_signatures(members: MemberSet) -> str:
         verify_evidence(evidence, members, verifier.chain, genesis.lane, verify_vote)

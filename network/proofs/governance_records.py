@@ -340,7 +340,8 @@ def apply_limit_changes(
     They are sorted as in the state record. Versions that can never be in force again are dropped.
     """
     limits = tuple(limits)
-    current, new_limits = latest_limits(limits), []
+    current = latest_limits(limits)
+    new_limits = []
     for update in change.limits:
         previous = current.get((update.rule, update.asset, update.tier))
         version = 1 if previous is None else previous.version + 1

@@ -78,7 +78,8 @@ def check_instruction_outcome(instruction: Instruction, outcome: Outcome, time_m
     if outcome.cause not in tuple(Cause):
         return
     name, tables = _classify_instruction(instruction)
-    event, reason = (outcome.status, outcome.cause), BY_NUMBER.get(outcome.reason)
+    event = (outcome.status, outcome.cause)
+    reason = BY_NUMBER.get(outcome.reason)
     if event in ((Status.REJECTED, Cause.TRANSACTION), (Status.EXPIRED, Cause.TRANSACTION)):
         is_possible = reason is None or reason.code not in _ONLY_IF_PENDING
     else:

@@ -195,7 +195,8 @@ def fetch_verified_block_hash(fetch: Fetch, head: LogHead, height: int) -> bytes
             f"{head.size - 1}",
         )
     log = TileLog(fetch, head.size)
-    block_hash, path = log.link(height), log.path(height, head.size)
+    block_hash = log.link(height)
+    path = log.path(height, head.size)
     if not verify_inclusion(leaf_hash(block_hash), height, head.size, path, head.root):
         raise Refused(
             RejectReason.BAD_PROOF,

@@ -326,13 +326,15 @@ class Peaks:
 
     def extend(self, leaf_hashes: Sequence[bytes]) -> None:
         """Append 32-byte leaf hashes, at a cost of one hash per leaf."""
-        level, depth = b"".join(leaf_hashes), 0
+        level = b"".join(leaf_hashes)
+        depth = 0
         invariant(len(level) == 32 * len(leaf_hashes), "a leaf hash is not 32 bytes")
         while level:
             level = self._roots_by_depth.pop(depth, b"") + level
             if len(level) & 32:
                 self._roots_by_depth[depth], level = level[-32:], level[:-32]
-            level, depth = level_above(level), depth + 1
+            level = level_above(level)
+            depth = depth + 1
         self.size += len(leaf_hashes)
 
     def root(self) -> bytes:
@@ -358,7 +360,8 @@ class _PeakStack:
     def append(self, leaf: bytes) -> None:
         count = self.size = self.size + 1
         while count & 1 == 0:
-            leaf, count = node_hash(self._peaks.pop(), leaf), count >> 1
+            leaf = node_hash(self._peaks.pop(), leaf)
+            count = count >> 1
         self._peaks.append(leaf)
 
     def root(self) -> bytes:
@@ -454,10 +457,8 @@ def verify_consistency(
         if last == 0:
             return False
         if node & 1 or node == last:
-            computed_root1, computed_root2 = (
-                node_hash(sibling, computed_root1),
-                node_hash(sibling, computed_root2),
-            )
+            computed_root1 = node_hash(sibling, computed_root1)
+            computed_root2 = node_hash(sibling, computed_root2)
             while not node & 1 and node:
                 node, last = node >> 1, last >> 1
         else:

@@ -172,7 +172,8 @@ def _check_status(receipt: Receipt) -> None:
 
 def _check_instruction_outcome(transaction: Transaction, receipt: Receipt) -> None:
     """Check the outcomes that depend on an instruction's form, and that nothing else has them."""
-    outcome, reason = receipt.outcome, _get_reject_reason(receipt.outcome)
+    outcome = receipt.outcome
+    reason = _get_reject_reason(receipt.outcome)
     reserves_funds = reason is not None and reason.code in RESERVING
     if not isinstance(transaction, Instruction):
         require_proof(

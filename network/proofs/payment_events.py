@@ -109,7 +109,8 @@ _FULL_AMOUNT_CAUSES: Final = frozenset(Cause) - {Cause.POSTED}
 
 def decode_payment_event(transaction: Transaction, outcome: Outcome) -> PaymentEvent:
     """Return the legs that `outcome` covers, and what it did with each of them."""
-    waiting_for, was_queued = _pending_state(outcome), _is_queue_outcome(transaction, outcome)
+    waiting_for = _pending_state(outcome)
+    was_queued = _is_queue_outcome(transaction, outcome)
     reserve_sign = 0
     if not was_queued and waiting_for is not None:
         reserve_sign = 1

@@ -49,7 +49,8 @@ def decode_refund_reference(reference: bytes) -> tuple[int, int] | None:
     """
     if len(reference) != 32 or not reference.startswith(REFUND):
         return None
-    height, index = int.from_bytes(reference[8:16], "big"), int.from_bytes(reference[16:20], "big")
+    height = int.from_bytes(reference[8:16], "big")
+    index = int.from_bytes(reference[16:20], "big")
     if not 0 < height <= _HEIGHT_MAX or index >= bounds.BLOCK_OUTCOMES_MAX:
         return None
     return height, index

@@ -31,7 +31,8 @@ class Posting(NamedTuple):
 def derive_postings(transaction: Transaction, outcome: Outcome) -> list[Posting]:
     """Return what `outcome` did to each account: the payer's postings first, then the payees'."""
     event = decode_payment_event(transaction, outcome)
-    is_interim, resolves_pending = event.waiting_for is not None, outcome.cause != Cause.TRANSACTION
+    is_interim = event.waiting_for is not None
+    resolves_pending = outcome.cause != Cause.TRANSACTION
     if not event.legs or not (outcome.status == Status.SETTLED or is_interim or resolves_pending):
         return []
     payee_postings = [
@@ -41,7 +42,8 @@ def derive_postings(transaction: Transaction, outcome: Outcome) -> list[Posting]
     ]
     if event.kind is PaymentKind.ISSUANCE:
         return payee_postings
-    moved_amounts, reserved = Counter[str](), Counter[str]()
+    moved_amounts = Counter[str]()
+    reserved = Counter[str]()
     for leg in event.legs:
         moved_amounts[leg.asset] += leg.moved_minor
         reserved[leg.asset] += leg.reserved_change_minor
@@ -58,6 +60,7 @@ def derive_postings(transaction: Transaction, outcome: Outcome) -> list[Posting]
         )
         for asset, moved_minor in moved_amounts.items()
     ]
-    began, ended = int(is_interim or not is_payment), int(resolves_pending or not is_payment)
+    began = int(is_interim or not is_payment)
+    ended = int(resolves_pending or not is_payment)
     payer_postings[0] = payer_postings[0]._replace(began=began, ended=ended)
     return payer_postings + payee_postings

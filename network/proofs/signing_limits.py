@@ -43,7 +43,8 @@ class LimitUsage(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
     def with_debit(self, amount_minor: int, time_ms: int) -> "LimitUsage":
         """Return a copy that also counts a debit at a block time."""
-        totals, hour = self._recent_totals(time_ms), time_ms // HOUR_MS
+        totals = self._recent_totals(time_ms)
+        hour = time_ms // HOUR_MS
         totals[hour] = totals.get(hour, 0) + amount_minor
         return LimitUsage(self.limit, tuple(totals.items()))
 
@@ -96,7 +97,8 @@ def find_signing_limit_error(
         time_ms: The block time, or None to skip the 24-hour limit for a transaction that has
             already been counted or will not be.
     """
-    totals, usages = debit_totals(transaction), decode_usages(value)
+    totals = debit_totals(transaction)
+    usages = decode_usages(value)
     if usages and is_marker(
         transaction
     ):  # it moves nothing, and a gateway rejects payments with it

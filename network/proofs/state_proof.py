@@ -98,7 +98,8 @@ def verify_state_proof(root: bytes, key_hash: bytes, leaf: bytes | None, proof: 
     Rejects a bucket that is oversized, unsorted, has duplicates or is off the key's path. Also
     rejects an inner node with so few keys that it should be a bucket.
     """
-    depth, size = len(proof.steps), len(proof.bucket)
+    depth = len(proof.steps)
+    size = len(proof.bucket)
     if len(key_hash) != 32 or depth > 64 or size % 64 or size > 64 * BUCKET_KEYS_MAX:
         return False
     keys = [proof.bucket[offset : offset + 32] for offset in range(0, size, 64)]
@@ -116,12 +117,14 @@ def verify_state_proof(root: bytes, key_hash: bytes, leaf: bytes | None, proof: 
 
 def _compute_root(key_hash: bytes, proof: StateProof) -> bytes | None:
     """Compute the root from a proof, or return None if a node on the path is not canonical."""
-    hash_, count = bucket_hash(proof.bucket), len(proof.bucket) // 64
+    hash_ = bucket_hash(proof.bucket)
+    count = len(proof.bucket) // 64
     for depth in range(len(proof.steps) - 1, -1, -1):
         step = proof.steps[depth]
         if not max(count, BUCKET_KEYS_MAX + 1) <= step.count < 2**63 or len(step.siblings) != 480:
             return None
         offset = 32 * get_nibble(key_hash, depth)
         children = step.siblings[:offset] + hash_ + step.siblings[offset:]
-        hash_, count = inner_hash(step.count.to_bytes(8, "big") + children), step.count
+        hash_ = inner_hash(step.count.to_bytes(8, "big") + children)
+        count = step.count
     return hash_

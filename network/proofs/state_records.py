@@ -75,7 +75,8 @@ class ProvenRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 
     def __repr__(self) -> str:
         """Return a short summary. Use `record_to_bytes` for the full proof."""
-        name, height = format_record_key(self.key), self.block.header.height
+        name = format_record_key(self.key)
+        height = self.block.header.height
         return f"ProvenRecord({name}, value={format_value(self.value)}, height={height})"
 
 
@@ -106,7 +107,8 @@ def _parse_bank_record_name(name: str) -> bytes | None:
     match = _BANK_NAME_PATTERN.fullmatch(name)
     if match is None:
         return None
-    prefix, suffix_text = match["of"].encode(), match["rest"] or ""
+    prefix = match["of"].encode()
+    suffix_text = match["rest"] or ""
     if prefix not in _BANK_KEY_PATTERNS or not _BANK_KEY_PATTERNS[prefix].fullmatch(suffix_text):
         return None
     suffix = bytes.fromhex(suffix_text) if prefix in _HEX_SUFFIX_PREFIXES else suffix_text.encode()

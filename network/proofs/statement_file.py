@@ -228,7 +228,8 @@ def compute_asset_totals(statement: ProvenStatement) -> tuple[AssetTotals, ...]:
         The totals in minor units, sorted by asset code.
     """
     first, last = (decode_account_contents(statement.records[index].value) for index in (0, -1))
-    opening, closing = dict(first.balances), dict(last.balances)
+    opening = dict(first.balances)
+    closing = dict(last.balances)
     incoming: Counter[str] = Counter()
     outgoing: Counter[str] = Counter()
     reserved: Counter[str] = Counter()

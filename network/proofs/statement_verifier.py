@@ -143,10 +143,8 @@ class _StatementChecker:
             "the number of validator set changes does not match the blocks' epochs",
         )
         for record in statement.records:
-            key, block = (
-                ACCOUNT_KEY_PREFIX + statement.account,
-                self._build_standalone_proof(record.block),
-            )
+            key = ACCOUNT_KEY_PREFIX + statement.account
+            block = self._build_standalone_proof(record.block)
             verdict = self._verifier.record(key, record.value, record.blind, record.state, block)
             _require_verified(verdict, f"the record at height {record.block.header.height}")
             self.headers.append(record.block.header)
@@ -178,10 +176,8 @@ class _StatementChecker:
         """
         statement, previous_position = self._statement, (self.headers[0].height + 1, -1)
         for statement_block in statement.blocks:
-            block, header = (
-                self._build_standalone_proof(statement_block.block),
-                statement_block.block.header,
-            )
+            block = self._build_standalone_proof(statement_block.block)
+            header = statement_block.block.header
             for entry in statement_block.entries:
                 outcome = OUTCOME.decode(entry.outcome)
                 position = header.height, outcome.index
@@ -230,10 +226,8 @@ class _StatementChecker:
         In each interval, opening balance + credits - debits must equal the closing balance.
         """
         for earlier, later, movements in self._iter_intervals():
-            balances, height = (
-                Counter(dict(self._contents[earlier].balances)),
-                self.headers[later].height,
-            )
+            balances = Counter(dict(self._contents[earlier].balances))
+            height = self.headers[later].height
             for movement in movements:
                 balances[movement.moved.asset] += movement.moved.in_minor - movement.moved.out_minor
             require_proof(

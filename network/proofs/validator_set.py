@@ -43,7 +43,8 @@ class MemberSet:
         if len(set(self.vote_keys.values())) != len(self.vote_keys):
             raise Refused(RejectReason.BAD_FIELD, "two members share a vote key")
         object.__setattr__(self, "ids", tuple(sorted(self.vote_keys)))
-        count, is_byzantine = len(self.vote_keys), self.engine == "pbft"
+        count = len(self.vote_keys)
+        is_byzantine = self.engine == "pbft"
         object.__setattr__(
             self, "quorum", pbft_quorum_size(count) if is_byzantine else raft_quorum_size(count)
         )

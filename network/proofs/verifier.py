@@ -383,7 +383,8 @@ class Verifier:
         return f"{len(epochs)} certified changes lead from genesis to the validator set of epoch {len(epochs)}"
 
     def _check_block_hash(self, block: BlockProof) -> str:
-        link, height = compute_link(block.header, block.result), block.header.height
+        link = compute_link(block.header, block.result)
+        height = block.header.height
         if block.anchor is None:
             require_proof(link == block.certificate.link, "the certificate is about another link")
             return f"the block hash {link.hex()} matches the quorum certificate"

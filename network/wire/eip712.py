@@ -315,7 +315,8 @@ def _struct_to_message(value: Any, fields: Sequence[Field], types: Types) -> dic
     """
     message: dict[str, Any] = {}
     for kind, name in fields:
-        field_value, base = getattr(value, _to_snake_case(name)), kind.partition("[")[0]
+        field_value = getattr(value, _to_snake_case(name))
+        base = kind.partition("[")[0]
         if base in types:
             message[name] = [_struct_to_message(item, types[base], types) for item in field_value]
         else:

@@ -95,7 +95,8 @@ def unpack_many(data: bytes) -> tuple[bytes, ...]:
     if len(data) > bounds.FRAME_BYTES_MAX:
         raise Refused(RejectReason.OVERSIZED, bytes=len(data), bytes_max=bounds.FRAME_BYTES_MAX)
     frames: list[bytes] = []
-    offset, end = 0, len(data)
+    offset = 0
+    end = len(data)
     while offset < end:
         start = offset + 4
         offset = start + int.from_bytes(data[offset:start], "big")

@@ -84,7 +84,8 @@ def _authenticate_service(parts: ApiDependencies, principal: Principal, key_proo
         raise Refused(
             RejectReason.FORBIDDEN, "The key proof has expired. Check the service's clock."
         )
-    account, digest = parts.node.reader.account(proof.account), parts.network.digest(proof)
+    account = parts.node.reader.account(proof.account)
+    digest = parts.network.digest(proof)
     if account is None or not any(
         witness.key in account.keys and verify_spend(witness.key, digest, witness.signature)
         for witness in proof.witnesses[:1]

@@ -145,7 +145,8 @@ class AssessmentQueue:
     def take_batch(self, payments_max: int, now_ms: int, assess: bool) -> Question | None:
         """Remove the oldest payments and return them as a request, or None if there are none."""
         entries: list[_Entry] = []
-        size, taken_s = 0, self._clock_s()
+        size = 0
+        taken_s = self._clock_s()
         while self._entries and len(entries) < payments_max and size < BATCH_BYTES_MAX:
             payment, submission = entry = self._entries.popleft()
             submission.taken_s = taken_s

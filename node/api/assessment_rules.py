@@ -102,8 +102,10 @@ class LedgerAssessmentRules:
         Payments that the node would not order are skipped, because every score request affects the
         score of the payer's next payment. Nothing is decoded unless a rule or row may apply.
         """
-        reader, needs = self._reader(), dict[bytes, AssessmentNeed]()
-        score_rules, has_rows = self._get_score_rules(reader), reader.may_need_assessments
+        reader = self._reader()
+        needs = dict[bytes, AssessmentNeed]()
+        score_rules = self._get_score_rules(reader)
+        has_rows = reader.may_need_assessments
         if not (score_rules or has_rows):
             return needs
         get_holder = cache(self._get_role_holder)

@@ -60,7 +60,8 @@ async def get_consistency_proof(request: web.Request) -> web.Response:
     params = [request.query.get(name) for name in ("from", "to")]
     if params[0] is None or params[1] is None:
         raise Refused(RejectReason.BAD_REQUEST, "The parameters `from` and `to` are both required.")
-    from_height, to_height = parse_height("from", params[0]), parse_height("to", params[1])
+    from_height = parse_height("from", params[0])
+    to_height = parse_height("to", params[1])
     if from_height > to_height:
         raise Refused(
             RejectReason.BAD_REQUEST, "The parameter `from` must not be greater than `to`."

@@ -100,10 +100,8 @@ async def get_controls(request: web.Request) -> web.Response:
     customer_controls = (
         reader.prove_record(customer_key(account.participant, customer)) if customer else None
     )
-    record, height = (
-        reader.prove_record(ACCOUNT_KEY_PREFIX + account_id),
-        reader.last_modified_height(account_id),
-    )
+    record = reader.prove_record(ACCOUNT_KEY_PREFIX + account_id)
+    height = reader.last_modified_height(account_id)
     return _json_response(
         controls_to_bytes(
             ProvenControls(CONTROLS_FORMAT, 1, record, height, account_controls, customer_controls)
@@ -125,10 +123,8 @@ async def get_deal(request: web.Request) -> web.Response:
     """Respond with the record of one of an account's deals, or with proof that there is none."""
     reader, account_id, account = _load_requested_account(request)
     check_account_access(request[PRINCIPAL], account_id, account)
-    deal_hash, counterparty = (
-        parse_query_bytes(request, "request", 32),
-        parse_query_bytes(request, "counterparty", 20),
-    )
+    deal_hash = parse_query_bytes(request, "request", 32)
+    counterparty = parse_query_bytes(request, "counterparty", 20)
     if deal_hash is None or counterparty is None:
         raise Refused(RejectReason.BAD_REQUEST, "Both request and counterparty are required.")
     return _json_response(
@@ -137,10 +133,8 @@ async def get_deal(request: web.Request) -> web.Response:
 
 
 def _load_requested_account(request: web.Request) -> tuple[Ledger, AccountId, AccountView]:
-    account_id, reader = (
-        AccountId(parse_path_bytes(request, "account", 20)),
-        require_certified_ledger(request.app[PARTS]),
-    )
+    account_id = AccountId(parse_path_bytes(request, "account", 20))
+    reader = require_certified_ledger(request.app[PARTS])
     account = reader.account(account_id)
     if account is None:
         raise Refused(RejectReason.NOT_FOUND, "There is no such account on the certified ledger.")

@@ -55,7 +55,8 @@ async def list_evidence(request: web.Request) -> web.Response:
 
 def build_stall_report(parts: ApiDependencies) -> schemas.WhyStalledResponse:
     """Build the stall diagnosis from the node's current status."""
-    now_ms, status = parts.now_ms(), parts.node.status()
+    now_ms = parts.now_ms()
+    status = parts.node.status()
     waiting = status.waiting
     halted = status.halted is not None
     waited_ms = max(0, now_ms - waiting.since_ms)

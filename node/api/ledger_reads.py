@@ -94,14 +94,10 @@ async def get_receipt(request: web.Request) -> web.Response:
     accepts.
     """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
-    account, id_ = (
-        AccountId(parse_path_bytes(request, "account", 20)),
-        parse_path_bytes(request, "id", 32),
-    )
-    requested_body_id, digest = (
-        parse_query_bytes(request, "body_id", 32),
-        parse_query_bytes(request, "digest", 32),
-    )
+    account = AccountId(parse_path_bytes(request, "account", 20))
+    id_ = parse_path_bytes(request, "id", 32)
+    requested_body_id = parse_query_bytes(request, "body_id", 32)
+    digest = parse_query_bytes(request, "digest", 32)
     reader = parts.node.reader
     location = (
         None if requested_body_id is None else reader.locate_body(requested_body_id)
@@ -145,7 +141,8 @@ async def find_used_ids(request: web.Request) -> web.Response:
     already used.
     """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
-    account, reader = AccountId(parse_path_bytes(request, "account", 20)), parts.node.reader
+    account = AccountId(parse_path_bytes(request, "account", 20))
+    reader = parts.node.reader
     check_existing_account_access(principal, account, reader.account(account))
     ids_request = parse_json_body(await read_body(request), schemas.IdsRequest)
     used_ids: list[str] = []
@@ -218,11 +215,10 @@ async def get_absence_proof(request: web.Request) -> web.Response:
     The client adds the transaction itself to complete the proof.
     """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
-    account, id_ = (
-        AccountId(parse_path_bytes(request, "account", 20)),
-        parse_path_bytes(request, "id", 32),
-    )
-    digest, until_ms = parse_query_bytes(request, "digest", 32), _parse_deadline(request)
+    account = AccountId(parse_path_bytes(request, "account", 20))
+    id_ = parse_path_bytes(request, "id", 32)
+    digest = parse_query_bytes(request, "digest", 32)
+    until_ms = _parse_deadline(request)
     if digest is None or until_ms is None:
         raise Refused(RejectReason.BAD_REQUEST, "Both digest and valid_until_ms are required.")
     reader = parts.node.reader
@@ -243,10 +239,8 @@ async def transaction(request: web.Request) -> web.Response:
     pending at this node.
     """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
-    account, id_ = (
-        AccountId(parse_path_bytes(request, "account", 20)),
-        parse_path_bytes(request, "id", 32),
-    )
+    account = AccountId(parse_path_bytes(request, "account", 20))
+    id_ = parse_path_bytes(request, "id", 32)
     reader = parts.node.reader
     location = reader.locate(account, id_)
     if location is not None:
@@ -320,7 +314,8 @@ def _parse_deadline(request: web.Request) -> int | None:
 
 
 def _build_ordered_response(receipt: Receipt) -> schemas.TransactionResponse:
-    outcome, summary = receipt.outcome, summarize_outcome(receipt.outcome)
+    outcome = receipt.outcome
+    summary = summarize_outcome(receipt.outcome)
     return schemas.TransactionResponse.model_validate(
         {
             "account": outcome.account.hex(),
@@ -350,7 +345,8 @@ async def account(request: web.Request) -> web.Response:
         raise Refused(RejectReason.NOT_FOUND, "There is no such account on the certified ledger.")
     check_account_access(principal, id_, record)
     proven_record = reader.prove_record(ACCOUNT_KEY_PREFIX + id_)
-    header, rules = proven_record.block.header, reader.prove_record(RULES_KEY).value
+    header = proven_record.block.header
+    rules = reader.prove_record(RULES_KEY).value
     controls = StateView(header.height, header.time_ms, reader.account, reader.record).controls()
     return _json_response(
         schemas.AccountResponse(
@@ -392,7 +388,8 @@ async def get_record(request: web.Request) -> web.Response:
     body can be saved and verified offline.
     """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
-    key, reader = parse_record_name(request.query.get("name", "")), require_certified_ledger(parts)
+    key = parse_record_name(request.query.get("name", ""))
+    reader = require_certified_ledger(parts)
     check_record_access(reader, principal, key)
     body = record_to_bytes(reader.prove_record(key))
     return web.Response(body=body, content_type="application/json")

@@ -60,7 +60,8 @@ def _build_queue_gauges(reader: Ledger, assets: list[str]) -> Iterator[Metric]:
         labels=["asset"],
     )
     for asset in assets:
-        schedule, calendar = reader.record(netting_key(asset)), reader.record(calendar_key(asset))
+        schedule = reader.record(netting_key(asset))
+        calendar = reader.record(calendar_key(asset))
         debtors = netting_codec(schedule).decode_trusted(schedule).debtors if schedule else ()
         queued_gauge.add_metric([asset], sum(debtor.payments for debtor in debtors))
         oldest_ms = min([reader.time_ms, *(debtor.oldest_ms for debtor in debtors)])

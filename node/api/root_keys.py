@@ -61,7 +61,8 @@ async def check_account_key(request: web.Request) -> web.Response:
     exist has none.
     """
     parts = request.app[PARTS]
-    account, key = parse_path_bytes(request, "account", 20), parse_path_bytes(request, "key", 33)
+    account = parse_path_bytes(request, "account", 20)
+    key = parse_path_bytes(request, "key", 33)
     if find_lag_reasons(parts.node.status(), parts.now_ms(), parts.ready_lag_ms):
         raise Refused(
             RejectReason.NOT_READY,

@@ -111,7 +111,8 @@ class ScoredSubmitter:
             ["result"],
             registry=registry,
         )
-        self._scored, self._missing = counter.labels("scored"), counter.labels("missing")
+        self._scored = counter.labels("scored")
+        self._missing = counter.labels("missing")
         self._wait_histogram = Histogram(
             "tallystick_score_wait_seconds",
             "Seconds that the node waited for the fraud service.",
@@ -144,7 +145,8 @@ class ScoredSubmitter:
         """
         if not (needs := self.rules.find_needs(bodies, participant)):
             return await self._node.submit(bodies, wait, participant, timeout_s)
-        started_s, progress = time.monotonic(), _Progress(needs, min(timeout_s, QUEUE_S_MAX))
+        started_s = time.monotonic()
+        progress = _Progress(needs, min(timeout_s, QUEUE_S_MAX))
         await progress.collect_attestations(self._assign_to_urls(needs, payee_credentials))
         await progress.collect_attestations(self._assign_to_services(progress, payee_credentials))
         self._count_results(progress)
@@ -185,7 +187,8 @@ class ScoredSubmitter:
             return assignments
         connected = {service for service, queue in self._queues.items() if queue.is_connected}
         for raw, need in needs.items():
-            absent, clients = set(need.services - connected), []
+            absent = set(need.services - connected)
+            clients = []
             if self._screening_client and need.network_screener in absent:
                 absent -= {need.network_screener}
                 clients.append(self._screening_client)

@@ -81,7 +81,8 @@ class StateGauges(Collector):
         return iter(())
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
-        parts, status = self._parts, self._parts.node.status()
+        parts = self._parts
+        status = self._parts.node.status()
         members = parts.network.members
         accused = {
             evidence_file.evidence.signer for evidence_file in parts.node.reader.list_evidence()

@@ -66,7 +66,8 @@ def count_missing_validators(parts: ApiDependencies, status: StatusView) -> int:
 async def status(request: web.Request) -> web.Response:
     """Respond with the node's height, view, peers and readiness."""
     parts = request.app[PARTS]
-    node_status, network = parts.node.status(), parts.network
+    node_status = parts.node.status()
+    network = parts.network
     audit = None if parts.audit is None else parts.audit()
     connected_peers: Sequence[int] = node_status.peers_up
     response = schemas.StatusResponse(

@@ -119,10 +119,8 @@ async def _handle_bulk_submission(
     """
     _refuse_if_overloaded(parts)  # the node may have filled up while the body arrived
     bulk = _parse_bulk_request(body)
-    count, request_max = (
-        len(bulk.transactions),
-        parts.quotas.transactions_per_request_max(principal.participant),
-    )
+    count = len(bulk.transactions)
+    request_max = parts.quotas.transactions_per_request_max(principal.participant)
     throttle, raws, wait = request.app[CPU_THROTTLE], bulk.transactions, _WAIT_BY_NUMBER[bulk.wait]
     answers, counts = await _submit_and_count(
         parts, throttle, principal, raws, wait, bulk.timeout_ms, allow_partial=count > request_max
@@ -282,7 +280,8 @@ async def _submit_and_count(
         resolved = await resolve_duplicates(parts, throttle, principal, raws, answers)
         if refusal is not None and resolved == answers:
             raise refusal
-        answers, counts = resolved, count_results(resolved)
+        answers = resolved
+        counts = count_results(resolved)
     for (state, reject_reason), count in counts.items():
         parts.meters.transaction_series(state, reject_reason.code if reject_reason else "").inc(
             count
@@ -379,16 +378,12 @@ async def build_transaction_result(
         full_receipt = await throttle.receipt(parts.node.reader, answer.height, answer.index)
         if request[PRINCIPAL].is_customer:
             full_receipt = strip_findings(full_receipt)
-        receipt, summary = (
-            receipt_to_document(full_receipt),
-            summarize_outcome(full_receipt.outcome),
-        )
-        state, status, reason, detail = (
-            summary.state,
-            summary.status,
-            summary.reason,
-            summary.detail,
-        )
+        receipt = receipt_to_document(full_receipt)
+        summary = summarize_outcome(full_receipt.outcome)
+        state = summary.state
+        status = summary.status
+        reason = summary.reason
+        detail = summary.detail
     return schemas.TransactionResult.model_construct(
         body_id=answer.body_id.hex(),
         account=account,

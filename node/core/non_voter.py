@@ -26,7 +26,8 @@ class NonVoterEngine:
         """
         self._members = sorted(setup.vote_keys)
         self._setup = setup
-        self._height, self._view = restored.final_height, View(0)
+        self._height = restored.final_height
+        self._view = View(0)
 
     def handle(self, event: engine_api.Event, now_ms: int) -> list[engine_api.Effect]:
         """Track the final blocks that the replica fetches, and ignore all other events."""

@@ -160,7 +160,8 @@ class ObserverReplica:
     def status(self) -> NodeStatus:
         ledger, clock = self.ledger, self._clock
         header, certificate = ledger.blocks.header, ledger.blocks.certificate
-        waiting, down = self._describe_wait(), self._stall_times.down_since_ms.items()
+        waiting = self._describe_wait()
+        down = self._stall_times.down_since_ms.items()
         return NodeStatus(
             self.me,
             ledger.genesis.engine,

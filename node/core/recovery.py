@@ -65,7 +65,8 @@ def load_engine_state(
     Raises `OperationalError` if the database is inconsistent with what this key has signed.
     """
     store = ledger.store
-    record, stored_guard = store.get(schema.ENGINE), store.get(schema.GUARD)
+    record = store.get(schema.ENGINE)
+    stored_guard = store.get(schema.GUARD)
     if guard_error := find_guard_error(ledger.members.epoch, guard.read(), stored_guard, record):
         raise OperationalError(
             f"{guard_error}. The node must not vote under this id with this database, because it "

@@ -131,7 +131,8 @@ class Replica:
         self.censorship_detector = CensorshipDetector.from_parameters(
             self.pool, ledger.genesis.parameters
         )
-        engine_name, setup = ledger.genesis.engine, recovery.build_engine_setup(ledger, self.me)
+        engine_name = ledger.genesis.engine
+        setup = recovery.build_engine_setup(ledger, self.me)
         self._engine = create_engine(engine_name, setup, self._crypto, restored, now_ms)
 
     def _switch_epoch(self, now_ms: int) -> None:
@@ -290,9 +291,8 @@ class Replica:
             self._drive_engine(engine_api.MessageReceived(self.me, message), now_ms)
             for message in durable.own
         ]
-        return (
-            any(had_effects) or bool(durable.received) or not self.is_voter
-        )  # a non-voter keeps polling
+        # A non-voter keeps polling.
+        return any(had_effects) or bool(durable.received) or not self.is_voter
 
     # -- Peers -------------------------------------------------------------------------------------
 

@@ -64,7 +64,8 @@ class DiskHealth:
 
     def end_write(self) -> None:
         """Record that the current write is durable. Called by the disk writer."""
-        now_s, started_s = self._steady_s(), self._write_started_s
+        now_s = self._steady_s()
+        started_s = self._write_started_s
         if started_s is not None:
             self._writes.append((now_s, now_s - started_s))
         self._write_started_s = None
@@ -114,7 +115,8 @@ class DiskHealth:
         """Return the current synced write latency: the median of recent writes, or the age of the
         write in progress if that is greater.
         """
-        now_s, started_s = self._steady_s(), self._write_started_s
+        now_s = self._steady_s()
+        started_s = self._write_started_s
         durations = [
             duration_s
             for ended_s, duration_s in tuple(self._writes)
@@ -127,7 +129,8 @@ class DiskHealth:
         """Return a message for each current disk problem, or an empty tuple if the disk is healthy.
         Performs no I/O.
         """
-        now_s, started_s = self._steady_s(), self._write_started_s
+        now_s = self._steady_s()
+        started_s = self._write_started_s
         problems: list[str] = []
         if started_s is not None and now_s - started_s >= STUCK_SECONDS:
             problems.append(

@@ -325,7 +325,8 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
     def _handle_event(self, event: Event) -> None:
         if not self._running:
             return None
-        now_ms, ahead_ms = self._clock.steady_ms(), self._clock.ahead_ms
+        now_ms = self._clock.steady_ms()
+        ahead_ms = self._clock.ahead_ms
         if ahead_ms != self._ahead_ms:
             self._ahead_ms = ahead_ms
             self._handle_event(ClockSet(ahead_ms))
@@ -461,11 +462,9 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self._tick_timer.cancel()
         self._fail_waiters(reason)
         try:
-            folder, now_ms, status = (
-                self._diagnosis_folder,
-                self._clock(),
-                self._read_status_safely(),
-            )
+            folder = self._diagnosis_folder
+            now_ms = self._clock()
+            status = self._read_status_safely()
             path = write_with_timeout(
                 lambda: write_diagnosis(folder, now_ms, reason, error, status, self._trace)
             )

@@ -111,10 +111,8 @@ class InlineVerifiers:
                 # frames.
                 await asyncio.sleep(0)
                 await asyncio.sleep(0)
-            slice_bodies, slice_ids = (
-                bodies[start : start + SLICE_SIZE],
-                ids[start : start + SLICE_SIZE],
-            )
+            slice_bodies = bodies[start : start + SLICE_SIZE]
+            slice_ids = ids[start : start + SLICE_SIZE]
             self._until_sample -= len(slice_bodies)
             should_sample = self._until_sample <= 0
             slice_verdicts, cost = _check_slice(
@@ -150,10 +148,8 @@ class PoolVerifiers:
         loop = asyncio.get_running_loop()
         futures = []
         for start in range(0, len(bodies), SLICE_SIZE):
-            slice_bodies, slice_ids = (
-                list(bodies[start : start + SLICE_SIZE]),
-                list(ids[start : start + SLICE_SIZE]),
-            )
+            slice_bodies = list(bodies[start : start + SLICE_SIZE])
+            slice_ids = list(ids[start : start + SLICE_SIZE])
             self._until_sample -= len(slice_bodies)
             should_sample = self._until_sample <= 0
             if should_sample:

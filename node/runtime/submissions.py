@@ -66,7 +66,8 @@ class Submissions:
         """Submit transactions and return their results. See `Driver.submit`."""
         if len(self._futures) >= SUBMISSIONS_MAX:
             raise Refused(RejectReason.OVERLOADED, submissions_max=SUBMISSIONS_MAX)
-        loop, token = asyncio.get_running_loop(), next(self._tokens)
+        loop = asyncio.get_running_loop()
+        token = next(self._tokens)
         future: asyncio.Future[tuple[Answer, ...]] = loop.create_future()
         self._futures[token] = future
         if not self._arrived:
@@ -100,7 +101,8 @@ class Submissions:
     def _deliver_arrived(self) -> None:
         """Pass the arrived submissions to the core and start their timers."""
         arrived, self._arrived = self._arrived, []
-        deadlines, self._deadlines = self._deadlines, defaultdict(_Deadline)
+        deadlines = self._deadlines
+        self._deadlines = defaultdict(_Deadline)
         if arrived:
             self._step(arrived[0] if len(arrived) == 1 else SubmitMany(tuple(arrived)))
         for timeout_s, deadline in deadlines.items():

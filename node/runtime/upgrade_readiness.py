@@ -75,7 +75,8 @@ class ReadinessSigner:
             )
         if self._signer.node not in ledger.members:
             raise Refused(RejectReason.NOT_READY, "this node is not in the current validator set")
-        level_hash, until_ms = level_digest(LEVELS[level]), ledger.time_ms + READY_MS_MAX
+        level_hash = level_digest(LEVELS[level])
+        until_ms = ledger.time_ms + READY_MS_MAX
         self._save_statement(ReadinessStatement(level, level_hash.hex(), until_ms))
         message = ready_message(ledger.chain, ledger.genesis.lane, level, level_hash, until_ms)
         try:

@@ -40,7 +40,8 @@ def rows_in(entries: bytes) -> list[tuple[bytes, bytes | None]]:
     `ValueError` if the last entry is truncated.
     """
     rows: list[tuple[bytes, bytes | None]] = []
-    offset, size = 0, len(entries)
+    offset = 0
+    size = len(entries)
     while offset < size:
         row_start = offset + _ENTRY_HEADER_BYTES
         length = entries[offset + NAME_BYTES : row_start]
@@ -112,7 +113,8 @@ def _find_entry_span(bucket: bytes, key: bytes) -> tuple[int, int]:
     """Find a key in a hash bucket and return the start and end offsets of its entry. Both equal the
     bucket's length if the key is absent.
     """
-    offset, size = 0, len(bucket)
+    offset = 0
+    size = len(bucket)
     while offset < size:
         end = (
             offset

@@ -95,11 +95,9 @@ class ResidentTable:
                 self._legacy_pages.add(key[1])
         self._journal_start = self._journal_end = min(self._page_journal_numbers)
         """The journal on disk has the rows after `_journal_start`, up to `_journal_end`."""
-        mask_change_points, newest, unpaged_bytes = (
-            set(self._page_journal_numbers),
-            max(self._page_journal_numbers),
-            0,
-        )
+        mask_change_points = set(self._page_journal_numbers)
+        newest = max(self._page_journal_numbers)
+        unpaged_bytes = 0
         # Mask of the pages that do not yet include the next journal row. It changes only after a
         # row that is some page's last included row.
         page_mask = bytes(256)
@@ -177,7 +175,8 @@ class ResidentTable:
         """Add the next page of the table's on-disk snapshot to a write batch, and delete the
         journal entries that the snapshot now covers.
         """
-        page_number, page = self._next_page, b"".join(self._pages[self._next_page])
+        page_number = self._next_page
+        page = b"".join(self._pages[self._next_page])
         disk_batch[PAGE + bytes([page_number])] = self._journal_end.to_bytes(8, "big") + page
         self._page_journal_numbers[page_number] = self._journal_end
         self._unpaged_bytes -= self._next_cost_bytes

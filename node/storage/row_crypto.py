@@ -55,7 +55,8 @@ def sealed_rows(
     The format is described in `row_encryption`. The nonce counter starts at `counter` and increases
     by one per row.
     """
-    encrypt, header = AESGCM(data_key).encrypt, number.to_bytes(4, "big")
+    encrypt = AESGCM(data_key).encrypt
+    header = number.to_bytes(4, "big")
     batch: dict[bytes, bytes | None] = {}
     for row_counter, (hashed_key, name, value) in enumerate(
         zip(hidden, names, values, strict=True), counter

@@ -134,7 +134,8 @@ class RowEncryptor:
             raise OperationalError(
                 "cannot encrypt database rows: there is no data key to encrypt them with"
             )
-        hashed_keys, salt = self._key_hasher.to_stored_keys(pairs), os.urandom(SALT_BYTES)
+        hashed_keys = self._key_hasher.to_stored_keys(pairs)
+        salt = os.urandom(SALT_BYTES)
         batch = sealed_rows(
             hashed_keys, pairs, pairs.values(), self._key, self.data_key_number, self._counter, salt
         )

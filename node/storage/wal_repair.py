@@ -34,7 +34,10 @@ consecutive writes.
 """
 
 _RECORD_HEADER: Final = Struct("<IHB")
-_FULL, _FIRST, _MIDDLE, _LAST = 1, 2, 3, 4
+_FULL = 1
+_FIRST = 2
+_MIDDLE = 3
+_LAST = 4
 
 _LOG_WRITE_START: Final = re.compile(rb"(?=[\x01\x02].{5}\0\0\0)", re.DOTALL)
 """Matches a possible start of a write in a log: the type of its first record, followed by a u64
@@ -156,7 +159,8 @@ def _scan_headers(log: bytes) -> tuple[int, int, bool]:
     Returns its offset (the log's length if there is none), the offset of the previous write, and
     whether the log ends in the middle of a record.
     """
-    unpack, size = _RECORD_HEADER.unpack_from, len(log)
+    unpack = _RECORD_HEADER.unpack_from
+    size = len(log)
     offset = start = last_start = 0
     in_write = False
     while True:

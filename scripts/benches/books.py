@@ -52,7 +52,8 @@ def measure_lag(network: LocalNetwork, loader: LoadProcess, seconds: int) -> lis
     loader.send("steady", seconds=seconds + 2, rate=RATE, batch=10, dead="")
     loader.read_reply()
     time.sleep(2.0)
-    lags, deadline = [], time.monotonic() + seconds - 1
+    lags = []
+    deadline = time.monotonic() + seconds - 1
     while time.monotonic() < deadline:
         indexed_ms = network.status(BOOKS)["time_ms"]
         latest_ms = network.status(network.members[0])["block_time_ms"]
@@ -96,7 +97,8 @@ def measure_catch_up(network: LocalNetwork, settled_per_s: float) -> dict[str, f
         time.sleep(0.01)
         if time.monotonic() > deadline:
             raise ScriptError("the books service did not start indexing")
-    started_at, initial_cpu_s = time.monotonic(), _read_follower_cpu_s(network)
+    started_at = time.monotonic()
+    initial_cpu_s = _read_follower_cpu_s(network)
     while _fetch_books_height(network) < network.status(network.members[0])["height"] - 2:
         if time.monotonic() > deadline:
             raise ScriptError("the books service did not catch up")

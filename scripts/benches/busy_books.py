@@ -93,7 +93,8 @@ def fill_database(path: Path, payments: int) -> None:
     """Insert `payments` payments of 1.00. Payment x is between the busy account and customer x mod
     `CUSTOMERS`, so every running total is a function of x.
     """
-    blocks, created_ms = payments // PAYMENTS_PER_BLOCK, example_genesis().created_ms
+    blocks = payments // PAYMENTS_PER_BLOCK
+    created_ms = example_genesis().created_ms
     params = {
         "n": payments,
         "blocks": blocks,
@@ -158,11 +159,9 @@ UPDATE generations SET height = :blocks
 async def _time_queries(path: Path) -> dict[str, float]:
     """Return the 95th percentile latency of each query, and this process's peak memory."""
     database = SqliteDatabase(path)
-    books, bank, account = (
-        Books(database, example_genesis()),
-        Viewer("bank A", participant=2),
-        busy_account(),
-    )
+    books = Books(database, example_genesis())
+    bank = Viewer("bank A", participant=2)
+    account = busy_account()
     month = await books.ask(period_of, "2023-12", ZoneInfo("Europe/Zurich"))
 
     async def query_first_page() -> None:

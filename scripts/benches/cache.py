@@ -93,7 +93,9 @@ class GrowingLedger:
             connection.close()
 
     def _write_block(self, connection: sqlite3.Connection) -> None:
-        payments, entries, rng = [], [], Random(self.height)
+        payments = []
+        entries = []
+        rng = Random(self.height)
         for index in range(PER_BLOCK):
             payment_index, position = self.payments + index, (self.height << INDEX_BITS) + index
             is_outgoing, turn = payment_index % 2, payment_index // CUSTOMERS
@@ -167,7 +169,8 @@ def list_accounts(network: LocalNetwork, bank: int) -> list[str]:
 def build_query_paths(network: LocalNetwork) -> dict[str, list[str]]:
     """Return the request paths for each kind of query, repeated according to their popularity."""
     account_ids = list_accounts(network, 2)
-    busy_id, hours = account_ids[0], range(48)
+    busy_id = account_ids[0]
+    hours = range(48)
     kinds = {
         "page of an account": [f"/v1/accounts/{account_id}/history" for account_id in account_ids],
         "search": [
@@ -193,7 +196,8 @@ def build_query_paths(network: LocalNetwork) -> dict[str, list[str]]:
 
 def start_books_server(network: LocalNetwork, name: str, port: int, **settings: str | int) -> None:
     """Start a books service with the given settings, and wait until it responds."""
-    config, log = network.node_folder(BOOKS) / f"{name}.toml", network.folder / f"{name}.log"
+    config = network.node_folder(BOOKS) / f"{name}.toml"
+    log = network.folder / f"{name}.log"
     base_lines = [
         line
         for line in (network.node_folder(BOOKS) / "books.toml").read_text().splitlines()
@@ -215,10 +219,8 @@ def measure_servers(
     """Measure each server in turn, and return the results over all rounds by kind of query and
     server.
     """
-    queries, results = (
-        build_query_paths(network),
-        defaultdict[tuple[str, str], list[dict[str, Any]]](list),
-    )
+    queries = build_query_paths(network)
+    results = defaultdict[tuple[str, str], list[dict[str, Any]]](list)
     for reader in readers.values():
         for paths in queries.values():
             # Warm up with every query, as on a server that has been running for a while.
@@ -295,7 +297,8 @@ def measure_noisy_neighbour(network: LocalNetwork, port: int, seconds: float) ->
 
 
 def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    machine_info, network = describe_machine(), LocalNetwork.init(folder / "network")
+    machine_info = describe_machine()
+    network = LocalNetwork.init(folder / "network")
     redis_dir = ServerDirectory(servers_root(None) / "redis-of-a-bench")
     readers: dict[str, BenchProcess] = {}
     try:

@@ -183,7 +183,8 @@ class BenchLedger:
         """Validate, execute, finalize and store a block. Return the CPU seconds of this thread,
         and the block's result.
         """
-        ledger, start_s = self.ledger, time.thread_time()
+        ledger = self.ledger
+        start_s = time.thread_time()
         if (block_error := ledger.block_fault(ledger.link, now_ms, bodies)) is not None:
             raise SystemExit(f"the benchmark built an invalid block: {block_error.code}")
         layer = ledger.execute(ledger.link, now_ms, NodeId(0), bodies)
@@ -196,11 +197,13 @@ class BenchLedger:
 
     def authorize(self, count: int, now_ms: int, until_ms: int) -> None:
         """Open `count` authorizations, spread evenly over the accounts, until `until_ms`."""
-        rng, ids = Random(2), self.account_ids
+        rng = Random(2)
+        ids = self.account_ids
         for start in range(0, count, 500):
             bodies = []
             for index in range(start, min(count, start + 500)):
-                payer, payee = ids[index % len(ids)], ids[(index + 1) % len(ids)]
+                payer = ids[index % len(ids)]
+                payee = ids[(index + 1) % len(ids)]
                 leg = Leg(AccountId(payer), AccountId(payee), "USD", rng.randint(1, 50_000))
                 fields = {"legs": (leg,), "capturer": payee, "settle_by_ms": until_ms}
                 bodies.append(
@@ -233,7 +236,8 @@ def measure_rounds(
     `build_block` returns a round's `PAYMENTS` transactions and its block time. Every case gets that
     block, in a random order of cases.
     """
-    rng, checker = Random(1), BodyChecker(NETWORK.genesis)
+    rng = Random(1)
+    checker = BodyChecker(NETWORK.genesis)
     signed_payments = InMemoryState(3).payments(Transfer)[:250]
     costs: dict[str, list[float]] = {name: [] for name in benches}
     admission_costs = []
@@ -260,11 +264,13 @@ def measure_state_growth(folder: Path, days: Sequence[int] = (1, 32, 64)) -> dic
     """Return the bytes of state, after each of `days`, of an account that sends and receives a
     payment every hour under `SIX_ROWS`.
     """
-    bench, sizes = BenchLedger(folder, max(LEVELS), 2, SIX_ROWS), {}
+    bench = BenchLedger(folder, max(LEVELS), 2, SIX_ROWS)
+    sizes = {}
     account_a, account_b = bench.account_ids
     try:
         for hour in range(1, 24 * max(days) + 1):
-            now_ms, id_ = CREATED_MS + hour * HOUR_MS, hour.to_bytes(32, "big")
+            now_ms = CREATED_MS + hour * HOUR_MS
+            id_ = hour.to_bytes(32, "big")
             bodies = [
                 build_checked_body(
                     Transfer, payer, id_, now_ms, creditor=payee, asset="USD", amount_minor=100

@@ -106,7 +106,8 @@ class CraftedLedger:
                 for tier in (0, 3)
             ),
         )
-        self.network, self.checker = ExampleNetwork(genesis), BodyChecker(genesis)
+        self.network = ExampleNetwork(genesis)
+        self.checker = BodyChecker(genesis)
         self.root = self.network.account(BANK)
         self.accounts = [self.network.account(BANK, 10**6 + n) for n in range(shape.accounts)]
         self._ids = count()
@@ -140,10 +141,8 @@ class CraftedLedger:
             window = window.with_payment(window.hour + 1, _AMOUNT_MINOR)
         balances = tuple((code, _AMOUNT_MINOR) for code in self.assets)
         sent = tuple((code, window) for code in self.assets if shape.history_hours)
-        keys, stored_controls = (
-            (make_spend_key(CUSTOMER_SECRET).public_key.format(),),
-            controls.encode_or_none(),
-        )
+        keys = (make_spend_key(CUSTOMER_SECRET).public_key.format(),)
+        stored_controls = controls.encode_or_none()
         accounts: dict[bytes, Account] = {}
         for serial, account_id in enumerate(self.accounts, start=10**6):
             seed = sha256(account_id).digest()[:16]
@@ -227,8 +226,10 @@ class CraftedBlock:
 
     def measure(self) -> BlockCost:
         """Admit, validate, execute and finalize the block on a ledger with empty caches."""
-        ledger, checker = Ledger(self.genesis, MemoryStore(self.rows)), BodyChecker(self.genesis)
-        bodies, raw_bodies = self.bodies, [body.raw for body in self.bodies]
+        ledger = Ledger(self.genesis, MemoryStore(self.rows))
+        checker = BodyChecker(self.genesis)
+        bodies = self.bodies
+        raw_bodies = [body.raw for body in self.bodies]
         gc.collect()
         gc.disable()
         start_s = time.thread_time()

@@ -41,7 +41,8 @@ class DiskUsage:
 def measure_disk_usage(network: LocalNetwork, restart: bool = True) -> DiskUsage:
     """Stop all processes and measure their databases. Restart them if `restart` is true."""
     name = network.members[0]
-    height, settled = int(network.status(name)["height"]), _count_settled_payments(network, name)
+    height = int(network.status(name)["height"])
+    settled = _count_settled_payments(network, name)
     deadline = time.monotonic() + 60
     while int(network.status(BOOKS)["height"]) < height:
         if time.monotonic() > deadline:

@@ -95,7 +95,8 @@ def collect_samples(
     network: LocalNetwork, load: LoadProcess, minutes: float, every_s: float
 ) -> list[Sample]:
     """Take a sample every `every_s` seconds, printing each one, and return them all."""
-    start_s, samples = time.monotonic(), list[Sample]()
+    start_s = time.monotonic()
+    samples = list[Sample]()
     while (next_s := (len(samples) + 1) * every_s) <= 60 * minutes and load.is_running:
         time.sleep(max(0.0, start_s + next_s - time.monotonic()))
         archived_mb = samples[-1].archived_mb if samples else 0.0

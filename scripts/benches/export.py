@@ -45,7 +45,8 @@ _DAY_LINE = re.compile(r"^\d{4}-\d\d-\d\d: blocks", re.MULTILINE)
 def _generate_history(folder: Path, begin_ms: int, sizes: list[int]) -> LocalNetwork:
     """Write a day that opens the accounts, the measured days, and a closing block."""
     create_backdated_network(folder, len(sizes) + 5)
-    network, rng = LocalNetwork(folder), Random(1)
+    network = LocalNetwork(folder)
+    rng = Random(1)
     population = generate_population(rng, "export", 20, 1)
     first_payment = next(
         candidate
@@ -53,7 +54,8 @@ def _generate_history(folder: Path, begin_ms: int, sizes: list[int]) -> LocalNet
     )
 
     def write_days(blocks: BlockWriter, customers: dict[bytes, Customer]) -> None:
-        press, customer_list = blocks.factory, list(customers.values())
+        press = blocks.factory
+        customer_list = list(customers.values())
         for level in range(2, NEWEST + 1):
             blocks.upgrade_protocol(level, load_root_signer(network, "central-bank"))
         for day, count in enumerate(sizes):
@@ -106,7 +108,8 @@ class _Usage:
 
 
 def _run_audit_command(folder: Path, *args: object) -> _Usage:
-    log_path, usage = folder / "command.log", _Usage()
+    log_path = folder / "command.log"
+    usage = _Usage()
     with log_path.open("w") as output:
         command = tallystick_command("audit", *map(str, args))
         process = subprocess.Popen(command, stdout=output, stderr=output)
@@ -124,10 +127,8 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     """Export each day in its own run, and verify all days in one. CPU times include startup."""
     sizes = [options.payments << day for day in range(options.days)]
     begin_ms = (unix_ms() // DAY_MS - options.days - 2) * DAY_MS
-    network, export_folder = (
-        _generate_history(folder / "network", begin_ms, sizes),
-        folder / "export",
-    )
+    network = _generate_history(folder / "network", begin_ms, sizes)
+    export_folder = folder / "export"
     config = network.node_folder(network.members[0]) / "node.toml"
     export_args = "export", "--config", config, "--to", export_folder, "--through"
     dates = [utc_date(begin_ms + day * DAY_MS) for day in range(options.days)]

@@ -64,7 +64,8 @@ def measure_scoring_latency(
     """
     load.ask("choose", may_wait=True)
     load.ask("sign", count=RATE * (seconds + 1))
-    before, cpu_before_s = sum_scoring_metrics(network), network.cpu_s(FRAUD)
+    before = sum_scoring_metrics(network)
+    cpu_before_s = network.cpu_s(FRAUD)
     load.send("steady", seconds=seconds, rate=RATE, batch=batch, dead="")
     load.read_reply()
     settled = load.read_reply()["settled"]
@@ -122,7 +123,8 @@ def compare_throughput(
     Transfers under no rule.
     """
     rates: dict[bool, list[float]] = {False: [], True: []}
-    before, scored_counts = sum_scoring_metrics(network), []
+    before = sum_scoring_metrics(network)
+    scored_counts = []
     for service_on in ORDER * (options.rounds if set_rule is None else 1):
         if set_rule is not None:
             set_rule(service_on)
@@ -161,10 +163,8 @@ def measure_catch_up_rate(network: ScoredNetwork) -> int:
     """Return the payments per second at which the fraud service clears its backlog after the load
     ends.
     """
-    count_before, start_s = (
-        network.fetch_metrics(FRAUD)["tallystick_fraud_payments_total"],
-        time.monotonic(),
-    )
+    count_before = network.fetch_metrics(FRAUD)["tallystick_fraud_payments_total"]
+    start_s = time.monotonic()
     network.wait_until_scored(600)
     scored_count = network.fetch_metrics(FRAUD)["tallystick_fraud_payments_total"] - count_before
     return round(scored_count / (time.monotonic() - start_s))
@@ -172,7 +172,8 @@ def measure_catch_up_rate(network: ScoredNetwork) -> int:
 
 def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     result: dict[str, Any] = {"machine": describe_machine()}
-    network, load = ScoredNetwork(LocalNetwork.init(folder / "network").folder), None
+    network = ScoredNetwork(LocalNetwork.init(folder / "network").folder)
+    load = None
     network.ask_for_scores()
 
     def set_score_rule(is_on: bool, more: str = "") -> None:

@@ -41,7 +41,8 @@ class ScoringLoad(LoadGenerator):
         async with aiohttp.ClientSession() as session, asyncio.TaskGroup() as group:
 
             async def request_score(raw: bytes) -> None:
-                start_s, request = time.perf_counter(), Question(unix_ms(), [raw])
+                start_s = time.perf_counter()
+                request = Question(unix_ms(), [raw])
                 async with session.post(
                     url + PATH, data=msgspec.msgpack.encode(request)
                 ) as response:

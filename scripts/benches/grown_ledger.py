@@ -143,7 +143,8 @@ def _write_accounts(
     decoded: list[tuple[bytes, AccountRow]] = []
     for bank in banks:
         for number, account in enumerate(list_bank_accounts(chain_id, bank, accounts_per_bank)):
-            key, seed = shared_signers()[number % SIGNER_COUNT].key, sha256(account).digest()[:16]
+            key = shared_signers()[number % SIGNER_COUNT].key
+            seed = sha256(account).digest()[:16]
             funds = ((ASSET_CODE, FUNDS_MINOR),)
             content = Account(bank, number + 1, tier, 1, (key,), funds, seed=seed)
             row = AccountRow(FIRST_HEIGHT, seed, content.encode())
@@ -163,7 +164,9 @@ def _build_certified_block_rows(
     """Return the database rows for block 1, certified by all validators, and for the ledger's
     current position.
     """
-    genesis, parent, empty_root = genesis_ledger.genesis, genesis_ledger.link, Tree([]).root
+    genesis = genesis_ledger.genesis
+    parent = genesis_ledger.link
+    empty_root = Tree([]).root
     header = Header(
         VERSION,
         genesis_ledger.chain,

@@ -87,10 +87,8 @@ class PrefilledNetwork:
         results.
         """
         receipt = self._load.ask("prove", count=RECEIPTS)
-        (bytes_before, settled_before), (size, settled) = (
-            self._initial_disk_usage,
-            self._measure_disk_usage(),
-        )
+        (bytes_before, settled_before) = self._initial_disk_usage
+        (size, settled) = self._measure_disk_usage()
         start_s = self._time_restart_after_crash()
         self._update_peak_memory()
         return {

@@ -74,12 +74,10 @@ async def run_load(
 
     `per_s` is the total rate over all connections; 0 means as fast as possible.
     """
-    request_iter, latencies_ms, refused, failed = (
-        cycle(requests) if seconds else iter(requests),
-        list[float](),
-        0,
-        0,
-    )
+    request_iter = cycle(requests) if seconds else iter(requests)
+    latencies_ms = list[float]()
+    refused = 0
+    failed = 0
     start_s = time.monotonic()
 
     async def drive_connection(number: int, connection: HttpConnection) -> None:
@@ -113,7 +111,8 @@ async def run_load(
 
 
 def main() -> None:
-    network, port = LocalNetwork(Path(sys.argv[1])), int(sys.argv[2])
+    network = LocalNetwork(Path(sys.argv[1]))
+    port = int(sys.argv[2])
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         for line in sys.stdin:
             job = json.loads(line)

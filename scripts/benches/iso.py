@@ -101,10 +101,12 @@ def measure_file(gateways: Sequence[LocalGateway], kind: str, count: int) -> dic
     """Submit one file to the first gateway and return the measurements. Raise `ScriptError` unless
     every payment settles.
     """
-    gateway, file_content = gateways[0], build_input_file(kind, count)
+    gateway = gateways[0]
+    file_content = build_input_file(kind, count)
     for running_gateway in gateways:
         reset_peak_memory(running_gateway)
-    gateway_cpu_before_s, total_cpu_before_s = process_cpu_s(gateway.process), total_cpu_s(gateways)
+    gateway_cpu_before_s = process_cpu_s(gateway.process)
+    total_cpu_before_s = total_cpu_s(gateways)
     started_s = time.monotonic()
     gateway.hand_in(f"{count}.xml", file_content)
     collect_responses(gateway, count)
@@ -136,7 +138,8 @@ def collect_responses(gateway: LocalGateway, count: int) -> None:
     """Collect responses as a payment hub would, until `count` payments have settled. Raise
     `ScriptError` on a rejection or after `TIMEOUT_S`.
     """
-    deadline, settled_count = time.monotonic() + TIMEOUT_S, 0
+    deadline = time.monotonic() + TIMEOUT_S
+    settled_count = 0
     while settled_count < count:
         if time.monotonic() > deadline:
             raise ScriptError(
@@ -156,7 +159,8 @@ def collect_notifications(folder: Path, count: int) -> None:
     """Collect files from `folder` until `count` payments have been reported. Raise `ScriptError`
     after `TIMEOUT_S`.
     """
-    deadline, reported_count = time.monotonic() + TIMEOUT_S, 0
+    deadline = time.monotonic() + TIMEOUT_S
+    reported_count = 0
     while reported_count < count:
         if time.monotonic() > deadline:
             raise ScriptError(

@@ -99,7 +99,8 @@ async def open_connections(network: LocalNetwork, port: int, count: int) -> list
     """Open `count` connections to the web3 server, without sending requests yet."""
     requests = build_balance_requests(network, network.token("regulator"))
     context = pinned_tls_context(network.node_folder("books") / "keys" / "tls.crt")
-    loop, clients = asyncio.get_running_loop(), []
+    loop = asyncio.get_running_loop()
+    clients = []
     for number in range(count):
         client = JsonRpcConnection(requests, len(BALANCE_READ_METHODS) * number)
         await loop.create_connection(lambda client=client: client, "127.0.0.1", port, ssl=context)  # type: ignore[misc]
@@ -128,7 +129,8 @@ async def measure_requests(
 
 
 def main() -> None:
-    network, connections = LocalNetwork(Path(sys.argv[1])), list[JsonRpcConnection]()
+    network = LocalNetwork(Path(sys.argv[1]))
+    connections = list[JsonRpcConnection]()
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         for input_line in sys.stdin:
             command = json.loads(input_line)

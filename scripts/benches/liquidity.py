@@ -26,7 +26,8 @@ PRIORITY_WEIGHTS: Final = (95, 4, 1)
 
 
 def generate_day(payment_count: int, bank_count: int, seed: int) -> PaymentDay:
-    rng, bank_weights = Random(seed), [1 / rank for rank in range(1, bank_count + 1)]
+    rng = Random(seed)
+    bank_weights = [1 / rank for rank in range(1, bank_count + 1)]
     day_payments: list[DayPayment] = []
     while len(day_payments) < payment_count:
         payer, payee = rng.choices(range(bank_count), bank_weights, k=2)

@@ -230,7 +230,8 @@ class LoadGenerator:
         before sending it, so that the load never runs out. Each batch in flight has its own
         connection. The result includes this process's CPU time per settled payment.
         """
-        tally, deadline = ResponseTally(), time.monotonic() + seconds
+        tally = ResponseTally()
+        deadline = time.monotonic() + seconds
         workers = [
             self._submit_until(bank, batch, deadline, tally, fresh)
             for bank in self.banks
@@ -268,17 +269,16 @@ class LoadGenerator:
         verifier. Times are in milliseconds.
         """
         self.sign(count * len(self.banks))
-        bank, times_ms = self.banks[0], list[float]()
+        bank = self.banks[0]
+        times_ms = list[float]()
         for _ in range(count):
             bodies = take_presigned(bank, 1)
             reply = await bank.client.submit(bodies, FINAL, 20_000)
             if not reply.bundles:
                 raise ScriptError(f"a payment has no receipt (HTTP {reply.status}): {reply.rows}")
             bundle = BUNDLE.decode(reply.bundles[0])
-            verifier, receipt = (
-                Verifier(self.factory.genesis),
-                build_receipt(bodies[0], bundle.block, bundle.items[0]),
-            )
+            verifier = Verifier(self.factory.genesis)
+            receipt = build_receipt(bodies[0], bundle.block, bundle.items[0])
             started_s = time.perf_counter()
             verdict = verifier.receipt(receipt)
             times_ms.append(1000 * (time.perf_counter() - started_s))

@@ -37,7 +37,9 @@ def generate_case(
 
     Each bank has `liquidity_percent` of its net outflow, so at 100 all payments can settle.
     """
-    rng, outflows, queued = Random(seed), [0] * bank_count, []
+    rng = Random(seed)
+    outflows = [0] * bank_count
+    queued = []
     for _ in range(payment_count):
         debtor, creditor = rng.sample(range(bank_count), 2)
         amount_minor = int(rng.lognormvariate(8, 1)) + 1

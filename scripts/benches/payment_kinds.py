@@ -65,10 +65,8 @@ class InMemoryState:
             **genesis_state.records,
             **build_upgrade_records(LEVELS[self.level], members),
         }
-        banks, balances = (
-            [ParticipantId(2 + index % 2) for index in range(PAYERS)],
-            (("USD", 10**9),),
-        )
+        banks = [ParticipantId(2 + index % 2) for index in range(PAYERS)]
+        balances = (("USD", 10**9),)
         self.account_ids = [
             account_id(self.network.chain, banks[index], 1 + index) for index in range(PAYERS)
         ]
@@ -97,7 +95,8 @@ class InMemoryState:
         """Return signed payments of the given kind. Payers, payees and amounts are the same for
         every kind.
         """
-        rng, chain = Random(1), self.network.chain
+        rng = Random(1)
+        chain = self.network.chain
         digest = Digester(Domain(chain, self.network.hash)).digest
         bodies = []
         for number in range(PAYMENTS):

@@ -66,7 +66,9 @@ def fill_queues(
     bench: BenchLedger, roots: list[bytes], draw_amount: Callable[[Random], int]
 ) -> None:
     """Fill every bank's queue. Each bank pays only later ones, so nothing offsets."""
-    rng, now_ms, batch_size = Random(2), CREATED_MS + 500, bounds.QUEUE_PAYMENTS_MAX // 2
+    rng = Random(2)
+    now_ms = CREATED_MS + 500
+    batch_size = bounds.QUEUE_PAYMENTS_MAX // 2
     terms = {"options": InstructionOption.MAY_QUEUE.value, "settle_by_ms": now_ms + HOUR_MS}
     for index, root in [*enumerate(roots)] * 2:
         payees = [*roots[index + 1 :], bench.account_ids[0]]
@@ -87,10 +89,8 @@ def measure_cases(
     account_ids = benches[BASELINE].account_ids
 
     def build_block(rng: Random, round_number: int) -> tuple[list[CheckedBody], int]:
-        now_ms, cent = (
-            CREATED_MS + 2_000 + block_ms * round_number,
-            {"asset": "USD", "amount_minor": 1},
-        )
+        now_ms = CREATED_MS + 2_000 + block_ms * round_number
+        cent = {"asset": "USD", "amount_minor": 1}
         bodies = build_random_transfers(rng, account_ids, PAYMENTS - len(roots), now_ms) + [
             build_checked_body(
                 Transfer, account_ids[0], rng.randbytes(32), now_ms, creditor=root, **cent
@@ -111,7 +111,8 @@ def print_report(
     )
     base_us = statistics.fmean(costs[BASELINE])
     for name, round_costs in costs.items():
-        case_us, passes = statistics.fmean(round_costs), benches[name].ledger.state.netting_totals
+        case_us = statistics.fmean(round_costs)
+        passes = benches[name].ledger.state.netting_totals
         ledger_ratio, total_ratio = (
             (base_us + fixed_us) / (case_us + fixed_us) for fixed_us in (0.0, admission_us)
         )

@@ -37,9 +37,11 @@ def _children_cpu_s() -> float:
 
 def _time_command(args: tuple[str, ...], config: Path) -> dict[str, float]:
     command = tallystick_command(*args, "--config", str(config), "--json")
-    started_s, started_cpu_s = time.monotonic(), _children_cpu_s()
+    started_s = time.monotonic()
+    started_cpu_s = _children_cpu_s()
     completed = subprocess.run(command, capture_output=True, text=True, check=False)
-    seconds, cpu_s = time.monotonic() - started_s, _children_cpu_s() - started_cpu_s
+    seconds = time.monotonic() - started_s
+    cpu_s = _children_cpu_s() - started_cpu_s
     if completed.returncode:
         raise ScriptError(f"{' '.join(args)} failed:\n{completed.stdout}{completed.stderr}")
     report = json.loads(completed.stdout)

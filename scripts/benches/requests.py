@@ -58,7 +58,8 @@ async def measure_latencies(folder: Path, count: int) -> dict[str, list[float]]:
 
 
 def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    machine_info, network = describe_machine(), LocalNetwork.init(folder / "network")
+    machine_info = describe_machine()
+    network = LocalNetwork.init(folder / "network")
     try:
         network.start_all(observer=False)
         latencies_ms = asyncio.run(measure_latencies(network.folder, options.count))

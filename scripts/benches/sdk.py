@@ -44,7 +44,8 @@ async def pay_concurrently(
     wallet: Wallet, payee: AccountId, count: int, tasks: int, with_id: bool
 ) -> list[object]:
     """Make `count` payments from `tasks` tasks, each of which waits for one payment at a time."""
-    numbers, outcomes = iter(range(count)), list[object]()
+    numbers = iter(range(count))
+    outcomes = list[object]()
 
     async def pay_in_loop() -> None:
         for _ in numbers:
@@ -60,13 +61,15 @@ async def measure_round(
 ) -> tuple[float, float]:
     """Return the payments per second, and this process's CPU time per payment in microseconds."""
     signed_payments = [sign_payment(wallet, payee) for _ in range(count if method == BULK else 0)]
-    started_s, started_cpu_s = time.perf_counter(), time.process_time()
+    started_s = time.perf_counter()
+    started_cpu_s = time.process_time()
     outcomes: Sequence[object]
     if method == BULK:
         outcomes = await wallet.submit_many(signed_payments)
     else:
         outcomes = await pay_concurrently(wallet, payee, count, tasks, method == PAY_WITH_ID)
-    seconds, cpu_s = time.perf_counter() - started_s, time.process_time() - started_cpu_s
+    seconds = time.perf_counter() - started_s
+    cpu_s = time.process_time() - started_cpu_s
     for outcome in outcomes:
         if not isinstance(outcome, Settled):
             raise ScriptError(f"a payment did not settle: {outcome}")

@@ -168,7 +168,8 @@ def measure_single_node(
 ) -> dict[str, Any]:
     log_progress("one node: full load for 10 s")
     with running_network(folder / "one", 1, options) as (network, load):
-        seconds, in_flight = min(10.0, options.seconds), options.connections // BANKS
+        seconds = min(10.0, options.seconds)
+        in_flight = options.connections // BANKS
         measurement, _ = measure_throughput(
             network, load, seconds, options.batch, RATE_ONE_MAX, in_flight=in_flight
         )

@@ -51,7 +51,8 @@ class HistoryBuilder:
     """A ledger that appends signed transactions and returns them as a node would serve them."""
 
     def __init__(self) -> None:
-        self.rng, self.keys = Random(1), dict[bytes, PrivateKey]()
+        self.rng = Random(1)
+        self.keys = dict[bytes, PrivateKey]()
         root_keys = [self.generate_key() for _ in range(BANKS)]
         banks = tuple(
             ParticipantEntry(
@@ -69,13 +70,15 @@ class HistoryBuilder:
             self.network.account(bank_id): key for bank_id, key in enumerate(root_keys, start=1)
         }
         self.store = MemoryStore()
-        self.ledger, self.now_ms = Ledger(self.network.genesis, self.store), CREATED_MS
+        self.ledger = Ledger(self.network.genesis, self.store)
+        self.now_ms = CREATED_MS
 
     def generate_key(self) -> PrivateKey:
         return PrivateKey(self.rng.randbytes(32))
 
     def sign_transaction(self, kind: Any, sender: bytes, **fields: Any) -> CheckedBody:
-        id_, key = self.rng.randbytes(32), self.keys[sender]
+        id_ = self.rng.randbytes(32)
+        key = self.keys[sender]
         fields |= {"chain": self.network.chain, "lane": 0, "account": sender, "id": id_}
         draft = kind(**fields, valid_until_ms=self.now_ms + 50_000, payload_root=bytes(32))
         digest = self.network.digester.digest(draft)
@@ -108,8 +111,11 @@ class HistoryBuilder:
 
 def generate_history(options: argparse.Namespace) -> tuple[ExampleNetwork, list[VerifiedRange]]:
     """Open and fund the accounts, then pay between uniformly drawn ones."""
-    history, ranges = HistoryBuilder(), list[VerifiedRange]()
-    network, rng, serials = history.network, history.rng, range(1, 1 + options.accounts // BANKS)
+    history = HistoryBuilder()
+    ranges = list[VerifiedRange]()
+    network = history.network
+    rng = history.rng
+    serials = range(1, 1 + options.accounts // BANKS)
     banks = {
         network.account(bank, serial): bank for serial in serials for bank in range(1, 1 + BANKS)
     }
@@ -121,7 +127,8 @@ def generate_history(options: argparse.Namespace) -> tuple[ExampleNetwork, list[
             history.sign_transaction(OpenAccount, network.account(bank), tier=2, **fields)
         )
     ranges += history.append(openings)
-    issuer, funds = network.account(1), {"asset": "USD", "amount_minor": 10**6}
+    issuer = network.account(1)
+    funds = {"asset": "USD", "amount_minor": 10**6}
     ranges += history.append(
         [
             history.sign_transaction(Issue, issuer, creditor=account_id, **funds)
@@ -187,14 +194,13 @@ async def _index_history(
     try:
         await database.write(initialize_books, network.genesis)
         await database.write(adopt_shard, network.genesis, [*map(str, banks)])
-        before, writer, start_s = (
-            await database.write(_measure_database_size),
-            BlockWriter(),
-            time.process_time(),
-        )
+        before = await database.write(_measure_database_size)
+        writer = BlockWriter()
+        start_s = time.process_time()
         for start in range(0, len(ranges), 4):
             await database.write(_write_ranges, writer, ranges[start : start + 4])
-        cpu_s, after = time.process_time() - start_s, await database.write(_measure_database_size)
+        cpu_s = time.process_time() - start_s
+        after = await database.write(_measure_database_size)
     finally:
         await database.close()
     return {name: after[name] - before[name] for name in after} | {"cpu_s": cpu_s}
@@ -212,7 +218,8 @@ async def _measure_instance(
         return await _index_history(
             open_database(f"sqlite:///{folder / name}"), network, banks, ranges
         )
-    admin, url = await asyncpg.connect(server), urlsplit(server)._replace(path=f"/{name}").geturl()
+    admin = await asyncpg.connect(server)
+    url = urlsplit(server)._replace(path=f"/{name}").geturl()
     await admin.execute(f"CREATE DATABASE {name}")
     try:
         return await _index_history(open_database(url), network, banks, ranges)

@@ -95,7 +95,8 @@ def measure_round(gateway: LocalGateway, hsm: SoftHsm | None, payments: int) -> 
 
 
 def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    machine, hsm = describe_machine(), SoftHsm.create(folder / "hsm")
+    machine = describe_machine()
+    hsm = SoftHsm.create(folder / "hsm")
     hsm.create_token(TOKEN)
     os.environ.update(hsm.environment)
     setups = {"files": None, "softhsm": hsm}

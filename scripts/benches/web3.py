@@ -28,7 +28,8 @@ WEB3_SERVER = "web3"
 
 def start_web3_server(network: LocalNetwork) -> int:
     """Start `tallystick web3 run`, wait until it responds, and return its port."""
-    port, log_path = find_free_ports(1, first=20_000), network.folder / "web3.log"
+    port = find_free_ports(1, first=20_000)
+    log_path = network.folder / "web3.log"
     config = network.node_folder(BOOKS) / "books.toml"
     command = tallystick_command("web3", "run", "--config", str(config), "--port", str(port))
     network.launch(WEB3_SERVER, command, log_path, announces=True).wait_for_announcement()
@@ -36,7 +37,8 @@ def start_web3_server(network: LocalNetwork) -> int:
 
 
 def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    machine_info, network = describe_machine(), LocalNetwork.init(folder / "network")
+    machine_info = describe_machine()
+    network = LocalNetwork.init(folder / "network")
     load = rpc_client = None
     try:
         network.start_all(observer=False)

@@ -150,7 +150,8 @@ class BackEnd:
         """
         folder = self.network.folder / RELAY
         folder.mkdir(exist_ok=True)
-        listen, log_path = f"127.0.0.1:{self.service_port(RELAY)}", folder / "relay.log"
+        listen = f"127.0.0.1:{self.service_port(RELAY)}"
+        log_path = folder / "relay.log"
         settings = self.broker.write_relay_settings(
             folder, self.network.node_folder(BOOKS) / "books.toml", f'listen = "{listen}"'
         )

@@ -59,7 +59,8 @@ def is_at_first_bank(account: bytes) -> bool:
 
 def generate_month(now_ms: int) -> Month:
     """Generate the 30 days before `now_ms`. Times are whole hours, so each hour is one block."""
-    rng, start_ms = Random(SEED), (now_ms // DAY_MS - DAYS) * DAY_MS
+    rng = Random(SEED)
+    start_ms = (now_ms // DAY_MS - DAYS) * DAY_MS
     town = generate_population(rng, "compliance", PEOPLE, DAYS)
     roles = {role: _pick_account(town, role, role != "listed") for role in NAMES}
     town.limits[roles["structuring"]] = FIRM_LIMIT_MINOR
@@ -85,10 +86,8 @@ def _build_planted_payments(
     town: Population, roles: dict[str, bytes], start_ms: int
 ) -> list[PaymentAttempt]:
     victim, collector, mule, dealer, dormant = (roles[role_name] for role_name in PATTERNS)
-    outsiders, shop = (
-        [_pick_account(town, f"outsider {index}", False) for index in range(9)],
-        town.shops[0],
-    )
+    outsiders = [_pick_account(town, f"outsider {index}", False) for index in range(9)]
+    shop = town.shops[0]
     rows = [
         (-20, 12, dormant, shop, 18_40),
         *(

@@ -151,11 +151,9 @@ def generate_issuances(
 def generate_day(seed: int) -> list[PaymentRow]:
     rng = random.Random(seed)
     account_names = list_account_names()
-    unfunded_accounts, underfunded_accounts, account_names = (
-        account_names[::40],
-        account_names[20::40],
-        [name for index, name in enumerate(account_names) if index % 20],
-    )
+    unfunded_accounts = account_names[::40]
+    underfunded_accounts = account_names[20::40]
+    account_names = [name for index, name in enumerate(account_names) if index % 20]
     capped_accounts, account_names = account_names[:8], account_names[8:]
     lines = [
         *generate_ordinary_payments(rng, account_names),

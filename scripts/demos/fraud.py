@@ -99,7 +99,8 @@ class FraudDemo:
 
     def create_network(self, folder: Path) -> LocalNetwork:
         """Create the network and fill its ledger with four weeks of payments."""
-        rng, start_ms = Random(SEED), unix_ms() - DAYS * DAY_MS - MINUTE_MS
+        rng = Random(SEED)
+        start_ms = unix_ms() - DAYS * DAY_MS - MINUTE_MS
         self.town = generate_population(rng, "demo", PEOPLE, DAYS)
         days = (
             generate_legitimate_day(rng, self.town, day, start_ms + day * DAY_MS)
@@ -197,7 +198,8 @@ class FraudDemo:
         )
         self.waits: list[tuple[Customer, Outcome]] = []
         for payment in self.ring:
-            outcome, payer = self.pay(payment), self.customers[payment.payer]
+            outcome = self.pay(payment)
+            payer = self.customers[payment.payer]
             label = "[yellow]held for review[/]" if outcome.status == Status.HELD else "settled"
             payee = self.customers[payment.payee].account
             self.stage.print_line(
@@ -220,7 +222,8 @@ class FraudDemo:
             f"{self.network.get_endpoint(BOOKS)[0]}/compliance. The customer sees only that the "
             "payment is held.",
         )
-        browser, link = Browser(self.network, payer.bank), f"/waiting/{outcome.digest.hex()}"
+        browser = Browser(self.network, payer.bank)
+        link = f"/waiting/{outcome.digest.hex()}"
 
         def read_reasons() -> list[str]:
             rows = re.findall(r"<tr\b.*?</tr>", browser.get_page("/compliance"), re.DOTALL)
@@ -244,10 +247,10 @@ class FraudDemo:
             f"A new savings scheme causes {DRIFT_PAYMENTS:,} large transfers between strangers. The "
             "model does not adapt automatically; it reports that the payments have drifted.",
         )
-        rng, accounts = (
-            Random(SEED),
-            [person.account for person in self.town.people if person.account in self.customers],
-        )
+        rng = Random(SEED)
+        accounts = [
+            person.account for person in self.town.people if person.account in self.customers
+        ]
         payments = [
             replace(
                 self.usual[0],

@@ -430,7 +430,8 @@ class IsoDemo:
 def iter_final_statuses(content: bytes) -> Iterator[tuple[str, str]]:
     """Yield (UETR, status) for each payment that has a final status in a status report."""
     for element in etree.fromstring(content).iter("{*}TxInfAndSts"):
-        uetr, status = element.findtext("{*}OrgnlUETR"), element.findtext("{*}TxSts")
+        uetr = element.findtext("{*}OrgnlUETR")
+        status = element.findtext("{*}TxSts")
         if uetr and status in FINAL_STATUSES:
             yield uetr, status
 

@@ -72,7 +72,8 @@ class MessageValidator:
                 if schema.validate(standalone)
                 else f"{message_type}: {schema.error_log.last_error.message}"
             )
-        area, name = message_type.partition(".")[0], message_type.replace(".", "_")
+        area = message_type.partition(".")[0]
+        name = message_type.replace(".", "_")
         module = import_module(f"pyiso20022.{area}.{name}.{name}")
         root_class = module.AppHdr if element.tag.endswith("}AppHdr") else module.Document
         try:

@@ -50,7 +50,8 @@ def run(console: DemoConsole, options: argparse.Namespace) -> int:
 
 def run_chapters(console: DemoConsole, network: LocalNetwork) -> tuple[bool, Summary]:
     """Run chapters 2 to 8. Return whether all checks passed, and the summary."""
-    terminal, summary = Terminal(console, network.folder), Summary()
+    terminal = Terminal(console, network.folder)
+    summary = Summary()
     lost_payment = lose_payment(terminal, network)
     day_results = asyncio.run(settle_payments(console, network))
     passed = prove_non_inclusion(terminal, lost_payment, summary)
@@ -181,10 +182,8 @@ def search_stolen_disk(
     )
     summary["readable"] = {}
     for category, values in collect_search_values(network, day_results).items():
-        found_by_thief, found_with_key = (
-            len(find_plaintext_values(stolen_folder, values)),
-            len(find_plaintext_values(decrypted_folder, values)),
-        )
+        found_by_thief = len(find_plaintext_values(stolen_folder, values))
+        found_with_key = len(find_plaintext_values(decrypted_folder, values))
         summary["readable"][category] = {
             "known": len(values),
             "thief": found_by_thief,

@@ -186,7 +186,8 @@ def tamper_with_document(document: bytes) -> bytes:
 
 
 def print_next_steps(console: DemoConsole, network: LocalNetwork) -> None:
-    folder, command = network.folder, Path(sys.executable).with_name("tallystick")
+    folder = network.folder
+    command = Path(sys.executable).with_name("tallystick")
     roots = {entry["name"]: entry["root_account"] for entry in network.document["participants"]}
     console.console.print("\n[bold]The network is still running[/]")
     for name in sorted(network.running):

@@ -246,7 +246,8 @@ class ServicesDemo:
             f"Compare the balances of {len(accounts)} accounts in the ledger, PostgreSQL, "
             "Kafka and Redis.",
         )
-        back_end, height = self.back_end, network.status(OBSERVER)["height"]
+        back_end = self.back_end
+        height = network.status(OBSERVER)["height"]
         wait_until(
             lambda: network.status(BOOKS)["height"] >= height, "the books service did not catch up"
         )

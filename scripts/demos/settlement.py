@@ -106,7 +106,8 @@ async def settle_day(
         await wait_for_payments(day, payments_task, int(KILL_AT * len(payments)))
         crash.leader = await asyncio.to_thread(network.find_leader)
         leader_pid = network.running[crash.leader].pid
-        final_count, crash.killed_s = day.completed_count, time.monotonic()
+        final_count = day.completed_count
+        crash.killed_s = time.monotonic()
         await asyncio.to_thread(network.kill, crash.leader)
         crash.survivor = next(name for name in network.members if name != crash.leader)
         crash.height = await asyncio.to_thread(fetch_height, network, crash.survivor)

@@ -134,9 +134,11 @@ class SettlementDayDemo:
         self.stage.begin_chapter(
             "Settle the day's payments", "The banks send them without planning funds."
         )
-        rng, orders = Random(1), []
+        rng = Random(1)
+        orders = []
         for _ in range(CYCLES):
-            ring, base_amount = rng.sample(BANKS, len(BANKS)), rng.randrange(30_000, 140_000)
+            ring = rng.sample(BANKS, len(BANKS))
+            base_amount = rng.randrange(30_000, 140_000)
             pairs = zip(ring, (*ring[1:], ring[0]), strict=True)
             orders += [(*pair, base_amount + rng.randrange(5_000)) for pair in pairs]
         rng.shuffle(orders)
@@ -203,7 +205,8 @@ class SettlementDayDemo:
 
     async def set_cutoffs(self) -> bool:
         """Publish a business day whose customer cut-off is now."""
-        issuer, now_ms = self.wallets[CENTRAL_BANK], unix_ms()
+        issuer = self.wallets[CENTRAL_BANK]
+        now_ms = unix_ms()
         interbank_window_ms = min(max(now_ms - self.open_ms, INTERBANK_MS_MIN), INTERBANK_MS_MAX)
         self.date = datetime.fromtimestamp(now_ms // 1_000, UTC).date()
         cutoffs = now_ms, now_ms + interbank_window_ms

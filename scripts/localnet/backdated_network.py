@@ -178,7 +178,8 @@ class BlockWriter:
         bodies = [
             body for body in map(self._checker.check, raw_bodies) if isinstance(body, CheckedBody)
         ]
-        parent, time_ms = ledger.link, max(ledger.time_ms, self.factory.now_ms or 0)
+        parent = ledger.link
+        time_ms = max(ledger.time_ms, self.factory.now_ms or 0)
         if len(bodies) < len(raw_bodies) or ledger.block_fault(parent, time_ms, bodies) is not None:
             raise ScriptError(f"backdated block {ledger.height + 1} is invalid")
         layer = ledger.execute(parent, time_ms, ledger.members.ids[0], bodies)
@@ -204,7 +205,8 @@ class BlockWriter:
 
     def upgrade_protocol(self, level: int, governor: LocalSigner) -> None:
         """Add a block that upgrades the network to the next protocol level, `level`."""
-        factory, digest = self.factory, level_digest(LEVELS[level])
+        factory = self.factory
+        digest = level_digest(LEVELS[level])
         until_ms = max(self.ledger.time_ms, factory.now_ms or 0) + MINUTE_MS
         message = ready_message(factory.chain, factory.lane, level, digest, until_ms)
         statements = tuple(

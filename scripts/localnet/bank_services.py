@@ -106,7 +106,8 @@ class BankServices:
 
     def start(self, what: str) -> None:
         """Start the books service or the gateway."""
-        command, log_path = tallystick_command(*_COMMANDS[what]), self.folder / f"{what}.log"
+        command = tallystick_command(*_COMMANDS[what])
+        log_path = self.folder / f"{what}.log"
         self.network.launch(self.process_name(what), command, log_path, cwd=self.folder)
 
     def kill(self, what: str) -> None:

@@ -44,7 +44,8 @@ def generate_month(folder: Path, people: int = 300, days: int = 30, segments: in
     """Create a network in `folder` whose history ends now, with snapshots that split it into about
     `segments` parts. The protocol upgrades are spread over the first half.
     """
-    rng, span_ms = Random(SEED), days * DAY_MS
+    rng = Random(SEED)
+    span_ms = days * DAY_MS
     begin_ms = unix_ms() - span_ms - MINUTE_MS
     town = generate_population(rng, "audit", people, days)
     attempts = (
@@ -60,15 +61,14 @@ def generate_month(folder: Path, people: int = 300, days: int = 30, segments: in
     payments.sort(key=lambda payment: payment.time_ms)
     create_backdated_network(folder, days + 1)
     network = LocalNetwork(folder)
-    validator, observer = network.node_folder(network.members[0]), network.node_folder(OBSERVER)
+    validator = network.node_folder(network.members[0])
+    observer = network.node_folder(OBSERVER)
     config = observer / "node.toml"
     config.write_text(
         config.read_text().replace("[storage]\n", '[storage]\nsnapshots = "snapshots"\n')
     )
-    keys, governor = (
-        load_node_keys(load_config(validator / "node.toml")),
-        load_root_signer(network, "central-bank"),
-    )
+    keys = load_node_keys(load_config(validator / "node.toml"))
+    governor = load_root_signer(network, "central-bank")
     policy = SnapshotPolicy(observer / "snapshots", span_ms // segments, 10**10)
     levels = {
         level: begin_ms + (level - 1) * span_ms // (2 * NEWEST) for level in range(2, NEWEST + 1)

@@ -99,7 +99,8 @@ class LocalGateway:
 
     async def _initialize_store(self) -> None:
         config = load_config(self.books)
-        vault, database = open_vault(config, self.books), open_books(config, self.books)
+        vault = open_vault(config, self.books)
+        database = open_books(config, self.books)
         genesis = NetworkFile.load(self.network.folder).genesis
         terms = Terms.of(genesis)
         bank_ids = {participant.name: participant.id for participant in genesis.participants}

@@ -347,7 +347,8 @@ class LocalNetwork:
         """
         url, certificate = self.get_endpoint(name)
         parts = urlsplit(url)
-        host, port = parts.hostname or "", parts.port or 443
+        host = parts.hostname or ""
+        port = parts.port or 443
         context = pinned_tls_context(certificate)
         return HttpsClient(host, port, context, timeout_s, self.token(OBSERVER)).request(
             "GET", path

@@ -54,7 +54,8 @@ class PaymentClients:
             self.network, self.banks[0], "central-bank"
         ) as issuer_client:
             for bank in self.banks:
-                root_signer, key = load_root_signer(self.network, bank), self.signers[bank].key
+                root_signer = load_root_signer(self.network, bank)
+                key = self.signers[bank].key
                 raw_bodies = [
                     self.factory.open_account(bank, root_signer, key, tier, random_id())
                     for _ in "12"

@@ -32,7 +32,8 @@ def ray_cluster(cpus: int = 2) -> Iterator[RayCluster]:
     """Run a cluster of one machine with room for `cpus` workers."""
     # The folder holds Unix sockets, whose paths are limited to 107 bytes.
     with TemporaryDirectory(prefix="ray", dir="/tmp", ignore_cleanup_errors=True) as name:
-        home, port = Path(name), find_free_ports(1)
+        home = Path(name)
+        port = find_free_ports(1)
         # Without this file, Ray's head queries the cloud providers' metadata addresses, even if
         # usage statistics are off.
         (home / "ray_bootstrap_config.yaml").write_text("provider:\n  type: local\n")

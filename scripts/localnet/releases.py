@@ -116,10 +116,8 @@ class MixedNetwork(LocalNetwork):
         """Add the second observer, reusing the observer keys of a throwaway network."""
         other_folder = self.folder.with_name(f"{self.folder.name}-other")
         run_release_command(python, "network", "init", str(other_folder))
-        observer_folder, donor_folder = (
-            self.node_folder(OBSERVER),
-            other_folder / "observers" / OBSERVER,
-        )
+        observer_folder = self.node_folder(OBSERVER)
+        donor_folder = other_folder / "observers" / OBSERVER
         auditor = self.node_folder(AUDITOR)
         shutil.copytree(donor_folder, auditor)
         donor_entry = json.loads((other_folder / "network.json").read_text())["observers"][0]

@@ -151,18 +151,18 @@ def _parse_declaration(call: ast.Call, bindings: Bindings) -> Metric | None:
     if function in ("watch", "_counter"):
         arguments |= zip(("name", "help", "read", "label", "kind"), call.args, strict=False)
         default = "counter" if function == "_counter" else "gauge"
-        prefix, kind = _PREFIX, _evaluate_string(arguments.get("kind"), bindings) or default
+        prefix = _PREFIX
+        kind = _evaluate_string(arguments.get("kind"), bindings) or default
         labels = [arguments.get("label")]
     elif class_match := _CLASS.fullmatch(function):
         arguments |= zip(("name", "help", "labelnames"), call.args, strict=False)
-        prefix, kind = "", class_match[1].lower()
+        prefix = ""
+        kind = class_match[1].lower()
         labels = [*_resolve_items(arguments.get("labels") or arguments.get("labelnames"), bindings)]
     else:
         return None
-    name, description = (
-        _evaluate_string(arguments.get("name"), bindings),
-        _evaluate_string(arguments.get("help"), bindings),
-    )
+    name = _evaluate_string(arguments.get("name"), bindings)
+    description = _evaluate_string(arguments.get("help"), bindings)
     if not name or not description:
         return None
     label_names = tuple(filter(None, (_evaluate_string(label, bindings) for label in labels)))

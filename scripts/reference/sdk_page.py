@@ -170,7 +170,8 @@ def _get_annotation(definition: Definition) -> ast.expr | None:
 
 def _find_returned_types(exports: Exports) -> list[Definition]:
     """Return the types that the public names lead to, directly or through attributes."""
-    seen, pending = set(exports), list(exports)
+    seen = set(exports)
+    pending = list(exports)
     while pending:
         definition = pending.pop()
         members = [
@@ -213,10 +214,8 @@ def _render_definition(definition: Definition, exports: Exports) -> Iterator[str
         value = definition.source_text(definition.node.value)
         yield render_code_block(wrap(value, f"{definition.name} = "), "python")
     else:
-        type_text, value_node = (
-            definition.type_text(definition.node.annotation),
-            definition.node.value,
-        )
+        type_text = definition.type_text(definition.node.annotation)
+        value_node = definition.node.value
         suffix = (
             f" = {definition.source_text(value_node)}"
             if value_node and type_text == "TypeAlias"

@@ -53,7 +53,8 @@ def generate() -> str:
 
 def _render_settings(config_class: Any) -> Iterator[str]:
     """Yield a table of the plain settings, then a section for each nested TOML table."""
-    hints, docstrings = get_type_hints(config_class), field_docstrings(config_class)
+    hints = get_type_hints(config_class)
+    docstrings = field_docstrings(config_class)
     rows, nested = [], []
     for field in fields(config_class):
         hint, name = hints[field.name], field.name

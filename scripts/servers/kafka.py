@@ -122,7 +122,8 @@ class Broker:
         from cloudevents.core.bindings.kafka import KafkaMessage, from_binary
         from cloudevents.core.formats.json import JSONFormat
 
-        events, event_format = [], JSONFormat()
+        events = []
+        event_format = JSONFormat()
         async with AsyncExitStack() as stack:
             admin = AIOKafkaAdminClient(bootstrap_servers=self.address)
             stack.push_async_callback(admin.close)

@@ -58,7 +58,8 @@ def start(directory: ServerDirectory, port: int = 0, network: Path | None = None
     if network is None:
         raise ScriptError("nginx requires a network; specify one with --network DIR")
     prepare(directory, USER)
-    server, folder = NginxServer(directory, directory.choose_port(port, PORT)), directory.folder
+    server = NginxServer(directory, directory.choose_port(port, PORT))
+    folder = directory.folder
     key = folder / "site.key"
     if not key.exists():
         create_identity("books", key, server.certificate)

@@ -115,7 +115,8 @@ def start(directory: ServerDirectory, port: int = 0, _network: Path | None = Non
         )
     folder = directory.create(USER)
     port = directory.choose_port(port, PORT, 2, is_permanent=True)
-    primary, replica = Cluster(directory, "primary", port), Cluster(directory, "replica", port + 1)
+    primary = Cluster(directory, "primary", port)
+    replica = Cluster(directory, "replica", port + 1)
     passwords = folder / "pgpass"
     if not passwords.exists():
         shutil.rmtree(primary.data, ignore_errors=True)
@@ -163,7 +164,8 @@ def create_users(primary: Cluster, passwords: Path) -> None:
     """Create the `books` database, its owner and its read-only user. The password file is written
     last, to mark the setup as complete.
     """
-    owner_password, analyst_password = secrets.token_hex(16), secrets.token_hex(16)
+    owner_password = secrets.token_hex(16)
+    analyst_password = secrets.token_hex(16)
     primary.execute_sql(
         f"create role tallystick login password '{owner_password}'; create role analyst login password '{analyst_password}';"
         "create database books owner tallystick;"

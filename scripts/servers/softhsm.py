@@ -61,7 +61,8 @@ class SoftHsm:
         """Create an empty token with a random PIN, unless it exists."""
         if self.pin_file(token).exists():
             return
-        pin, earlier_tokens = secrets.token_hex(8), set((self.folder / "tokens").iterdir())
+        pin = secrets.token_hex(8)
+        earlier_tokens = set((self.folder / "tokens").iterdir())
         command = ["softhsm2-util", "--init-token", "--free", "--label", token]
         result = subprocess.run(
             [*command, "--pin", pin, "--so-pin", secrets.token_hex(8)],

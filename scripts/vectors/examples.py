@@ -67,7 +67,10 @@ from tallystick.network.wire.transactions.codec import body_id, encode, kind_num
 from tallystick.network.wire.vote_signing import Phase, ready_message
 
 CREATED_MS = 1_700_000_000_000
-LANE, EPOCH, VIEW, HEIGHT = 0, Epoch(0), View(0), Height(1)
+LANE = 0
+EPOCH = Epoch(0)
+VIEW = View(0)
+HEIGHT = Height(1)
 
 
 def make_spend_key(byte: int) -> PrivateKey:
@@ -371,11 +374,9 @@ def make_commit_certificate(
     network: ExampleNetwork, header: Header, link: Link, signers: Sequence[int] = (0, 2, 3)
 ) -> Certificate:
     """Return a quorum certificate with the COMMIT votes of `signers` in the header's epoch."""
-    height, parent_link, epoch = (
-        Height(header.height),
-        Link(header.parent_link),
-        Epoch(header.epoch),
-    )
+    height = Height(header.height)
+    parent_link = Link(header.parent_link)
+    epoch = Epoch(header.epoch)
     message = vote_signing.vote_message(
         network.chain, LANE, epoch, VIEW, height, Phase.COMMIT, link, parent_link
     )

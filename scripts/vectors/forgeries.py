@@ -105,7 +105,8 @@ def make_epoch_step_with_members(builder: ReceiptBuilder, members: EpochMembers)
 
 def forge_blocks(builder: ReceiptBuilder) -> Iterator[ReceiptExample]:
     payment = builder.transfer()
-    valid_receipt, anchored_receipt = builder.receipt(payment), make_anchored_receipt(builder)
+    valid_receipt = builder.receipt(payment)
+    anchored_receipt = make_anchored_receipt(builder)
     header_changes: dict[str, dict[str, Any]] = {
         "a header of another version": {"version": 2},
         "a block of another network": {"chain": builder.network.chain ^ 1},
@@ -188,7 +189,8 @@ def forge_vote_with_torsion(builder: ReceiptBuilder, receipt: Receipt) -> CertVo
     """Return validator 0's vote with a point of order 2 added to R, so that [8][s]B = [8](R + [k]A)
     holds but [s]B = R + [k]A does not.
     """
-    certificate, key = receipt.block.certificate, make_vote_key(0x10)
+    certificate = receipt.block.certificate
+    key = make_vote_key(0x10)
     message = vote_signing.vote_message(
         builder.network.chain,
         LANE,
@@ -203,7 +205,8 @@ def forge_vote_with_torsion(builder: ReceiptBuilder, receipt: Receipt) -> CertVo
     digest = bytearray(sha512(b"\x10" * 32).digest()[:32])
     digest[0], digest[31] = digest[0] & 248, digest[31] & 127 | 64
     secret = int.from_bytes(digest, "little")
-    valid_signature, public_key = key.sign(message), key.public_key().public_bytes_raw()
+    valid_signature = key.sign(message)
+    public_key = key.public_key().public_bytes_raw()
     challenge = int.from_bytes(
         sha512(valid_signature[:32] + public_key + message).digest(), "little"
     )
@@ -298,10 +301,8 @@ def witness_sort_key(witness: Witness) -> bytes:
 
 def forge_merkle_paths(builder: ReceiptBuilder) -> Iterator[ReceiptExample]:
     payment = builder.transfer()
-    valid_receipt, wrong_index_receipt = (
-        builder.receipt(payment),
-        builder.receipt(payment, {"index": 1}),
-    )
+    valid_receipt = builder.receipt(payment)
+    wrong_index_receipt = builder.receipt(payment, {"index": 1})
     for name, receipt in {
         "the other place in the block": wrong_index_receipt,
         "a path to nowhere": replace(valid_receipt, transaction_path=(bytes(32),)),
@@ -317,7 +318,8 @@ def forge_merkle_paths(builder: ReceiptBuilder) -> Iterator[ReceiptExample]:
 
 
 def forge_outcomes(builder: ReceiptBuilder) -> Iterator[ReceiptExample]:
-    payment, opening = builder.transfer(), example_payments(builder.network)[0]
+    payment = builder.transfer()
+    opening = example_payments(builder.network)[0]
     late_payment = builder.transfer(settle_by_ms=CREATED_MS + 999)
     hold_findings = (Finding(1, 1, 2, 1, 0, 0),)
     payment_cases: dict[str, dict[str, Any]] = {

@@ -194,7 +194,8 @@ NOT_CAPTURED: Final = make_unsettled_fields(Status.EXPIRED, "AUTHORIZATION_EXPIR
 
 def build_valid_receipts(builder: ReceiptBuilder) -> dict[str, Receipt2]:
     """Return a valid receipt of each kind, and of each outcome of an instruction, by name."""
-    examples, rejected = ExampleTransactions(builder.network), Status.REJECTED
+    examples = ExampleTransactions(builder.network)
+    rejected = Status.REJECTED
     split, authorization, side = examples.split, examples.authorization, examples.side
     return {
         "a policy change": make_receipt_v2(builder, examples.policy),
@@ -435,7 +436,8 @@ def _build_undecodable_encodings(raw: bytes) -> dict[str, bytes]:
 
 def iter_instruction_examples(builder: ReceiptBuilder) -> Iterator[ReceiptExample]:
     """Yield the valid receipts, and then the forged ones, each with one defect."""
-    examples, valid_receipts = ExampleTransactions(builder.network), build_valid_receipts(builder)
+    examples = ExampleTransactions(builder.network)
+    valid_receipts = build_valid_receipts(builder)
     split_outcome = valid_receipts["a split"].outcome
     reordered_split = replace(examples.split, legs=examples.split.legs[::-1])
     by_step: dict[str | None, dict[str, Receipt2]] = {

@@ -42,7 +42,8 @@ def build_message_vectors(network: ExampleNetwork) -> dict[str, Any]:
     digest = descriptor_digest(network.digester, unsigned_card)
     signatures = tuple(sign_digest(secret, digest).signature for secret in BANK_A_SECRETS)
     card = replace(unsigned_card, signatures=signatures)
-    salt, content_hash = bytes(range(32)), sha256(b"<Document>...</Document>").digest()
+    salt = bytes(range(32))
+    content_hash = sha256(b"<Document>...</Document>").digest()
     root = message_root(salt, content_hash)
     payment_digest = b"\x07" * 32
     return {

@@ -100,7 +100,8 @@ class ClosedWindowState:
         index = bisect_left(self.entries, search_key)
         key_hashes = (sha256(WINDOWS_KEY).digest(), sha256(window_key(self.start_ms)).digest())
         mark_proof, window_proof = (self.state.prove(key_hash) for key_hash in key_hashes)
-        before, after = self.get_neighbour(index - 1), self.get_neighbour(index)
+        before = self.get_neighbour(index - 1)
+        after = self.get_neighbour(index)
         proof = AbsenceProof(
             self.mark, mark_proof, self.window, window_proof, before, after, self.block
         )
@@ -110,7 +111,8 @@ class ClosedWindowState:
 def make_block_proof(network: ExampleNetwork, state_root: bytes, time_ms: int) -> BlockProof:
     """Return a proof for an empty block at height 1 with the given state root."""
     parent_link = genesis_link(network.hash, EMPTY_ROOT)
-    history_root, empty_root = Log([leaf_hash(parent_link)]).root(), Tree([]).root
+    history_root = Log([leaf_hash(parent_link)]).root()
+    empty_root = Tree([]).root
     header = Header(
         1, network.chain, LANE, EPOCH, HEIGHT, parent_link, history_root, time_ms, 0, empty_root
     )
@@ -156,7 +158,8 @@ def build_valid_absences(network: ExampleNetwork) -> dict[str, NonInclusionProof
     """Return one valid non-inclusion proof for each position that the missing entry can have in its
     window.
     """
-    transfer, entries = lost_transfer(network), sorted(example_entries(network))
+    transfer = lost_transfer(network)
+    entries = sorted(example_entries(network))
     windows = {
         "between": entries,
         "first": entries[2:],
@@ -241,7 +244,8 @@ def build_invalid_absences(network: ExampleNetwork) -> dict[str, tuple[str, NonI
 def build_absence_vectors(network: ExampleNetwork) -> dict[str, Any]:
     """Return the encoded non-inclusion proof vectors, and one proof as a JSON file."""
     verifier = Verifier(network.genesis)
-    valid, invalid = build_valid_absences(network), build_invalid_absences(network)
+    valid = build_valid_absences(network)
+    invalid = build_invalid_absences(network)
     for name, absence in valid.items():
         invariant(check_absence(verifier, absence).ok, "an example does not verify", name=name)
     entries = sorted(example_entries(network))

@@ -131,7 +131,8 @@ def make_unknown_kind_receipt(
 
 def iter_valid_v2_examples(builder: ReceiptBuilder) -> Iterator[ReceiptExample]:
     """Yield one valid version 2 receipt of each kind."""
-    payment, holdable_payment = builder.transfer(), example_payment(builder.network)
+    payment = builder.transfer()
+    holdable_payment = example_payment(builder.network)
     opening, issue, _ = example_payments(builder.network)
     settled = make_receipt_v2(builder, payment, ALLOW_FINDINGS)
     partial_fields: dict[str, Any] = {"cause": Cause.POSTED, "moved_minor": (25_000,)}
@@ -192,7 +193,8 @@ def iter_valid_v2_examples(builder: ReceiptBuilder) -> Iterator[ReceiptExample]:
 
 def iter_v2_forgeries(builder: ReceiptBuilder) -> Iterator[ReceiptExample]:
     """Yield forged version 2 receipts, each with one defect and correctly signed."""
-    payment, holdable_payment = builder.transfer(), example_payment(builder.network)
+    payment = builder.transfer()
+    holdable_payment = example_payment(builder.network)
     opening = example_payments(builder.network)[0]
     valid_receipt = make_receipt_v2(builder, payment, ALLOW_FINDINGS)
     other_findings = make_shown_findings(builder, holdable_payment, ALLOW_FINDINGS)

@@ -53,7 +53,8 @@ class ExampleStatement:
     """
 
     def __init__(self, network: ExampleNetwork) -> None:
-        self.network, self.account = network, network.account(2)
+        self.network = network
+        self.account = network.account(2)
         self._links = [genesis_link(network.hash, EMPTY_ROOT)]
         outgoing = example_payments(network)[2]
         if not isinstance(outgoing, Transfer):
@@ -124,7 +125,8 @@ class ExampleStatement:
         )
 
     def _make_receipt(self, index: int) -> Receipt:
-        raw, outcome = encode(self.payments[index]), self._outcomes[index]
+        raw = encode(self.payments[index])
+        outcome = self._outcomes[index]
         transaction_path, outcome_path = (tree.path(index) for tree in self._trees)
         return Receipt(1, raw, outcome, transaction_path, outcome_path, self.records[1].block)
 
@@ -151,7 +153,8 @@ def build_invalid_statements(example: ExampleStatement) -> dict[str, tuple[str, 
 
 def build_statement_vectors(network: ExampleNetwork) -> dict[str, Any]:
     """Return the encoded statement vectors, and the valid statement as a JSON file."""
-    example, verifier = ExampleStatement(network), Verifier(network.genesis)
+    example = ExampleStatement(network)
+    verifier = Verifier(network.genesis)
     full_statement = example.make_statement(example.receipts)
     invariant(check_statement(verifier, full_statement).ok, "the example does not verify")
     return {

@@ -69,7 +69,8 @@ def build_evidence(
     position.
     """
     kind, view, height = position
-    key, domain = make_vote_key(0x10 + signer), (network.chain, LANE, Epoch(epoch))
+    key = make_vote_key(0x10 + signer)
+    domain = (network.chain, LANE, Epoch(epoch))
     draft = Evidence(1, *domain, NodeId(signer), kind, view, height, *sort_statements(*statements))
     first, second = (
         replace(statement, signature=key.sign(signed_bytes(draft, statement)))
@@ -82,7 +83,8 @@ def build_evidence_vectors(network: ExampleNetwork, link: Link, parent: Link) ->
     """Return evidence vectors in which validator 0 sends COMMIT for two blocks, and a view change
     for view 1 both with and without a certificate.
     """
-    blank_signature, other_link = bytes(64), Link(sha256(b"other").digest())
+    blank_signature = bytes(64)
+    other_link = Link(sha256(b"other").digest())
     blocks = [
         build_block_statement(block_link, parent, blank_signature)
         for block_link in (link, other_link)

@@ -125,7 +125,8 @@ def _allowed_algorithms(entry: Mapping[str, object]) -> tuple[str, ...]:
     """Return the algorithms for which this key may be used. Raises `_UnusableKey` if there are
     none.
     """
-    key_type, curve = entry.get("kty"), entry.get("crv")
+    key_type = entry.get("kty")
+    curve = entry.get("crv")
     algorithms = _ALGORITHMS_BY_KEY_TYPE.get(
         (str(key_type), None if key_type == "RSA" else str(curve))
     )

@@ -308,7 +308,8 @@ class TokenVerifier:
             if issuer is not None:
                 issuer.on_unknown_key()
             raise
-        expires_s, not_before_s = claims.get("exp"), claims.get("nbf", 0)
+        expires_s = claims.get("exp")
+        not_before_s = claims.get("nbf", 0)
         if not _is_time(expires_s):
             raise _unauthenticated_error("The token has no valid exp claim.")
         if now_s >= expires_s:
@@ -384,7 +385,8 @@ def _expired_message(ago_s: float) -> str:
 def _principal_from_claims(
     claims: dict[str, object], expires_s: float, scope_claims: tuple[str, ...]
 ) -> Principal:
-    subject, participant = claims.get("sub"), claims.get("participant")
+    subject = claims.get("sub")
+    participant = claims.get("participant")
     if not isinstance(subject, str) or not 1 <= len(subject) <= 128:
         raise _unauthenticated_error(
             "The token's sub claim must be a string of 1 to 128 characters."

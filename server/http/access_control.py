@@ -85,7 +85,9 @@ def _parse_certified_principal(
         "accounts",
     }:
         raise ValueError(f"{context}: unknown field {min(unknown)}")
-    name, scopes, participant = entry.get("name"), entry.get("scopes"), entry.get("participant")
+    name = entry.get("name")
+    scopes = entry.get("scopes")
+    participant = entry.get("participant")
     if not isinstance(name, str) or not name:
         raise ValueError(f"{context}: name is missing")
     if not isinstance(scopes, list) or len(parse_known_scopes(scopes)) != len(scopes):

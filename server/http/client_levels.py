@@ -107,10 +107,8 @@ class ClientLevels:
         if bank_clients is None:
             new_clients = _BankClients(BoundedCache(limit=bounds.OUTDATED_CLIENTS_PER_BANK_MAX))
             bank_clients = self._banks.put(principal.participant, new_clients)
-        key, last_seen = (
-            (principal.name[: bounds.CLIENT_SUBJECT_LENGTH_MAX], level),
-            bank_clients.last_seen_ms,
-        )
+        key = (principal.name[: bounds.CLIENT_SUBJECT_LENGTH_MAX], level)
+        last_seen = bank_clients.last_seen_ms
         if key not in last_seen and len(last_seen) == bounds.OUTDATED_CLIENTS_PER_BANK_MAX:
             bank_clients.evicted_ms = next(iter(last_seen.values()))
         last_seen.put(key, self._now_ms(), refresh=True)

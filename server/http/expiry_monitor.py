@@ -27,7 +27,8 @@ def iter_client_certificate_expiries(principals: Path | None) -> Iterator[Expiry
         return  # `server.http.credential_store` reports invalid files
     expiry_by_name: dict[str, int] = {}
     for client in clients:
-        name, expires_s = client.principal.name, certificate_expiry(client.certificate_pem.encode())
+        name = client.principal.name
+        expires_s = certificate_expiry(client.certificate_pem.encode())
         expiry_by_name[name] = max(expires_s, expiry_by_name.get(name, expires_s))
     for name, expires_s in expiry_by_name.items():
         yield Expiry(CredentialKind.CLIENT, name.removeprefix("key:"), expires_s)

@@ -181,12 +181,14 @@ async def _handle_request(request: web.Request, handler: Handler) -> web.StreamR
     request_ids.assign_id(request.headers)
     if isinstance(connection := request.protocol, Connection):
         connection.begin()
-    parts, route = request.app[MIDDLEWARE], _find_route(request)
+    parts = request.app[MIDDLEWARE]
+    route = _find_route(request)
     try:
         response = await _authorize_and_handle(request, handler, parts, route)
     except Exception as error:  # noqa: BLE001  # every error is converted to a response
         response = _error_response(request, error, parts.error_style)
-    route_name, status = route.name if route else "none", response.status
+    route_name = route.name if route else "none"
+    status = response.status
     seconds = time.perf_counter() - started
     parts.meters.request_series(route_name, status).inc()
     if not (route and route.is_streaming):

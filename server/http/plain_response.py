@@ -40,7 +40,8 @@ class PlainResponse(web.Response):
         return True if self._prepared else super().keep_alive
 
     async def prepare(self, request: web.BaseRequest) -> AbstractStreamWriter | None:
-        request_id, headers = request_ids.current_id(), self.headers
+        request_id = request_ids.current_id()
+        headers = self.headers
         is_cacheable = request.version == HttpVersion11 and request.keep_alive and len(headers) == 1
         if not is_cacheable or request_id is None:
             return await super().prepare(request)

@@ -130,9 +130,11 @@ class ExpiryMonitor(Collector):
         threshold.
         """
         self._expiries = tuple(self._find_expiries())
-        now_s, warning_counts = self._now_s(), {}
+        now_s = self._now_s()
+        warning_counts = {}
         for expiry in self._expiries:
-            key, due_count = (expiry.kind, expiry.name), expiry.count_due_warnings(now_s)
+            key = (expiry.kind, expiry.name)
+            due_count = expiry.count_due_warnings(now_s)
             warning_counts[key] = due_count
             if due_count > self._warning_counts.get(key, 0):
                 log.warning("expires", what=expiry.describe(now_s), at=expiry.expires_s)

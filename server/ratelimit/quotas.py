@@ -112,7 +112,8 @@ class WindowStore(Storage, MovingWindowSupport):
 
     def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
         """Return the window's start time in seconds and the number of units in it."""
-        now, window = self._now_s(), self._windows.get(key)
+        now = self._now_s()
+        window = self._windows.get(key)
         if window is None:
             return now, 0
         window.drop_hits_before(now - expiry)
@@ -287,7 +288,8 @@ class Quotas:
         """
         if not self._limiter.hit(self._requests, principal):
             self._raise_quota_spent(self._requests, "The quota")
-        bank_limit, route_limit = self._bank, self._routes.get(route)
+        bank_limit = self._bank
+        route_limit = self._routes.get(route)
         if bank_limit is None and route_limit is None:
             return
         key = principal if participant is None else f"bank {participant}"

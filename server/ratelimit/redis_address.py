@@ -100,7 +100,8 @@ def redis_address(url: str, folder: Path) -> RedisAddress:
     """
     try:
         parts = urlsplit(url.strip())
-        port, database = parts.port or 6379, int(parts.path.strip("/") or 0)
+        port = parts.port or 6379
+        database = int(parts.path.strip("/") or 0)
         query = parse_qsl(parts.query, keep_blank_values=True, strict_parsing=bool(parts.query))
     except ValueError:
         raise OperationalError(_URL_FORMAT_ERROR) from None

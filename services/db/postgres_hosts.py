@@ -24,11 +24,9 @@ PREFERRED_SERVER_WAIT_S: Final = 1.0
 TARGET_SESSION_ATTRS: Final = "target_session_attrs"
 PREFER_STANDBY: Final = "prefer-standby"
 
-_PRIMARY, _STANDBY, _DISCONNECTED_STANDBY = (
-    "a primary",
-    "a standby",
-    "a standby disconnected from its primary",
-)
+_PRIMARY = "a primary"
+_STANDBY = "a standby"
+_DISCONNECTED_STANDBY = "a standby disconnected from its primary"
 _ACCEPTABLE_ROLES: Final[dict[str, tuple[str, ...]]] = {
     "any": (_PRIMARY, _STANDBY, _DISCONNECTED_STANDBY),
     "read-write": (_PRIMARY,),
@@ -92,7 +90,8 @@ async def connect(url: str, default_target: str, settings: dict[str, str]) -> An
     }
     candidates: list[tuple[int, Any]] = []
     errors: list[BaseException] = []
-    chosen, deadline_s = None, time.monotonic() + options.connect_s
+    chosen = None
+    deadline_s = time.monotonic() + options.connect_s
     try:
         while attempts and (remaining_s := deadline_s - time.monotonic()) > 0:
             done, attempts = await asyncio.wait(

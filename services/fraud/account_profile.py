@@ -148,7 +148,8 @@ class AccountActivity(Struct, array_like=True, gc=False):
 
     def record_paid(self, payee: bytes, time_ms: int, amount_minor: int) -> None:
         """Add a settled payment to the pair's daily totals, and discard expired totals."""
-        today, today_totals = time_ms // DAY_MS, self.totals_paid_to(payee, time_ms, 1)
+        today = time_ms // DAY_MS
+        today_totals = self.totals_paid_to(payee, time_ms, 1)
         earlier = [
             day_totals
             for day_totals in self.pairs.pop(payee, ())
@@ -240,5 +241,6 @@ def _sum_buckets(buckets: Iterable[Bucket]) -> Bucket:
         in_minor += bucket.in_minor
         if bucket.greatest_minor > greatest_minor:  # max() is three times slower
             greatest_minor = bucket.greatest_minor
-    out_minor, in_minor = min(out_minor, SUM_MAX), min(in_minor, SUM_MAX)
+    out_minor = min(out_minor, SUM_MAX)
+    in_minor = min(in_minor, SUM_MAX)
     return Bucket(sent, refused, moved, new_payees, out_minor, in_minor, greatest_minor)

@@ -46,7 +46,8 @@ def iter_visible_examples(
     histories: defaultdict[int, PaymentHistory] = defaultdict(PaymentHistory)
     for labelled in payments:
         payment = labelled.payment
-        payer_view, payee_view = view(payment.payer), view(payment.payee)
+        payer_view = view(payment.payer)
+        payee_view = view(payment.payee)
         if payment.went.is_new and is_selected(labelled):
             features = histories[payer_view].compute_features(payment)
             yield Example(payment.time_ms, payment.payer, features, labelled.pattern)

@@ -277,7 +277,8 @@ class PaymentHistory:
 
     def dump(self) -> bytes:
         """Serialize the payment history, so that it can be loaded after a restart."""
-        activities, expired = dict(self._activities), dict(self._expired)
+        activities = dict(self._activities)
+        expired = dict(self._expired)
         return _ENCODER.encode(
             _Dump(self.version, self.position, self.time_ms, activities, expired, self.started_ms)
         )
@@ -416,11 +417,10 @@ def _compute_features(
     payee_idle_ms: int,
 ) -> Features:
     now_ms, amount = payment.time_ms, payment.amount_minor
-    payer_activity, payee_activity = payer or _EMPTY_ACTIVITY, payee or _EMPTY_ACTIVITY
-    day, month = (
-        payer_activity.last_day_totals(now_ms),
-        payer_activity.baseline_month_totals(now_ms),
-    )
+    payer_activity = payer or _EMPTY_ACTIVITY
+    payee_activity = payee or _EMPTY_ACTIVITY
+    day = payer_activity.last_day_totals(now_ms)
+    month = payer_activity.baseline_month_totals(now_ms)
     payee_day = payee_activity.last_day_totals(now_ms)
     last_day = [sent for sent in payer_activity.sent if sent.time_ms > now_ms - DAY_MS]
     last_hour = [sent for sent in last_day if sent.time_ms > now_ms - HOUR_MS]
@@ -483,7 +483,8 @@ def _compute_weekly_features(
     `month_out_minor` is the payer's outflow in the 30 days before today.
     """
     now_ms, amount, threshold = payment.time_ms, payment.amount_minor, payment.threshold_minor
-    week, payee_week = payer.last_week_totals(now_ms), payee.last_week_totals(now_ms)
+    week = payer.last_week_totals(now_ms)
+    payee_week = payee.last_week_totals(now_ms)
     pair_week = payer.totals_paid_to(payment.payee, now_ms, WEEK_DAYS)
     pair_month = payer.totals_paid_to(payment.payee, now_ms, DAYS)
     pair_minor = pair_month.sum_minor + amount
@@ -492,7 +493,8 @@ def _compute_weekly_features(
     near_range = range(-(-threshold * NEAR_THRESHOLD_PERCENT // 100), threshold)
     sent_near = [sent.time_ms for sent in payer.sent if sent.amount_minor in near_range]
     received_near = [time_ms for time_ms, minor in payee.received if minor in near_range]
-    is_near, week_ago = amount in near_range, now_ms - WEEK_MS
+    is_near = amount in near_range
+    week_ago = now_ms - WEEK_MS
     return {
         "amount_of_threshold": _capped_percent(amount, threshold),
         "near_threshold_day": sum(time_ms > now_ms - DAY_MS for time_ms in sent_near) + is_near,

@@ -64,8 +64,11 @@ def evaluate_history(
     Raises:
         OperationalError: There are no payments from `since_ms` on.
     """
-    raw_scores, amounts, labels = array("q"), array("q"), array("q")
-    pattern_ids, scored_from = {"": 0}, dict.fromkeys(SCORES_SHOWN, 0)
+    raw_scores = array("q")
+    amounts = array("q")
+    labels = array("q")
+    pattern_ids = {"": 0}
+    scored_from = dict.fromkeys(SCORES_SHOWN, 0)
     featured = _pair_with_features(payments, since_ms)
     while batch := list(islice(featured, _BATCH_SIZE)):
         for (labelled, _), raw_score in zip(
@@ -83,11 +86,10 @@ def evaluate_history(
     if not raw_scores:
         raise OperationalError("the history file has no payments from the time in --since on")
     is_known = np.asarray(labels) != _UNLABELLED
-    known_labels, known_amounts = np.asarray(labels)[is_known], np.asarray(amounts)[is_known]
-    unlabelled, fraud_count = (
-        len(raw_scores) - len(known_labels),
-        int(np.count_nonzero(known_labels)),
-    )
+    known_labels = np.asarray(labels)[is_known]
+    known_amounts = np.asarray(amounts)[is_known]
+    unlabelled = len(raw_scores) - len(known_labels)
+    fraud_count = int(np.count_nonzero(known_labels))
     if not fraud_count:
         return HistoryEvaluation(len(raw_scores), unlabelled, scored_from, None, None, ())
     alert_count = max(1, round(len(known_labels) * alert_share))

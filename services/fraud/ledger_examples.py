@@ -89,11 +89,9 @@ def _limit_per_bank(dispositions: dict[int, tuple[int, bool]]) -> dict[int, bool
     A bank keeps its newest labels, up to the combined count of all other sources or
     `BANK_QUOTA_MIN`, whichever is larger. All of the supervisor's labels are kept.
     """
-    total_by_bank, used_by_bank, labels = (
-        Counter(bank for bank, _ in dispositions.values()),
-        Counter[int](),
-        {},
-    )
+    total_by_bank = Counter(bank for bank, _ in dispositions.values())
+    used_by_bank = Counter[int]()
+    labels = {}
     for position in sorted(dispositions, reverse=True):
         bank, is_fraud = dispositions[position]
         used_by_bank[bank] += 1
@@ -108,7 +106,8 @@ async def load_ledger_examples(
     books: Books, settings: FeatureSettings | None = None
 ) -> list[Example]:
     """Return training examples for the payments on the ledger, in chronological order."""
-    labels, history = await books.ask(read_alert_labels), PaymentHistory()
+    labels = await books.ask(read_alert_labels)
+    history = PaymentHistory()
     reviewed: list[Example] = []
     unreviewed: deque[Example] = deque(maxlen=EXAMPLES_MAX)
     suspect_payer_days: set[tuple[bytes, int]] = set()

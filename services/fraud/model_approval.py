@@ -141,13 +141,15 @@ class DecisionLogReader:
             OperationalError: The log is invalid, as in `read_approval_state`, or a previously read
                 decision has changed or disappeared.
         """
-        lines, verified_count = _read_log_lines(self._log_dir / LOG_FILE), len(self._verified_lines)
+        lines = _read_log_lines(self._log_dir / LOG_FILE)
+        verified_count = len(self._verified_lines)
         if list(lines[:verified_count]) != list(self._verified_lines):
             raise OperationalError(
                 f"{self._log_dir / LOG_FILE}: a recorded decision to approve or roll back a "
                 f"{self._policy.noun} was modified or removed"
             )
-        hashes, state = [sha256(line).hexdigest() for line in lines[verified_count:]], self._state
+        hashes = [sha256(line).hexdigest() for line in lines[verified_count:]]
+        state = self._state
         if self._trusted_until and not verified_count and self._trusted_until not in hashes:
             raise OperationalError(
                 "trusted_until in fraud.toml does not match any decision in the "
@@ -238,7 +240,9 @@ def record_decision(
 def _apply_decision(
     state: ApprovalState, decision: Decision, line_hash: str, policy: LogPolicy
 ) -> ApprovalState:
-    authors, approved, shadow = dict(state.authors), state.approved, state.shadow
+    authors = dict(state.authors)
+    approved = state.approved
+    shadow = state.shadow
     if decision.what == "made":
         authors.setdefault(decision.model, decision.by)
         shadow = shadow if decision.model in approved else decision.model

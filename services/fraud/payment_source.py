@@ -75,7 +75,8 @@ def fetch_payments_after(snapshot: ReadSnapshot, position: int, payments_max: in
 
     Each leg is one payment. A batch is longer if it would otherwise end between two legs.
     """
-    columns, last_position = snapshot.tables.payments.c, last_position_in(snapshot.as_of.height)
+    columns = snapshot.tables.payments.c
+    last_position = last_position_in(snapshot.as_of.height)
     query = _select_payments(snapshot, position, last_position)
     rows_found = list(snapshot.connection.execute(query.limit(payments_max)))
     if len(rows_found) == payments_max:
@@ -133,10 +134,8 @@ def _select_payments(
 ) -> Select[*tuple[Any, ...]]:
     """Build the query for the legs after `position` and up to `last_position`, in ledger order."""
     payments, blocks = snapshot.tables.payments, snapshot.tables.blocks
-    payer, payee = (
-        snapshot.tables.accounts.alias("payers"),
-        snapshot.tables.accounts.alias("payees"),
-    )
+    payer = snapshot.tables.accounts.alias("payers")
+    payee = snapshot.tables.accounts.alias("payees")
     assets, columns = snapshot.tables.assets, payments.c
     return (
         select(

@@ -70,7 +70,8 @@ class ScoreRequestHandler:
         verify_credential: CredentialVerifier | None = None,
     ) -> None:
         self._verify_credential = verify_credential
-        self._monitor, self._screener = monitor or RuleMonitor(), screener
+        self._monitor = monitor or RuleMonitor()
+        self._screener = screener
         self._books, self._scorer, self._attester = books, scorer, attester
         self._checker = BodyChecker(books.genesis)
         self._in_flight = InFlightPayments(scorer.memory, attester.validity_ms)
@@ -118,7 +119,8 @@ class ScoreRequestHandler:
         `payee_credentials` are as in `Question`.
         """
         budget_s = budget_s or TIME_BUDGET_S
-        deadline_s, slice_size = time.monotonic() + budget_s, choose_slice_size(budget_s)
+        deadline_s = time.monotonic() + budget_s
+        slice_size = choose_slice_size(budget_s)
         payments: list[tuple[bytes, _Outgoing]] = [
             (raw, transaction)
             for raw, transaction in zip(
@@ -186,13 +188,13 @@ class ScoreRequestHandler:
         """Screen the payments, including those with a cached attestation that may be outdated."""
         if self._screener is None:
             return {}
-        now_ms, to_screen = self._ledger_time_ms(now_ms), []
+        now_ms = self._ledger_time_ms(now_ms)
+        to_screen = []
         for digest, payment in payments.items():
-            legs, bank = own_legs(payment), account_info[payment.account].bank
-            asset, counterparties = (
-                legs[0].asset,
-                tuple(_collect_accounts(payment, True) - {payment.account}),
-            )
+            legs = own_legs(payment)
+            bank = account_info[payment.account].bank
+            asset = legs[0].asset
+            counterparties = tuple(_collect_accounts(payment, True) - {payment.account})
             amount_minor = sum(leg.amount_minor for leg in legs if leg.asset == asset)
             to_screen.append(
                 PaymentToScreen(
@@ -215,7 +217,8 @@ class ScoreRequestHandler:
         if self._verify_credential is None or not (texts := list(set(credentials.values()))):
             return {}
         results = await asyncio.gather(*(self._verify_credential(text, now_ms) for text in texts))
-        verified, names = dict(zip(texts, results, strict=True)), dict[bytes, CertifiedName]()
+        verified = dict(zip(texts, results, strict=True))
+        names = dict[bytes, CertifiedName]()
         for digest, text in credentials.items():
             if (credential := verified[text]) is not None:
                 payment = payments[digest]
@@ -241,7 +244,8 @@ class ScoreRequestHandler:
         assessed. A `required` assessment therefore expires soon, which stops the delayed payment.
         Any other lasts until the payment's deadline, or the payer could wait for a hit to expire.
         """
-        history, now_ms = self._scorer.memory, self._ledger_time_ms(now_ms)
+        history = self._scorer.memory
+        now_ms = self._ledger_time_ms(now_ms)
         self._scorer.settings.advance(history.position)
         attestations: list[bytes] = []
         digests: list[TxDigest] = []
@@ -271,12 +275,14 @@ class ScoreRequestHandler:
         ascending = sorted(self._scorer.score_batch(with_features), key=lambda item: item.score)
         scores = {digests[item.payment.position]: item for item in ascending}
         for digest in digests:
-            payer, scored = payments[digest].account, scores.get(digest)
+            payer = payments[digest].account
+            scored = scores.get(digest)
             if screened is not None:
                 verdict = (
                     digest in held if account_info[payer].bank in self._monitor.active else None
                 )
-                until_ms, result = payments[digest].valid_until_ms, screened.get(digest)
+                until_ms = payments[digest].valid_until_ms
+                result = screened.get(digest)
                 if digest in required:
                     until_ms = min(until_ms, now_ms + self._attester.validity_ms)
                 results = PaymentResults(digest, payer, scored, result, verdict, until_ms)

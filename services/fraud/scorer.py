@@ -55,7 +55,8 @@ class PaymentScorer:
         """The model awaiting approval. It also scores ordered payments, but its scores have no
         effect.
         """
-        self.odd, self.shadow_anomaly_rate = AnomalyRate(), AnomalyRate()
+        self.odd = AnomalyRate()
+        self.shadow_anomaly_rate = AnomalyRate()
         self._recent_features: deque[Features] = deque(maxlen=DRIFT_SAMPLE_SIZE)
 
     @property
@@ -106,7 +107,8 @@ class PaymentScorer:
         A held payment is not scored again when it is released. A payment's own outcome never
         affects its score. `inspect` is called for every payment.
         """
-        with_features, scored = [], list[ScoredPayment]()
+        with_features = []
+        scored = list[ScoredPayment]()
         for payment in payments:
             if payment.went.is_new:
                 with_features.append((payment, self.memory.compute_features(payment)))

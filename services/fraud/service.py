@@ -183,10 +183,8 @@ async def _screen_in_background(screener: Screener, stream: ScoringStream) -> No
 
 
 async def _enforce_hits(config: FraudConfig, screener: Screener, signer: Signer) -> None:
-    account, submit = (
-        AccountId(bytes.fromhex(config.account)),
-        partial(send_controls, config, signer),
-    )
+    account = AccountId(bytes.fromhex(config.account))
+    submit = partial(send_controls, config, signer)
     await HitEnforcement(screener, account, submit).run()
 
 
@@ -229,7 +227,9 @@ def apply_approved_models(
     previous model then stays active, unless it was rolled back. A shadow model that has been
     tampered with is skipped.
     """
-    state, scorer, error_message = approvals.now(), stream.scorer, ""
+    state = approvals.now()
+    scorer = stream.scorer
+    error_message = ""
     loaded_models = {
         model.digest.hex(): model for model in (scorer.model, scorer.shadow) if model is not None
     }

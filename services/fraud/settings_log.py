@@ -65,10 +65,13 @@ class SettingsLog:
         Raises:
             OperationalError: The change cannot be written. The earlier settings stay in force.
         """
-        kinds, thresholds, after = dict(self._kinds), self.current.thresholds, scored_until
+        kinds = dict(self._kinds)
+        thresholds = self.current.thresholds
+        after = scored_until
         for pending_change in self._pending:
             kinds.update(pending_change.kinds)
-            thresholds, after = pending_change.thresholds, max(after, pending_change.after)
+            thresholds = pending_change.thresholds
+            after = max(after, pending_change.after)
         unknown = CustomerKind.UNKNOWN
         changed = {
             account: kind

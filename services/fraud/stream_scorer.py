@@ -97,7 +97,8 @@ class ScoringStream:
         if self._handler is not None:
             self._handler.update_from_block(batch)
         await self._screen_late(batch.payments)
-        started_s, cpu_started_s = time.monotonic(), time.process_time()
+        started_s = time.monotonic()
+        cpu_started_s = time.process_time()
         for start in range(0, len(batch.payments), SLICE_SIZE):
             self._process_payments(batch.payments[start : start + SLICE_SIZE])
             await asyncio.sleep(0)

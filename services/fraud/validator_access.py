@@ -72,7 +72,8 @@ class ValidatorAccess:
         self.endpoints.credentials = Credentials(token)
         if network.endpoints == tuple(validator.entry for validator in self.validators):
             return
-        previous, self.endpoints = self.endpoints, self.endpoints.like(network.endpoints)
+        previous = self.endpoints
+        self.endpoints = self.endpoints.like(network.endpoints)
         digester = Digester(Domain(chain_of(network_hash), network_hash))
         self._credential_checker = Badges(self.endpoints, Checker(self._genesis), digester, unix_ms)
         await previous.close()

@@ -92,11 +92,13 @@ class ValidatorPolling:
         before it: the node offers the rest again.
         """
         budget_s = min(BATCH_BUDGET_S_MAX, WAIT_SHARE * question.wait_ms / 1_000)
-        deadline_s, slice_size = time.monotonic() + budget_s, choose_slice_size(budget_s)
+        deadline_s = time.monotonic() + budget_s
+        slice_size = choose_slice_size(budget_s)
         attestations: list[bytes] = []
         processed = 0
         while processed < len(question.payments):
-            start, processed = processed, min(processed + slice_size, len(question.payments))
+            start = processed
+            processed = min(processed + slice_size, len(question.payments))
             try:
                 attestations += await self._handler.scores(
                     question.payments[start:processed],

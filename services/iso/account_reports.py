@@ -269,7 +269,8 @@ class Reporter:
             if report_date > latest_dates[asset.code]:
                 continue
             period = get_business_period(snapshot, asset.code, report_date, self.zone)
-            begin_ms, closed_ms = period.begin_ms, get_block_time_ms(snapshot, period.last_height)
+            begin_ms = period.begin_ms
+            closed_ms = get_block_time_ms(snapshot, period.last_height)
             last_ms = max(begin_ms, closed_ms, min(period.end_ms - 1, snapshot.as_of.time_ms))
             request_id = "" if original_query is None else original_query.message_id
             id_input = f"{message_name} {account.hex()} {asset.code} {period.last_height} {report_date} {request_id}".encode()

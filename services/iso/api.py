@@ -216,7 +216,8 @@ async def _submit_messages(request: web.Request) -> web.Response:
 
 async def _get_status_reports(request: web.Request) -> web.Response:
     """Handle `GET /v1/iso20022/{uetr}`: return the latest status reports for a UETR."""
-    parts, uetr = _authorize_caller(request), request.match_info["uetr"].lower()
+    parts = _authorize_caller(request)
+    uetr = request.match_info["uetr"].lower()
     try:
         ids = ids_for_uetr(uetr)
     except Refused as error:

@@ -71,7 +71,8 @@ def build_day_report(
     zone: ZoneInfo,
 ) -> DayReport | DayError:
     """Report a business date of a currency. By default it is the one that is open or opens next."""
-    current, today = calendar.day_at(now_ms), ledger_time_to_datetime(now_ms, zone).date()
+    current = calendar.day_at(now_ms)
+    today = ledger_time_to_datetime(now_ms, zone).date()
     day = current
     if requested_date is not None:
         day = next(

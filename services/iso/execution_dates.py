@@ -60,7 +60,8 @@ def till_time(payment: Message) -> str | None:
 
 def _is_in_future(date_text: str, now: datetime) -> bool:
     """Return whether a date or date-time is in the future. A plain date's UTC offset is ignored."""
-    day, time_text = date.fromisoformat(date_text[:10]), date_text.partition("T")[2]
+    day = date.fromisoformat(date_text[:10])
+    time_text = date_text.partition("T")[2]
     if not time_text:
         return day > now.date()
     lead = timedelta(milliseconds=to_unix_ms(day, time_text, now.tzinfo) - now.timestamp() * 1_000)

@@ -176,7 +176,8 @@ class InquiryHandler:
         if error is None:
             results.silent.append(row.number)
             return
-        message_id, reference = response_message_id(row.key, "undelivered"), message.reference or ""
+        message_id = response_message_id(row.key, "undelivered")
+        reference = message.reference or ""
         content = build_rejection_file(
             self.by, reference, "NARR", error, None, _received_at(row), message_id, message.header
         )
@@ -190,17 +191,16 @@ class InquiryHandler:
         results: InquiryResults,
     ) -> None:
         """Answer a camt.018 with a camt.019, or postpone it while the nodes cannot be reached."""
-        wallet, now_ms = self.ledger.wallet, self.ledger.wallet.now_ms()
+        wallet = self.ledger.wallet
+        now_ms = self.ledger.wallet.now_ms()
         try:
             days = await business_days(wallet, self.ledger.rules, query, now_ms, self.reporter.zone)
         except OperationalError as error:
             log.warning("camt.018 postponed until the nodes respond", why=str(error))
             results.later.append(row.number)
             return
-        message_id, now = (
-            response_message_id(row.key, "day"),
-            datetime.fromtimestamp(now_ms / 1_000, UTC),
-        )
+        message_id = response_message_id(row.key, "day")
+        now = datetime.fromtimestamp(now_ms / 1_000, UTC)
         content = build_business_day_file(self.by, message, days, now, message_id)
         results.final.append(Reply(row, "RPRT", message_id, content))
 
@@ -216,7 +216,8 @@ class InquiryHandler:
         ]
         if replies:
             return replies
-        message_id, reference = response_message_id(row.key, "none"), message.reference or ""
+        message_id = response_message_id(row.key, "none")
+        reference = message.reference or ""
         content = build_rejection_file(
             self.by,
             reference,
@@ -291,7 +292,8 @@ class InquiryHandler:
         database may know only one of them. The result is a rejection only if none of the ids can
         settle any more.
         """
-        uetr, name = original.ids.uetr or "", (original.message_name or "")[:8]
+        uetr = original.ids.uetr or ""
+        name = (original.message_name or "")[:8]
         key, verdict, row = payment
         if verdict.status == SETTLED or verdict.reason == DUPLICATE_UETR:
             return key, verdict
@@ -321,7 +323,8 @@ class InquiryHandler:
 
         After a missed value date, the next attempt is cancelled too, because it may be on its way.
         """
-        earlier, row = await self.ledger.refusals.cancel(key), payment.row
+        earlier = await self.ledger.refusals.cancel(key)
+        row = payment.row
         if row is not None and row.key == key:
             database = self.reporter.books.database  # have the worker answer it immediately
             await database.write(store.reschedule, [row.number], self.ledger.wallet.now_ms())
@@ -345,7 +348,8 @@ class InquiryHandler:
         """Ask the payee's bank to return a settled payment, unless it has already returned or
         declined.
         """
-        books, uetr = self.reporter.books, recalled.original.ids.uetr or ""
+        books = self.reporter.books
+        uetr = recalled.original.ids.uetr or ""
         payments = await books.ask(find_settled_payments, [key], self.account)
         bank = payments[0].payee_bank if payments else None
         for returned in await books.ask(settled_with_uetr, uetr, "pacs.004") if payments else ():

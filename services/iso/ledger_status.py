@@ -103,7 +103,8 @@ class LedgerStatus:
         """
         if not payments:
             return []
-        wallet, messages = self._wallet, [message for _, message in payments]
+        wallet = self._wallet
+        messages = [message for _, message in payments]
         amounts = [resolve_ledger_amount(message, wallet.terms.exponents) for message in messages]
         if any(
             isinstance(amount, Verdict) and amount.reason == UNKNOWN_CURRENCY for amount in amounts

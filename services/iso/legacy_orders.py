@@ -178,7 +178,8 @@ def _fetch_keys_by_location(
 
     A position can have several keys, because the key depended on the initiating party.
     """
-    columns, positions = LEGACY_ORDERS.c, [position for _, position in locations if position]
+    columns = LEGACY_ORDERS.c
+    positions = [position for _, position in locations if position]
     keys_by_location: dict[_Location, list[bytes]] = defaultdict(list)
     query = select(columns.file_key, columns.position, columns.key).where(
         columns.file_key.in_({file_key for file_key, _ in locations}),

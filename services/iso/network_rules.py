@@ -96,7 +96,8 @@ class NetworkRules:
             return NO_CALENDAR
         if asset in self._calendars and self._calendars[asset][0] >= since_ms:
             return self._calendars[asset][1]
-        calendar, read_ms = None, self._wallet.now_ms()
+        calendar = None
+        read_ms = self._wallet.now_ms()
         try:
             value = (await self._wallet.state_record(f"calendar/{asset}")).value
             calendar = NO_CALENDAR if value is None else CALENDAR_RECORD.decode(value)

@@ -40,7 +40,9 @@ def add_file_summaries(messages: Iterable[Message]) -> Iterator[Message]:
     The first half of a summary's content hash covers the orders in their sequence, but not the
     group header. The second half is `payments_hash`.
     """
-    digest, payments_digest, batches = sha256(), sha256(), dict[str | None, Batch]()
+    digest = sha256()
+    payments_digest = sha256()
+    batches = dict[str | None, Batch]()
     for message in messages:
         content = message.content
         if not isinstance(content, Initiation):
@@ -55,7 +57,9 @@ def add_file_summaries(messages: Iterable[Message]) -> Iterator[Message]:
             for batch in batches.values():
                 summary = replace(content, batches=(batch,))
                 yield replace(message, content=summary, hash_of_parts=combined_hash)
-            digest, payments_digest, batches = sha256(), sha256(), {}
+            digest = sha256()
+            payments_digest = sha256()
+            batches = {}
 
 
 def _encode_payment_terms(orders: Initiation) -> bytes:

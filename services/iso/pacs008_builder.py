@@ -180,5 +180,6 @@ def _parse_amount_element(element: str) -> tuple[str, str]:
 
 def _replace_tag(element: str, tag: str) -> str:
     """Return an XML element with its tag replaced by `tag`."""
-    start, end = element.index(">") + 1, element.rindex("</")
+    start = element.index(">") + 1
+    end = element.rindex("</")
     return f"<{tag}>{element[start:end]}</{tag}>"

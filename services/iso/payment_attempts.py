@@ -94,7 +94,8 @@ class PaymentAttempts:
                 status `needs_assignment`.
             rejections: The statuses of the latter.
         """
-        attempts, result = await self._find_attempts(payments), Assignments()
+        attempts = await self._find_attempts(payments)
+        result = Assignments()
         conflicts: dict[int, Attempt] = {}
         for row, message in payments:
             if (attempt := attempts.get(row.number)) is None:

@@ -112,9 +112,11 @@ class PaymentFinder:
         selects one. If there is no name, or the named payment is settled by a cover, a payment that
         was not rejected is preferred.
         """
-        uetr, name = original.ids.uetr or "", (original.message_name or "")[:8]
+        uetr = original.ids.uetr or ""
+        name = (original.message_name or "")[:8]
         payments = await self._latest_attempts(uetr)
-        named_id, return_id = derive_payment_id(name, uetr), derive_payment_id("pacs.004", uetr)
+        named_id = derive_payment_id(name, uetr)
+        return_id = derive_payment_id("pacs.004", uetr)
         if named_id in payments and payments[named_id].verdict.reason != COVERED:
             return payments[named_id]
         others = [

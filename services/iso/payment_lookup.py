@@ -47,7 +47,8 @@ def find_settled_payments(
     payer.
     """
     payments, assets = snapshot.tables.payments.c, snapshot.tables.assets.c
-    payer, payee = snapshot.tables.accounts.alias("payer"), snapshot.tables.accounts.alias("payee")
+    payer = snapshot.tables.accounts.alias("payer")
+    payee = snapshot.tables.accounts.alias("payee")
     rows = snapshot.connection.execute(
         select(
             payer.c.account,
@@ -104,7 +105,8 @@ def find_id_use(snapshot: ReadSnapshot, account: bytes, id_: bytes) -> IdUse | N
     """
     blocks = snapshot.tables.blocks.c
     payments, assets = snapshot.tables.payments.c, snapshot.tables.assets.c
-    payer, payee = snapshot.tables.accounts.alias("payer"), snapshot.tables.accounts.alias("payee")
+    payer = snapshot.tables.accounts.alias("payer")
+    payee = snapshot.tables.accounts.alias("payee")
     row = snapshot.connection.execute(
         select(
             payments.status,

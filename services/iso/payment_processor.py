@@ -196,7 +196,8 @@ class PaymentProcessor:
         self, payments: Sequence[Paid], used: Mapping[bytes, EarlierTransaction]
     ) -> Verdicts:
         """Return the statuses of payments whose ids are used on the ledger."""
-        verdicts, now_ms = await self._statuses.verdicts(payments, used), self._wallet.now_ms()
+        verdicts = await self._statuses.verdicts(payments, used)
+        now_ms = self._wallet.now_ms()
         return {
             row.number: await self._value_dates.with_warning(message, verdicts[row.number], now_ms)
             for row, message in payments
@@ -230,7 +231,8 @@ class PaymentProcessor:
         Attempts that missed an earlier date are skipped, so that a later attempt's date is checked
         like a first one's.
         """
-        before, first_id = self._ledger.before, derive_message_key(message)
+        before = self._ledger.before
+        first_id = derive_message_key(message)
         if await self._database.read(store.find_messages, [derive_conflict_key(first_id, message)]):
             return True
         for id_ in list_attempt_ids(first_id):

@@ -56,7 +56,8 @@ def read_pending_entries(
     limit: int,
 ) -> tuple[list[Entry], PendingCursor | None]:
     """Return up to `limit` pending entries, oldest first, and a cursor if there are more."""
-    tables, own_number = snapshot.tables, lookup_account_number(snapshot, scope.account)
+    tables = snapshot.tables
+    own_number = lookup_account_number(snapshot, scope.account)
     party_columns, waits, payments = tables.pending.parties.c, tables.waits.c, tables.payments.c
     last_position = last_position_in(scope.height)
     rows = snapshot.connection.execute(
@@ -75,7 +76,8 @@ def read_pending_entries(
         .order_by(party_columns.position, waits.leg)
         .limit(limit + 1)
     ).all()
-    has_more, rows = len(rows) > limit, rows[:limit]
+    has_more = len(rows) > limit
+    rows = rows[:limit]
     counterparties = parties_by_number(
         snapshot, (number for row in rows for number in (row.payer, row.payee))
     )

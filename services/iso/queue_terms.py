@@ -83,14 +83,18 @@ def compute_queue_terms(
         wait_ms: How long the payment waits from its earliest time if it has no `RjctTm`.
         allow_past_dates: Pay on the current business day if the value date has closed.
     """
-    now_ms, content, zone = round(now.timestamp() * 1_000), message.content, now.tzinfo
-    day, time_of_day = value_date(message), _start_clock(message)
+    now_ms = round(now.timestamp() * 1_000)
+    content = message.content
+    zone = now.tzinfo
+    day = value_date(message)
+    time_of_day = _start_clock(message)
     earliest_ms = to_unix_ms(day, time_of_day, zone) if time_of_day else 0
     is_instant = _names_an_instant(message)
     if is_instant and now_ms < earliest_ms < now_ms + WAIT_MS_MAX:
         day = datetime.fromtimestamp(earliest_ms / 1_000, zone).date()
     is_firm = not allow_past_dates and (day != NO_DATE or not isinstance(content, Initiation))
-    current, business_day = calendar.day_at(now_ms), _payable_day(calendar, day, now_ms)
+    current = calendar.day_at(now_ms)
+    business_day = _payable_day(calendar, day, now_ms)
     if business_day is not None:
         if time_of_day and not is_instant:
             earliest_ms = (
@@ -151,7 +155,8 @@ def is_date_withdrawn(
     message: Message, earliest_ms: int, calendar: CalendarRecord, now_ms: int
 ) -> bool:
     """Return whether a payment was queued for a date that the calendar has since removed."""
-    day, replacement = value_date(message), calendar.day_at(earliest_ms)
+    day = value_date(message)
+    replacement = calendar.day_at(earliest_ms)
     if replacement is None or replacement.date < date_to_number(day) or _listed_day(calendar, day):
         return False
     first = calendar.days[0]

@@ -200,10 +200,8 @@ def build_entries(
     messages = data_source.messages(snapshot.connection, payments)
     entries = []
     for line, amount_minor in amounts:
-        details, payment = (
-            _build_ledger_details(line, amount_minor, sides),
-            _to_reported_payment(line, amount_minor, sides),
-        )
+        details = _build_ledger_details(line, amount_minor, sides)
+        payment = _to_reported_payment(line, amount_minor, sides)
         stored_message = None if payment is None else messages.get(payment)
         if stored_message is not None:
             details = _fill_missing_details(extract_details(*stored_message), details)

@@ -37,7 +37,8 @@ async def write_reports(
         OSError: The folder cannot be written.
     """
     config = load_config(source)
-    books, vault = open_reader(config, source), open_vault(config, source)
+    books = open_reader(config, source)
+    vault = open_vault(config, source)
     database, genesis = books.database, books.genesis
     try:
         holder, bank = await books.ask(_resolve_account_and_bank, account)

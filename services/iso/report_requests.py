@@ -124,7 +124,8 @@ def _validate_request(
     if requested.first_day is None:
         return _ValidatedRequest(name, account, [None])
     newest = reporter.find_latest_date(snapshot, name, account)
-    first, last = requested.first_day, min(requested.last_day or newest, newest)
+    first = requested.first_day
+    last = min(requested.last_day or newest, newest)
     if first > newest:
         problem = "has not ended" if name == STATEMENT else "has not started"
         raise _Declined(

@@ -242,7 +242,8 @@ class GatewayResponses:
         )
         header = None if rejection.message is None else rejection.message.header
         reference = rejection.reference or name
-        writer, now = self._writer, self._now()
+        writer = self._writer
+        now = self._now()
         if rejection.message is not None and self._should_use_pain_002(rejection.message):
             reason = INVALID_FILE if rejection.reason == NOT_ACCEPTED_REASON else rejection.reason
             content = status_writer.build_initiation_rejection(

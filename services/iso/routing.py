@@ -193,10 +193,8 @@ class DirectoryRouter:
             return gateway_rejection_status(
                 "AGNT", "DbtrAgt is another bank. Send the order to that bank."
             )
-        iban, bic = (
-            _get_debited_iban(order),
-            None if self._own_agent is None else self._own_agent.bic,
-        )
+        iban = _get_debited_iban(order)
+        bic = None if self._own_agent is None else self._own_agent.bic
         if iban is None:
             return None
         if (entry := directory.get(iban_mark(iban))) is not None:
@@ -262,10 +260,8 @@ def _resolve_order_route(target: Target, directory: Directory) -> Route | Verdic
     route = _resolve_route(target, directory)
     if isinstance(route, Verdict):
         return route
-    agent, customer = (
-        target.creditor_agent,
-        _find_first_match(directory, _account_identifiers(target)),
-    )
+    agent = target.creditor_agent
+    customer = _find_first_match(directory, _account_identifiers(target))
     if not bank_identifier(agent) and customer is not None:
         agent = customer.agent
     return replace(route, instructed=target.via, creditor_agent=agent)
@@ -284,7 +280,8 @@ def _target_identifiers(target: Target) -> list[str]:
 
 
 def _account_identifiers(target: Target) -> list[str]:
-    account, code = target.account, bank_identifier(target.creditor_agent)
+    account = target.account
+    code = bank_identifier(target.creditor_agent)
     if account is not None and account.iban:
         return [iban_mark(account.iban)]
     return [number_mark(code, account.number)] if account and account.number and code else []

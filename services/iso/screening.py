@@ -50,7 +50,10 @@ class MessageScreening:
     def __init__(
         self, database: Database, vault: Vault, bank: int, now_ms: Callable[[], int]
     ) -> None:
-        self._database, self._vault, self._bank, self._now_ms = database, vault, bank, now_ms
+        self._database = database
+        self._vault = vault
+        self._bank = bank
+        self._now_ms = now_ms
 
     async def screen_outgoing(
         self, payer: bytes, payments: Sequence[tuple[MessageRow, Message]], until_ms: int
@@ -60,7 +63,8 @@ class MessageScreening:
         """
         messages = []
         for row, message in payments:
-            people, key = split_subject_ids(row.people), outgoing_key(payer, row.key)
+            people = split_subject_ids(row.people)
+            key = outgoing_key(payer, row.key)
             messages.append(MessageToScreen(message.canonical, people, key, payer, None, until_ms))
         await self._wait_until_screened(await self.request(messages))
 
@@ -78,9 +82,11 @@ class MessageScreening:
         This fills the service's cache, so that a large file does not delay the bank's other
         payments in the nodes' queues.
         """
-        pending, deadline_s = len(keys), time.monotonic() + STALL_S
+        pending = len(keys)
+        deadline_s = time.monotonic() + STALL_S
         while pending and time.monotonic() < deadline_s:
-            previous, pending = pending, await self._database.read(self._count_pending, keys)
+            previous = pending
+            pending = await self._database.read(self._count_pending, keys)
             if pending < previous:
                 deadline_s = time.monotonic() + STALL_S
             await asyncio.sleep(POLL_S if pending else 0)

@@ -255,8 +255,12 @@ def _build_inquiry_handler(
     screening: MessageScreening,
 ) -> InquiryHandler:
     """Create the handler of inquiries, together with the payment processor that it uses."""
-    books, bank, writer, zone = reporter.books, reporter.bank, reporter.by, reporter.zone
-    ledger, give_up_ms = _build_ledger(config, wallet, reporter, vault), config.give_up_s * 1_000
+    books = reporter.books
+    bank = reporter.bank
+    writer = reporter.by
+    zone = reporter.zone
+    ledger = _build_ledger(config, wallet, reporter, vault)
+    give_up_ms = config.give_up_s * 1_000
     routing = DirectoryRouter(books, vault, bank, unix_ms, writer.agent, config.bank_codes)
     processor = PaymentProcessor(
         ledger, books.database, routing, sender, bank, writer, zone, give_up_ms, screening
@@ -313,7 +317,8 @@ def _build_writer(config: IsoConfig) -> RespondingBank:
 def _check_periods(config: IsoConfig, wallet: Wallet) -> None:
     """Raise `OperationalError` if a configured period is longer than the network allows."""
     validity_ms = wallet.terms.max_validity_ms
-    valid_for_ms, longest_ms = config.valid_for_s * 1_000, longest_hold_ms(validity_ms)
+    valid_for_ms = config.valid_for_s * 1_000
+    longest_ms = longest_hold_ms(validity_ms)
     if valid_for_ms > validity_ms:
         raise OperationalError(
             f"valid_for_s: this network allows at most {validity_ms // 1000} seconds"
@@ -326,12 +331,11 @@ def _check_periods(config: IsoConfig, wallet: Wallet) -> None:
 
 def _build_ledger(config: IsoConfig, wallet: Wallet, reporter: Reporter, vault: Vault) -> Ledger:
     """Create the components that check, sign and reject payments on the ledger."""
-    valid_for_ms, longest_ms = (
-        config.valid_for_s * 1_000,
-        longest_hold_ms(wallet.terms.max_validity_ms),
-    )
+    valid_for_ms = config.valid_for_s * 1_000
+    longest_ms = longest_hold_ms(wallet.terms.max_validity_ms)
     hold_for_ms = (config.hold_for_s * 1_000 or longest_ms) if config.may_wait else None
-    books, rules = reporter.books, NetworkRules(wallet, reporter.bank)
+    books = reporter.books
+    rules = NetworkRules(wallet, reporter.bank)
     duplicate_check = DuplicateCheck(wallet, books)
     refusals = RefusalRecorder(wallet, duplicate_check, valid_for_ms)
     return Ledger(

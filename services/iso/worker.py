@@ -235,7 +235,8 @@ class GatewayWorker:
         )
 
     async def _process_payments(self, payments: Mapping[int, Paid]) -> None:
-        parts, unfinished = self._parts, dict(payments)
+        parts = self._parts
+        unfinished = dict(payments)
         latest: Verdicts = {}
         unassigned: list[Paid] = []
         async with aclosing(parts.paying.pay(list(payments.values()))) as reports:
@@ -251,9 +252,12 @@ class GatewayWorker:
         if unassigned:
             await self._assign_attempts(unassigned, latest)
         now_ms = parts.now_ms()
-        pending, warnings, by_delay = [], [], defaultdict[int, list[int]](list)
+        pending = []
+        warnings = []
+        by_delay = defaultdict[int, list[int]](list)
         for number, (row, message) in unfinished.items():
-            verdict, age_ms = latest.get(number, Verdict(PENDING)), now_ms - row.came_ms
+            verdict = latest.get(number, Verdict(PENDING))
+            age_ms = now_ms - row.came_ms
             if verdict.is_warning:
                 warnings.append((row, message, verdict))
             elif verdict.is_waiting or age_ms > self._open_after_ms:

@@ -79,7 +79,8 @@ def _group_name_aliases(marks: Collection[str], entries: Sequence[Entry]) -> dic
     }
     first_name: dict[tuple[str, ...], str] = {}
     for entry in entries:
-        entry_marks, name = tuple(find_entry_marks(entry, marks)), name_mark(entry.payee.name)
+        entry_marks = tuple(find_entry_marks(entry, marks))
+        name = name_mark(entry.payee.name)
         if len(entry_marks) > 1:
             merged = aliases[name] | aliases[first_name.setdefault(entry_marks, name)]
             aliases |= dict.fromkeys(merged, merged)

@@ -81,7 +81,8 @@ def read(file: bytes) -> ErasureStatement:
     """
     try:
         document = json.loads(file)
-        statement, signature = document["erased"], b64decode(document["signature"])
+        statement = document["erased"]
+        signature = b64decode(document["signature"])
         key: Any = load_pem_x509_certificate(document["certificate"].encode()).public_key()
         match key:
             case ed25519.Ed25519PublicKey():

@@ -137,7 +137,8 @@ class SqliteKeyDatabase:
                 "Use a folder on a local disk, or use PostgreSQL: people_keys = "
                 '"postgresql://USER@HOST/NAME"'
             )
-        self.path, self.where = path, str(path)
+        self.path = path
+        self.where = str(path)
         self._read_engine = self._create_engine("BEGIN")
         self._write_engine = self._create_engine("BEGIN IMMEDIATE")
 
@@ -275,7 +276,8 @@ class PostgresKeyDatabase:
         see the deleted rows.
         """
         self.check_can_scrub()
-        tables, timeout_ms = KEYS.sorted_tables, int(BUSY_TIMEOUT_S * 1000)
+        tables = KEYS.sorted_tables
+        timeout_ms = int(BUSY_TIMEOUT_S * 1000)
         self._run_transaction(
             lambda connection: postgres_scrub.rewrite_tables(connection, tables, timeout_ms),
             "AUTOCOMMIT",

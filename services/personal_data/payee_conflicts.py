@@ -43,7 +43,8 @@ def plan_additions(
     """Plan to add payees. A name may have several accounts if `additional` is set, or if the list
     contains each of them.
     """
-    plan, first_by_key = AdditionPlan(), dict[object, Payee]()
+    plan = AdditionPlan()
+    first_by_key = dict[object, Payee]()
     listed_accounts = {(name_mark(payee.name), payee.account) for payee in payees}
     seen: set[Payee] = set()
     for index, payee in enumerate(payees):
@@ -54,7 +55,8 @@ def plan_additions(
         seen.add(payee)
         plan.new.append(payee)
         for mark in payee.unique_marks or (name,):
-            kind, others = mark.partition(":")[0], existing.get(mark, {})
+            kind = mark.partition(":")[0]
+            others = existing.get(mark, {})
             first = first_by_key.setdefault((mark, payee.account) if mark == name else mark, payee)
             if first is not payee:
                 plan.unresolvable.append(PayeeConflict(index, kind, _describe_duplicate(first)))

@@ -107,7 +107,9 @@ def build_payee(
         raise _field_error("name", f"must be 1 to {NAME_MAX} printable characters")
     if holds_card_number(name):
         raise _field_error("name", "must not contain a payment card number")
-    iban, bic, number = compact_iban(iban), normalize_bank_code(bic), plain(number)
+    iban = compact_iban(iban)
+    bic = normalize_bank_code(bic)
+    number = plain(number)
     if iban and (error := _find_iban_error(iban)):
         raise _field_error("iban", f"{iban} {error}")
     if bic and (error := _find_bank_code_error(bic)):
@@ -138,7 +140,8 @@ def parse_payee_query(text: str) -> PayeeQuery:
     example.
     """
     text = plain(text[:TEXT_MAX])
-    marks, error = [name_mark(text)], ""
+    marks = [name_mark(text)]
+    error = ""
     if _IBAN.fullmatch(iban := compact_iban(text)):
         error = find_iban_error(iban) or ""
         marks += [] if error else [iban_mark(iban)]

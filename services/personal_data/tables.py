@@ -108,7 +108,8 @@ def count_shared_records(
     """Count the records that are about someone in the first group of people and also about someone
     in the second.
     """
-    own_links, other_links = LINKS.alias("own"), LINKS.alias("other")
+    own_links = LINKS.alias("own")
+    other_links = LINKS.alias("other")
     query = (
         select(own_links.c.kind, own_links.c.record)
         .join(

@@ -114,7 +114,8 @@ def read_events_after(
 ) -> EventBatch:
     """Return the events of up to `payments_max` payments after position `after`."""
     check_service_bank(snapshot, event_filter.participant)
-    payments, newest = snapshot.tables.payments.c, last_position_in(snapshot.as_of.height)
+    payments = snapshot.tables.payments.c
+    newest = last_position_in(snapshot.as_of.height)
     if newest <= after.position:
         return EventBatch((), decode_position(newest), snapshot.as_of.time_ms, snapshot.as_of)
     end = snapshot.connection.execute(
@@ -208,20 +209,16 @@ def _build_events(
         for number, party in parties_by_number(snapshot, numbers).items()
     }
     codes = assets_by_number(snapshot, {row[4] for row in rows})
-    events, refunds = (
-        [],
-        find_refund_originals(snapshot, [row for row in rows if row[_REQUEST] is not None]),
-    )
+    events = []
+    refunds = find_refund_originals(snapshot, [row for row in rows if row[_REQUEST] is not None])
     for row in rows:
         position, leg, account_number, other, code, moved, balance, amount, *outcome = row
         status_number, reason_number, id_, encoded_findings, time_ms, kind, cause, request, *_ = (
             outcome
         )
-        visible, asset, status = (
-            event_filter.shown(leg),
-            codes[code],
-            resolve_entry_status(kind, status_number, cause),
-        )
+        visible = event_filter.shown(leg)
+        asset = codes[code]
+        status = resolve_entry_status(kind, status_number, cause)
         if status_number == Status.HELD and PaymentDetail.WAITS not in visible:
             continue
         is_unknown = status is UnknownStatus.UNKNOWN
@@ -245,7 +242,8 @@ def _build_events(
             else (),
         )
         if request is not None:
-            request_hash, refunded = get_request_hash(row), refunds.get((position, leg // 2))
+            request_hash = get_request_hash(row)
+            refunded = refunds.get((position, leg // 2))
             entry = replace(
                 entry,
                 request=request_hash.hex() if request_hash else None,

@@ -135,7 +135,8 @@ class Relay:
         """Publish the events after `position`, reading the next batch while the current one is
         being sent.
         """
-        headers, goal = common_headers(self.name), START
+        headers = common_headers(self.name)
+        goal = START
         read_task = asyncio.create_task(self._read_batch(position.place))
         try:
             while (batch := await read_task) is not None:

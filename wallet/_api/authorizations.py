@@ -89,7 +89,8 @@ class AuthorizationsMixin(WalletBase):
         """
         await self._require_instructions("An authorization")
         await self._ensure_asset_known(asset)
-        payee, now_ms = parse_account_id(creditor), self._reference_time_ms()
+        payee = parse_account_id(creditor)
+        now_ms = self._reference_time_ms()
         until_ms = build.to_deadline_ms(until, now_ms)
         draft = build.instruction(
             self.terms,
@@ -328,7 +329,8 @@ class AuthorizationsMixin(WalletBase):
         transaction = None if outcome.receipt is None else decode(outcome.receipt.transaction)
         if not isinstance(transaction, Resolve):
             return None
-        payment_id, digest = PaymentId(transaction.payment_id), TxDigest(transaction.payment)
+        payment_id = PaymentId(transaction.payment_id)
+        digest = TxDigest(transaction.payment)
         latest = await self._fetch_latest_outcome(
             Reference(transaction.payer, payment_id, digest, BodyId(b""))
         )

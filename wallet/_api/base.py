@@ -185,7 +185,9 @@ class WalletBase:
         An instruction can be pending for longer than the nodes keep its block. Its receipt then
         comes from the books service.
         """
-        account, payment_id, digest = reference.account, reference.id, reference.digest or None
+        account = reference.account
+        payment_id = reference.id
+        digest = reference.digest or None
         try:
             outcome = await self.reader.resolve(account, payment_id, digest)
             if isinstance(outcome, Proven):

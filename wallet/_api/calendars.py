@@ -71,7 +71,8 @@ class CalendarsMixin(WalletBase):
             NotSent: The days are impossible or conflict with a day that has opened.
             Unreachable: No node responded.
         """
-        current, now_ms = (await self.calendar(asset)).record, self._reference_time_ms()
+        current = (await self.calendar(asset)).record
+        now_ms = self._reference_time_ms()
         if within is not None:
             upcoming_days = [day for day in current.days if day.open_ms > now_ms]
             with convert_refusals():

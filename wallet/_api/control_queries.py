@@ -74,7 +74,8 @@ class ControlQueriesMixin(WalletBase):
         """
         self._check_open()
         await self.learn_assets()
-        bank, limit_sets = None, change.limit_sets if isinstance(change, ChangePolicy) else ()
+        bank = None
+        limit_sets = change.limit_sets if isinstance(change, ChangePolicy) else ()
         if isinstance(change, ChangePolicy) and change.for_bank:
             bank = (await self.balance(AccountId(change.account))).participant
         holders = {tier_change.holder for tier_change in change.tiers} - {NO_ACCOUNT}

@@ -152,7 +152,8 @@ class DealsMixin(WalletBase):
         terms = await self._parse_deal(deal)
         self.used_ids.expire_cached_height()
         attempts = await self._fetch_attempts(terms, timeout_s, complete=True)
-        last_attempt, cancel_id = _last_attempt(attempts), None
+        last_attempt = _last_attempt(attempts)
+        cancel_id = None
         if not again:
             derived_id = cancellation_id(terms, self.terms)
             earlier = await self.used_ids.outcome_ever(self.account, derived_id, timeout_s)
@@ -310,10 +311,8 @@ class DealsMixin(WalletBase):
 
         Raises `NotSent` if other terms are pending or have settled, unless these terms had ended.
         """
-        matching_attempts, last_attempt = (
-            self._filter_same_terms(deal, attempts),
-            _last_attempt(attempts),
-        )
+        matching_attempts = self._filter_same_terms(deal, attempts)
+        last_attempt = _last_attempt(attempts)
         is_late = deal.settle_by_ms <= now_ms
         if is_late:
             _check_no_missing_attempt(last_attempt)

@@ -370,13 +370,15 @@ class GovernanceMixin(WalletBase):
         genesis = self.network.genesis
         with convert_refusals():
             planner = RulePlanner(genesis, self.terms, entries)
-            for_bank, keys = planner.for_bank, planner.changed_set_keys()
+            for_bank = planner.for_bank
+            keys = planner.changed_set_keys()
         bank = (await self.balance()).participant if for_bank else None
         state = await self._fetch_policy_state(accounts, bank, keys)
         with convert_refusals():
             parts, limit_sets = planner.parts(state), planner.limit_sets(state)
             if for_bank:
-                parts, sender = replace(parts, roles=planner.build_bank_roles(state)), self.account
+                parts = replace(parts, roles=planner.build_bank_roles(state))
+                sender = self.account
             else:
                 sender = find_required_signer(parts, genesis, state, self.own_account, limit_sets)
             transaction = control_builder.build_change_policy(
@@ -398,10 +400,8 @@ class GovernanceMixin(WalletBase):
     ) -> GovernanceState:
         """Fetch the state with the roles and limit sets of a bank, or of the network for None."""
         if bank is None:
-            state, key_prefix = (
-                await self._fetch_governance_state(accounts, "role", (*ROLES, *LEVEL_4_ROLES)),
-                "limits",
-            )
+            state = await self._fetch_governance_state(accounts, "role", (*ROLES, *LEVEL_4_ROLES))
+            key_prefix = "limits"
         else:
             state = await self._fetch_governance_state(
                 accounts, f"bank-role/{bank}", control_builder.BANK_ROLES

@@ -185,10 +185,8 @@ class HoldsMixin(WalletBase):
         Return None if the payment is no longer held, or if this SDK release cannot decode its
         transaction type.
         """
-        payer, payment_id = (
-            bytes.fromhex(case.payment.payer.account),
-            bytes.fromhex(case.payment.id),
-        )
+        payer = bytes.fromhex(case.payment.payer.account)
+        payment_id = bytes.fromhex(case.payment.id)
         digest = TxDigest(bytes.fromhex(case.digest))
         outcome = await self._fetch_current_outcome(
             Reference(AccountId(payer), PaymentId(payment_id), digest, BodyId(b""))
@@ -201,7 +199,8 @@ class HoldsMixin(WalletBase):
         transaction = decode(outcome.receipt.transaction)
         if outcome.reason in (RejectReason.AWAITING_CAPTURE, RejectReason.AWAITING_COUNTERPARTY):
             return None
-        usual, asset = case.usual, outcome.legs[0].asset if outcome.legs else ""
+        usual = case.usual
+        asset = outcome.legs[0].asset if outcome.legs else ""
         activity = case.since_held
         return WaitingPayment(
             outcome=outcome,
@@ -525,7 +524,8 @@ class HoldsMixin(WalletBase):
                 with convert_refusals():
                     digest = parse_digest(payment)
                 case = (await self.books.case(digest)).payment
-                account, payment_id = bytes.fromhex(case.payer.account), bytes.fromhex(case.id)
+                account = bytes.fromhex(case.payer.account)
+                payment_id = bytes.fromhex(case.id)
                 payment = Reference(AccountId(account), PaymentId(payment_id), digest, BodyId(b""))
             outcome = await self._fetch_current_outcome(payment)
         receipt = None if isinstance(outcome, Received | Accepted | Pending) else outcome.receipt

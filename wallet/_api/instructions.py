@@ -135,7 +135,8 @@ class InstructionsMixin(WalletBase):
     ) -> Outcome:
         """Send an instruction in which the wallet's account pays every leg."""
         await self._ensure_asset_known(asset)
-        shares, now_ms = build.split_to_shares(self.terms, split, asset), self._reference_time_ms()
+        shares = build.split_to_shares(self.terms, split, asset)
+        now_ms = self._reference_time_ms()
         until_ms = None if review_until is None else build.to_deadline_ms(review_until, now_ms)
         draft = build.instruction(
             self.terms,

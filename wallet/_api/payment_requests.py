@@ -174,7 +174,8 @@ class PaymentRequestsMixin(WalletBase):
         if split is None:
             return request
         shares = split_to_shares(self.terms, split, base_request.asset)
-        total_minor, detail = sum(share.amount_minor for share in shares), ""
+        total_minor = sum(share.amount_minor for share in shares)
+        detail = ""
         if capture_s:
             detail = "an authorization has one payee; capture it, then call `pay_split`"
         elif len(shares) < 2 or base_request.payee not in {share.account for share in shares}:
@@ -469,7 +470,8 @@ class PaymentRequestsMixin(WalletBase):
         from tallystick.wallet.payment_requests.status import Authorizations, fetch_request_status
 
         payment_request = self._parse_own_request(request)
-        wallet, receipts = cast("PayingWallet", self), receipts or payment_request.form > 1
+        wallet = cast("PayingWallet", self)
+        receipts = receipts or payment_request.form > 1
         if payment_request.capture != "manual":
             return await fetch_request_status(
                 wallet, self.register_request(payment_request), receipts, timeout_s

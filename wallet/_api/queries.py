@@ -447,7 +447,8 @@ class QueriesMixin(WalletBase):
         """
         self._check_open()
         responses, failure_reasons = await collect_readiness(self.endpoints, level)
-        members, terms = await self._fetch_current_members(), self.terms
+        members = await self._fetch_current_members()
+        terms = self.terms
         return verify_readiness(
             level,
             (*given, *responses),

@@ -112,7 +112,8 @@ def _ledger_position(payment: Interim) -> tuple[int, int]:
 
 def _build_pending_key(payment: Outcome) -> PendingKey:
     if isinstance(payment, Interim):
-        transaction, digest = decode(payment.receipt.transaction), payment.reference.digest
+        transaction = decode(payment.receipt.transaction)
+        digest = payment.reference.digest
         if isinstance(transaction, Instruction):
             return instruction_builder.derive_pending_key(transaction, digest)
         if isinstance(transaction, Payment):

@@ -177,7 +177,8 @@ class SubmissionMixin(WalletBase):
             Unreachable: No node could be reached. Nothing was sent.
         """
         self._check_open()
-        transaction, started_s = decode(signed.raw), time.monotonic()
+        transaction = decode(signed.raw)
+        started_s = time.monotonic()
         original_outcome = await self._idempotency_check.check_before_signing(
             transaction, timeout_s
         )

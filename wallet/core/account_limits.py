@@ -100,7 +100,8 @@ class RuleUsage:
         """What the row measures, such as "amount sent per customer in 31 days"."""
         from tallystick.contracts.aml.explanations import format_subject
 
-        measure, period = _find_measure(self.measure), Period.__members__.get(self.period.upper())
+        measure = _find_measure(self.measure)
+        period = Period.__members__.get(self.period.upper())
         if measure is None or period is None:
             return f"{self.measure} per {self.period}"
         return format_subject(measure, period, self.per_customer)

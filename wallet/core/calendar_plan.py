@@ -86,7 +86,8 @@ def business_days(
     texts = hours.opens, hours.customer_cutoff or interbank, interbank, hours.closes
     offsets = [parse_time_of_day(text) for text in texts]
     offsets[0] -= timedelta(days=hours.opens_day_before)
-    first_date, closed_dates = _to_date(first), set[date]()
+    first_date = _to_date(first)
+    closed_dates = set[date]()
     for holiday in holidays:
         closed_dates.update(
             parse_holidays(holiday) if isinstance(holiday, str) else [_to_date(holiday)]

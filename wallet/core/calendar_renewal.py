@@ -57,7 +57,8 @@ def plan_renewal(
     upcoming_days = current.record.days[len(opened_dates) :]
     today = datetime.fromtimestamp(current.time_ms // 1_000, resolve_time_zone(hours.zone)).date()
     next_date = max([today, *(day + timedelta(days=1) for day in opened_dates)])
-    first, last = period[0] or next_date, period[1]
+    first = period[0] or next_date
+    last = period[1]
     retained_days = () if replace else upcoming_days
     earlier_dates = [
         date_from_number(day.date) for day in retained_days if date_from_number(day.date) < first
@@ -67,7 +68,8 @@ def plan_renewal(
         new_days = new_days[: max(1, bounds.CALENDAR_DAYS_MAX - len(earlier_dates))]
         last = date_from_number(new_days[-1].date)
     try:
-        days, refusal = merge_days(retained_days, new_days, first, last), None
+        days = merge_days(retained_days, new_days, first, last)
+        refusal = None
     except Refused as error:
         days, refusal = new_days, error.detail
     old_dates, new_dates = (

@@ -163,10 +163,8 @@ def format_score_rule(limit: int) -> str:
     rule = ScoreRule.of(limit)
     if rule is None:
         return "off" if limit == SCORES_OFF else f"unknown ({limit})"
-    high_score_action, no_score_action = (
-        "wait" if rule.high_waits else "note",
-        "wait" if rule.none_waits else "pass",
-    )
+    high_score_action = "wait" if rule.high_waits else "note"
+    no_score_action = "wait" if rule.none_waits else "pass"
     return f"from {format_score(rule.high_points)}: {high_score_action}; no score within {rule.within_ms} ms: {no_score_action}"
 
 

@@ -190,7 +190,8 @@ def _parse_entry(table: str, row: object, lines: Mapping[str, int]) -> Entry:
         if earlier_name in row and name in row:
             message = f"{earlier_name} is an earlier name of {name}: remove one of them"
             raise_line_error(lines.get(earlier_name, 0), message)
-    row, lines = _rename_earlier_fields(row), _rename_earlier_fields(lines)
+    row = _rename_earlier_fields(row)
+    lines = _rename_earlier_fields(lines)
     entry = Entry(table, {name: _to_text(value) for name, value in row.items()}, lines)
     for name, value in row.items():
         if name not in FIELDS[table]:

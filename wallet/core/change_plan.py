@@ -217,7 +217,8 @@ class ChangePlanner:
     def _parse_limits(
         self, entry: Entry, state: GovernanceState
     ) -> Iterator[tuple[Entry, NewLimit]]:
-        asset, tier = self._parse_known_asset(entry), parse_whole_number(entry, "tier", 3)
+        asset = self._parse_known_asset(entry)
+        tier = parse_whole_number(entry, "tier", 3)
         if not {*RULE_BY_FIELD, *SCORE_FIELDS} & entry.values.keys():
             entry.fault("", f"[[limit]] needs {' or '.join(RULE_BY_FIELD)}")
         from_height = (
@@ -340,7 +341,8 @@ class ChangePlanner:
             entry.fault(name, f"there is no account {account.hex()}")
 
     def _parse_amount_field(self, entry: Entry, name: str, asset: str, minimum_minor: int) -> int:
-        text, decimals = entry.values[name], self._terms.decimals(asset)
+        text = entry.values[name]
+        decimals = self._terms.decimals(asset)
         try:
             return parse_amount(
                 normalize_amount(text, asset, decimals, self._decimal_sign), decimals, minimum_minor

@@ -61,16 +61,21 @@ def parse_holidays(text: str, order: DateOrder = "") -> list[date]:
     if not matches:
         raise _field_error(f"{text!r} is not a date such as 2027-03-31")
     days = [parse_date(match[0], order) for match in matches]
-    before, after, joiner = normalized[: matches[0].start()], normalized[matches[-1].end() :], None
-    is_range, is_complete = False, len(days) == 1
+    before = normalized[: matches[0].start()]
+    after = normalized[matches[-1].end() :]
+    joiner = None
+    is_range = False
+    is_complete = len(days) == 1
     if len(days) == 2:
         joiner = _JOINER.fullmatch(normalized[matches[0].end() : matches[1].start()])
-        is_range, is_complete = bool(joiner and joiner[1]), joiner is not None
+        is_range = bool(joiner and joiner[1])
+        is_complete = joiner is not None
     elif is_complete and (first := _FIRST_DAY.search(before)):
         starts_with_day = re.match(rf"0?{days[0].day}\D", matches[0][0])
         if starts_with_day and 0 < int(first[1]) < days[0].day:
             days.insert(0, days[0].replace(day=int(first[1])))
-            before, is_range = before[: first.start()], bool(first[2])
+            before = before[: first.start()]
+            is_range = bool(first[2])
     if not is_complete or _has_unexplained_number(f"{before} | {after}", days):
         raise _field_error(
             f"{text!r} may name more than one day: write one date such as 2027-03-24, or a range "

@@ -270,7 +270,8 @@ def find_row_error(header: Header, cells: Sequence[str], *, is_grid: bool = Fals
     Cells in unnamed columns must be empty. Trailing optional cells may be missing, and in a
     worksheet (`is_grid`) any empty cell may be.
     """
-    width, count = len(header.names), len(cells)
+    width = len(header.names)
+    count = len(cells)
     if count == width and all(header.names):
         return ""
     count_text = f"{count} field{'s' * (count != 1)} where the header has {width}"
@@ -322,7 +323,8 @@ def find_split_decimals_error(header: Header, cells: Sequence[str]) -> str:
     next_column = header.names[index + 1] if index + 1 < len(header.names) else ""
     if not next_column or next_column in KNOWN or index + 1 >= len(cells):
         return ""
-    whole, decimals = strip_cell(cells[index]), cells[index + 1].strip()
+    whole = strip_cell(cells[index])
+    decimals = cells[index + 1].strip()
     if not (whole.isdigit() and decimals.isdigit() and len(decimals) <= len("00")):
         return ""
     return (

@@ -132,15 +132,14 @@ def _is_same_date(before: str, after: str) -> bool:
     """Return whether two texts are the same date in different formats. A spreadsheet may add the
     year, the first day of the month, or seconds.
     """
-    before_parts, after_parts = _split_date_parts(before), _split_date_parts(after)
+    before_parts = _split_date_parts(before)
+    after_parts = _split_date_parts(after)
     if min(len(before_parts), len(after_parts)) < 2 or _date_format_pattern(
         before
     ) == _date_format_pattern(after):
         return False
-    before_counts, after_counts = (
-        Counter(map(_parse_date_part, before_parts)),
-        Counter(map(_parse_date_part, after_parts)),
-    )
+    before_counts = Counter(map(_parse_date_part, before_parts))
+    after_counts = Counter(map(_parse_date_part, after_parts))
     extra_values = [
         *(before_counts - after_counts).elements(),
         *(after_counts - before_counts).elements(),

@@ -68,10 +68,8 @@ def result_lines(replay: dict[str, Any]) -> Iterator[str]:
     if (omitted_count := sum(entry["payments"] for entry in replay["totals"]) - SHOWN_MAX) > 0:
         yield f"    and {omitted_count:,} more; --json lists up to 200"
     for skipped in replay["not_replayed"]:
-        name, count = (
-            skipped["measure"].replace("_", " "),
-            format_payment_count(skipped["payments"]),
-        )
+        name = skipped["measure"].replace("_", " ")
+        count = format_payment_count(skipped["payments"])
         yield f"  not replayed: {name} rules on {count} without a recorded {name} result"
 
 

@@ -66,7 +66,8 @@ def iter_retry_ids(id_text: str, payment_id: PaymentId) -> Iterator[PaymentId]:
     if (match := _RETRY_ID_PATTERN.fullmatch(plain(id_text))) and _is_reference(
         match[0], payment_id
     ):
-        id_text, attempts_done = match[1].strip(), int(match[2])
+        id_text = match[1].strip()
+        attempts_done = int(match[2])
         try:
             payment_id = parse_id(id_text)
         except Refused:

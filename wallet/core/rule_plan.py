@@ -190,7 +190,8 @@ class RulePlanner(ChangePlanner):
         )
 
     def _parse_edit(self, entry: Entry, asset: str) -> _RowEdit:
-        values, measure = entry.values, _parse_choice(entry, "measure", _MEASURES)
+        values = entry.values
+        measure = _parse_choice(entry, "measure", _MEASURES)
         removes = _parse_choice(entry, "remove", _SWITCH, False)
         if len(measure.periods) > 1 and "per" not in values:
             periods = ", ".join(period.name.lower() for period in measure.periods)
@@ -307,7 +308,8 @@ def _build_score_edits(
             _RowEdit(entry, score_row, True) for score_row in score_rows if score_row is not current
         )
         return
-    if_missing, wait_ms = _HOLD if rule.none_waits else _ALLOW, rule.within_ms
+    if_missing = _HOLD if rule.none_waits else _ALLOW
+    wait_ms = rule.within_ms
     if current is not None:
         if_missing = if_missing if "no_score" in entry.values else current.if_missing
         wait_ms = wait_ms if "score_within" in entry.values else current.wait_ms

@@ -41,7 +41,8 @@ class SigningAllowance:
 
 def build_allowance(usage: LimitUsage, terms: Terms, time_ms: int) -> SigningAllowance:
     """Convert a stored limit to decimal amounts, as of `time_ms`."""
-    limit, used_minor = usage.limit, usage.used_minor(time_ms)
+    limit = usage.limit
+    used_minor = usage.used_minor(time_ms)
     remaining_minor = max(0, limit.per_day_minor - used_minor)
     amounts = limit.per_payment_minor, limit.per_day_minor, used_minor, remaining_minor
     return SigningAllowance(

@@ -232,7 +232,8 @@ def _find_signature_error(
         return f"it signed for level {answer.level}"
     if answer.until_ms <= now_ms:
         return "its signature has expired; request a new one"
-    meaning, signature = bytes.fromhex(answer.meaning), bytes.fromhex(answer.signature)
+    meaning = bytes.fromhex(answer.meaning)
+    signature = bytes.fromhex(answer.signature)
     if len(meaning) != 32 or len(signature) != 64:
         return "its signature is invalid"
     message = ready_message(chain, lane, level, meaning, answer.until_ms)

@@ -85,7 +85,8 @@ class ListedApproval:
     @property
     def reference(self) -> Reference:
         """The identifiers with which the transaction's outcome can be looked up."""
-        account, id_ = AccountId(self.transaction.account), PaymentId(self.transaction.id)
+        account = AccountId(self.transaction.account)
+        id_ = PaymentId(self.transaction.id)
         return Reference(account, id_, TxDigest(bytes.fromhex(self.id)), BodyId(b""))
 
 

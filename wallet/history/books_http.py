@@ -222,7 +222,9 @@ class BooksQueries:
         """
         query = {"account": account.hex(), "request": None if request is None else request.hex()}
         page = await self._get_json("/v1/pending", query, PendingPageAnswer, reached)
-        instructions, last_position, time_ms = list(page.pending), (0, 0), page.as_of.time_ms
+        instructions = list(page.pending)
+        last_position = (0, 0)
+        time_ms = page.as_of.time_ms
         while page.next is not None:
             if parse_position(page.next) <= last_position:
                 raise Untrusted("the books service returned a cursor that does not advance")
@@ -449,7 +451,8 @@ class BooksQueries:
         `reached` is the ledger's height, or 0 if unknown.
         """
         page = await self._fetch_held_payments_page({}, reached)
-        held_payments, last_position = list(page.cases), (0, 0)
+        held_payments = list(page.cases)
+        last_position = (0, 0)
         while page.next is not None:
             if not page.cases or parse_position(page.next) <= last_position:
                 raise Untrusted(

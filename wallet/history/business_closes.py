@@ -28,7 +28,8 @@ async def fetch_early_closes(
         return {}
     try:
         _, end = parse_period(period)
-        end_ms, codes = midnight_ms(end, ZoneInfo(zone)), list(assets)
+        end_ms = midnight_ms(end, ZoneInfo(zone))
+        codes = list(assets)
         proofs = await asyncio.gather(*(nodes.record(f"calendar/{code}") for code in codes))
     except (Refused, WalletError, LookupError, ValueError, OSError):
         return {}

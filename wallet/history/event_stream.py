@@ -112,7 +112,11 @@ async def _parse_sse_events(
     """Parse server-sent events and yield (type, data, id) for each. The id is empty if the event
     has none.
     """
-    event_type, event_id, data, size, buffer = "", "", list[bytes](), 0, b""
+    event_type = ""
+    event_id = ""
+    data = list[bytes]()
+    size = 0
+    buffer = b""
     async for chunk in content.iter_any():
         size += len(chunk)
         if size > EVENT_BYTES_MAX:
@@ -123,7 +127,10 @@ async def _parse_sse_events(
             value = value.removeprefix(b" ")
             if not raw.rstrip(b"\r"):
                 yield event_type, b"\n".join(data), event_id
-                event_type, event_id, data, size = "", "", [], len(buffer)
+                event_type = ""
+                event_id = ""
+                data = []
+                size = len(buffer)
             elif name == b"event":
                 event_type = value.decode("utf-8", "replace")
             elif name == b"id":

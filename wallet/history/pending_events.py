@@ -64,7 +64,8 @@ async def stream_verified_events(
     stream: BooksEventStream, checker: Checker, account: AccountId, after: str
 ) -> AsyncGenerator[PendingEvent]:
     """Yield each of an account's events after a cursor once, in ledger order."""
-    path, last = f"{stream_path(account)}?{_QUERY}", parse_cursor(after)
+    path = f"{stream_path(account)}?{_QUERY}"
+    last = parse_cursor(after)
     async with aclosing(stream.stream_documents(path, after, ("pending",))) as documents:
         async for document in documents:
             event = _verify_event(checker, account, document)
@@ -79,10 +80,8 @@ def _verify_event(checker: Checker, account: AccountId, document: dict[str, Any]
     except msgspec.ValidationError:
         raise Untrusted("the books service returned an event without its receipt") from None
     outcome = checker.receipt_of_place("the books service", response.receipt)
-    receipt, signed = (
-        require_present(outcome.receipt, "an event has no receipt"),
-        get_instruction(outcome),
-    )
+    receipt = require_present(outcome.receipt, "an event has no receipt")
+    signed = get_instruction(outcome)
     result = receipt.outcome
     had_reserved = result.status == Status.HELD or result.cause != Cause.TRANSACTION
     type_ = event_type(signed, result.status) if signed is not None and had_reserved else None

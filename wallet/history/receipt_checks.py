@@ -198,7 +198,8 @@ def _with_request_fields(entry: Entry, signed: Transaction) -> Entry:
 
     The books service is trusted on whether the refunded payment belongs to this account.
     """
-    entry, commitment = replace(entry, is_marker=is_marker(signed)), get_payment_reference(signed)
+    entry = replace(entry, is_marker=is_marker(signed))
+    commitment = get_payment_reference(signed)
     refunded_position = decode_refund_reference(commitment)
     if refunded_position is None:
         return replace(entry, request=commitment, refunds="")
@@ -297,9 +298,11 @@ def _apply_receipt_to_leg(
 
     An outcome covers only the legs that its sender pays. The payee has an entry only if it is paid.
     """
-    signed, result = decode(receipt.transaction), receipt.outcome
+    signed = decode(receipt.transaction)
+    result = receipt.outcome
     legs = {leg.number: leg for leg in decode_payment_event(signed, result).legs}
-    leg, settled = legs.get(reported.leg), isinstance(outcome, Settled)
+    leg = legs.get(reported.leg)
+    settled = isinstance(outcome, Settled)
     if leg is None:
         raise Untrusted("the books service returned a leg that the receipt does not cover")
     is_payee = account == leg.payee and leg.moved_minor > 0

@@ -274,9 +274,11 @@ def _group_alerts_by_hit(case: _Case) -> list[ScreeningHit]:
     for alert in sorted(case.alerts, key=lambda item: (item.raised_ms, item.id)):
         if alert.hit is not None and alert.hit_state is not None:
             groups.setdefault((alert.hit, alert.hit_state), []).append(alert)
-    hits, details = [], {hit.id: hit for hit in case.hits}
+    hits = []
+    details = {hit.id: hit for hit in case.hits}
     for (id_, state), alerts in groups.items():
-        first, ids = alerts[0], tuple(item.id for item in alerts)
+        first = alerts[0]
+        ids = tuple(item.id for item in alerts)
         detail = details.get(id_) or _Hit(id_)
         decisions = tuple(
             HitDecision(_DECISIONS[event.kind], event.time_ms, event.author, event.text)

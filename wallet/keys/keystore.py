@@ -247,10 +247,8 @@ def _decrypt_validated(validated: dict[str, Any], secret: bytes) -> bytes:
     from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
     from sha3 import keccak_256
 
-    ciphertext, derived = (
-        bytes.fromhex(crypto["ciphertext"]),
-        keystore_v1.derive_key(crypto, secret),
-    )
+    ciphertext = bytes.fromhex(crypto["ciphertext"])
+    derived = keystore_v1.derive_key(crypto, secret)
     if keccak_256(derived[16:] + ciphertext).hexdigest() != crypto["mac"]:
         raise ValueError("mac")
     counter = modes.CTR(bytes.fromhex(crypto["cipherparams"]["iv"]))

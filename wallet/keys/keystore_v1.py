@@ -21,7 +21,8 @@ def decrypt_private_key(crypto: Mapping[str, Any], secret: bytes) -> bytes:
     from cryptography.hazmat.primitives.padding import PKCS7
     from sha3 import keccak_256
 
-    ciphertext, derived_key = bytes.fromhex(crypto["ciphertext"]), derive_key(crypto, secret)
+    ciphertext = bytes.fromhex(crypto["ciphertext"])
+    derived_key = derive_key(crypto, secret)
     if keccak_256(derived_key[16:] + ciphertext).hexdigest() != crypto["mac"]:
         raise ValueError("mac")
     key: bytes = keccak_256(derived_key[:16]).digest()[:16]

@@ -302,7 +302,8 @@ async def _fetch_entry_at_position(
             RejectReason.BAD_FIELD,
             f"{position!r} is not a valid position; expected a value such as 48210-17",
         )
-    height, index = int(match[1]), int(match[2])
+    height = int(match[1])
+    index = int(match[2])
     if match[3] is not None:
         if leg not in (None, position_leg := int(match[3]) // 2):
             raise NotSent(

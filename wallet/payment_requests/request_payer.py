@@ -300,7 +300,8 @@ def _build_payment(
     allow_hold: bool,
 ) -> Transaction:
     """Build the unsigned payment for a request. It cannot settle after the request expires."""
-    terms, amount = wallet.terms, wallet.terms.text(amount_minor, request.asset)
+    terms = wallet.terms
+    amount = wallet.terms.text(amount_minor, request.asset)
     if not allow_hold:
         return tx_builder.transfer(
             terms,

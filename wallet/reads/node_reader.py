@@ -339,7 +339,8 @@ class Reader:
         """Return the first response that is at least as recent as every block the wallet has seen,
         or else the most recent one.
         """
-        min_height, stale_results = self._checker.height, list[T]()
+        min_height = self._checker.height
+        stale_results = list[T]()
 
         def parse_if_recent(endpoint: Endpoint, response: HttpAnswer) -> T:
             result = parse(endpoint, response)
@@ -403,7 +404,8 @@ class Reader:
 
         The heights are added to `heights`, by TLS key, until it has `required_count` entries.
         """
-        remaining, concurrency = self._endpoints.ordered(), required_count
+        remaining = self._endpoints.ordered()
+        concurrency = required_count
         running: set[asyncio.Task[tuple[bytes, int | None]]] = set()
         try:
             while len(heights) < required_count and (running or remaining):

@@ -152,7 +152,8 @@ class SubmissionMerger:
         self, attempts: Sequence[Attempt], http_response: HttpAnswer, timed_out: bool
     ) -> list[MergedResult]:
         """Verify a response and return one result for each attempt."""
-        request_id, endpoint = request_ids.current_request_id(), attempts[0].endpoint
+        request_id = request_ids.current_request_id()
+        endpoint = attempts[0].endpoint
         unusable = [MergedResult(request_id, sent=True, resend=True)] * len(attempts)
         try:
             response = read_bulk(http_response)

@@ -189,9 +189,8 @@ class RetryingSubmission:
         self._height_before = height_before
         self._fresh = fresh
         self._payee_credential = attached_credential.get_attached_credential()
-        self._merger = (
-            None if self._payee_credential else merger
-        )  # A bulk request has no field for it.
+        # A bulk request has no field for it.
+        self._merger = None if self._payee_credential else merger
         self._keeps_request_id = bool(request_ids.current_request_id())
         self._attempts = 0
         self._reached_any_node = False
@@ -514,5 +513,6 @@ def receipt_path(reference: Reference, valid_until_ms: int) -> str:
     The path includes the transaction's deadline, so that a node that does not know the transaction
     can tell whether it could be in a pruned block.
     """
-    account, id_ = reference.account.hex(), reference.id.hex()
+    account = reference.account.hex()
+    id_ = reference.id.hex()
     return f"/v1/receipts/{account}/{id_}?valid_until_ms={valid_until_ms}"

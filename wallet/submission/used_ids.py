@@ -157,7 +157,8 @@ class UsedIds:
         """
         timeouts = self._endpoints.patience
         limit_s = timeouts.unreachable_s if timeout_s is None else timeout_s
-        deadline_s, pause_s = time.monotonic() + limit_s, timeouts.pause_s
+        deadline_s = time.monotonic() + limit_s
+        pause_s = timeouts.pause_s
         while True:
             self._lookups += 1
             try:
@@ -208,10 +209,8 @@ class UsedIds:
         """
         if self._lookups <= UNMERGED_CALLS_MAX or time.monotonic() < self._unmerged_until_s:
             return False
-        key, queue_s = (
-            (account, request_ids.current_request_id()),
-            self._endpoints.patience.answer_s,
-        )
+        key = (account, request_ids.current_request_id())
+        queue_s = self._endpoints.patience.answer_s
         try:
             return await self._batcher.submit(key, (account, id_), IDS_MAX, queue_s)
         except QueueTimeout:
@@ -337,7 +336,8 @@ class _ValidatorLookup:
         """Return the first proven outcome, or None once f+1 validators report none or all nodes
         have been queried.
         """
-        remaining, concurrency = self._endpoints.ordered(), self._quorum.needed
+        remaining = self._endpoints.ordered()
+        concurrency = self._quorum.needed
         pending: set[asyncio.Task[ReceiptOutcome | None]] = set()
         try:
             while not self.has_unused_quorum and (pending or remaining):

@@ -116,7 +116,9 @@ async def _fetch_used_ids(
     """Return the union of the ids that f+1 validators report as used, or None if too few
     respond.
     """
-    quorum, responded_keys, used = ResponseQuorum(checker, endpoints), set[bytes](), set[bytes]()
+    quorum = ResponseQuorum(checker, endpoints)
+    responded_keys = set[bytes]()
+    used = set[bytes]()
     for endpoint in _iter_endpoints(endpoints):
         with suppress(Silent, WalletError):
             http_response = await _post_id_lookup(endpoints, endpoint, account, ids)

@@ -151,7 +151,8 @@ def _find_decimal_mark(text: str) -> str:
     """
     match = _AMOUNT_PATTERN.fullmatch(text)
     number = match[2].strip(_GROUP_SEPARATORS) if match else ""
-    points, commas = number.count("."), number.count(",")
+    points = number.count(".")
+    commas = number.count(",")
     if points > 1 and not commas:
         return "," if _is_grouped(number, ",") else ""
     if commas > 1 and not points:

@@ -26,7 +26,8 @@ def read_cell_amount(number: Number, asset: str, decimals: int) -> str:
     333.33 is read as 333.33.
     """
     stored = _SPREADSHEET_CONTEXT.plus(number.held)
-    stored_text, displayed = _format_trimmed(stored), number.displayed
+    stored_text = _format_trimmed(stored)
+    displayed = number.displayed
     payable = _round_to_decimals(stored, decimals)
     if payable != _round_to_decimals(number.held, decimals):
         raise _field_error(

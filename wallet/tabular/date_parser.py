@@ -82,7 +82,9 @@ def normalize_date(text: str) -> str:
     match = _DAY.fullmatch(text)
     if match is None:
         return text
-    day, month, year = int(match[1]), int(match[3]), match[4]
+    day = int(match[1])
+    month = int(match[3])
+    year = match[4]
     if match[2] != ".":
         if day != month and day <= 12 and month <= 12:
             readings = f"{year}-{month:02}-{day:02} or {year}-{day:02}-{month:02}"

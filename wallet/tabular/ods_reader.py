@@ -163,10 +163,8 @@ class _SheetHandler:
                 kinds[column] = kind
             if number is not None:
                 numbers[column] = number
-        hidden, hidden_cells = (
-            self._row_attributes.get("visibility") in _HIDDEN,
-            frozenset(self._hidden_columns),
-        )
+        hidden = self._row_attributes.get("visibility") in _HIDDEN
+        hidden_cells = frozenset(self._hidden_columns)
         struck = frozenset(
             column
             for column, cell in self._cells
@@ -262,7 +260,8 @@ def _parse_repeat_count(attributes: Mapping[str, str], name: str) -> int:
 
 def _read_cell(cell: _Cell) -> tuple[str, Kind | None, Number | None]:
     """Return a cell's displayed text, its kind (None for text) and its numeric value."""
-    text, attributes = "".join(cell.texts), cell.said
+    text = "".join(cell.texts)
+    attributes = cell.said
     match attributes.get("value-type", ""):
         case "float" | "currency" | "percentage":
             return _read_numeric_cell(attributes.get("value", ""), text.strip())

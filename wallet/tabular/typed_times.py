@@ -99,7 +99,8 @@ def _is_time_or_words(text: str) -> bool:
 def infer_date_order(texts: Iterable[str]) -> DateOrder:
     """Return the order of day and month that the first unambiguous date shows, or ""."""
     for match in filter(None, map(_YEAR_LAST.search, texts)):
-        first, second = int(match[1]), int(match[3])
+        first = int(match[1])
+        second = int(match[3])
         if min(first, second) <= 12 < max(first, second):
             return "dmy" if first > 12 else "mdy"
     return ""

@@ -198,7 +198,8 @@ def _read_styles(archive: ZipFile, part: str) -> list[_Style]:
 def _build_style(
     attributes: Mapping[str, str], codes: Mapping[int, str], struck_fonts: Sequence[bool]
 ) -> _Style:
-    format_id, font = int(attributes.get("numFmtId", 0)), int(attributes.get("fontId", 0))
+    format_id = int(attributes.get("numFmtId", 0))
+    font = int(attributes.get("fontId", 0))
     code = codes.get(format_id) or BUILT_IN_FORMATS.get(format_id, "")
     if format_id in DATE_FORMAT_IDS or (code and is_date_format(code)):
         code = _DATE

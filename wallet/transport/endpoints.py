@@ -296,10 +296,8 @@ class Endpoints:
 
         `asked` is the number of earlier attempts.
         """
-        fastest_s, slow_s = (
-            self._fastest_latency_s(self._all, work),
-            self._slow_threshold_s(self._all, work),
-        )
+        fastest_s = self._fastest_latency_s(self._all, work)
+        slow_s = self._slow_threshold_s(self._all, work)
         if (endpoint.pace(work).seconds or 0.0) > slow_s:
             return min(
                 self.patience.attempt_s, slow_s
@@ -327,7 +325,8 @@ class Endpoints:
         A faster measurement replaces the estimate. A slower one is averaged with it, because any
         node can be slow once.
         """
-        pace, seconds = endpoint.pace(work), self._clock_s() - since_s
+        pace = endpoint.pace(work)
+        seconds = self._clock_s() - since_s
         estimate_s = pace.seconds
         if estimate_s is None or (done and seconds < estimate_s):
             pace.seconds = seconds

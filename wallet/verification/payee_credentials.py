@@ -78,7 +78,8 @@ class Badges:
         if self._is_signed_by_cached_keys(badge):
             return
         limit_s = self._endpoints.patience.unreachable_s if timeout_s is None else timeout_s
-        deadline_s, lock = time.monotonic() + limit_s, self._get_lock(bank.id)
+        deadline_s = time.monotonic() + limit_s
+        lock = self._get_lock(bank.id)
         try:
             async with asyncio.timeout(limit_s + self._endpoints.patience.answer_s):
                 await lock.acquire()
@@ -121,7 +122,8 @@ class Badges:
     async def _fetch_keys(self, bank: ParticipantEntry, deadline_s: float) -> RootKeys:
         """Return the bank's keys, retrying until `deadline_s` on the monotonic clock."""
         timeouts = self._endpoints.patience
-        query, pause_s = _RootKeyQuery(self._endpoints, self._checker, bank), timeouts.pause_s
+        query = _RootKeyQuery(self._endpoints, self._checker, bank)
+        pause_s = timeouts.pause_s
         while (keys := await query.ask()) is None:
             if self._endpoints.closed or time.monotonic() + pause_s >= deadline_s:
                 raise _unreachable_error(bank, query.failure_reason)

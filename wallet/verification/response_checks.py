@@ -249,7 +249,8 @@ class Checker:
                 "that it returned as evidence does not contain it"
             )
         message = build_batch_ack_message(self._verifier.chain, self.genesis.lane, batch)
-        holders, members = set(), self.members
+        holders = set()
+        members = self.members
         for holder in result.holders:
             key = members.vote_keys.get(NodeId(holder.node))
             if key is None or not verify_vote(key, message, bytes.fromhex(holder.signature)):
@@ -271,7 +272,8 @@ class Checker:
         key = account_key(account)
         if proof.key != key.hex() or proof.value is None:
             raise Untrusted(f"{node} did not return a proof of the requested account's record")
-        value, blind = bytes.fromhex(proof.value), bytes.fromhex(proof.blind)
+        value = bytes.fromhex(proof.value)
+        blind = bytes.fromhex(proof.blind)
         state = _parse_or_raise(node, "state proof", lambda: state_proof_from_document(proof.state))
         block = _parse_or_raise(node, "block proof", lambda: block_proof_from_document(proof.block))
         if len(blind) != 32:

@@ -38,7 +38,8 @@ async def check_split_signer(
         Denied: f+1 validators rejected the token.
         Unreachable: Too few validators responded in time.
     """
-    timeouts, quorum = endpoints.patience, ResponseQuorum(checker, endpoints)
+    timeouts = endpoints.patience
+    quorum = ResponseQuorum(checker, endpoints)
     deadline_s = time.monotonic() + (timeouts.unreachable_s if timeout_s is None else timeout_s)
     path = f"/v1/accounts/{request.payee.hex()}/keys/{request.key.hex()}"
     responses: dict[bytes, bool | WalletError] = {}

@@ -75,7 +75,8 @@ class AddressVerifier:
             return True
         responses = _AddressResponses()
         loop = asyncio.get_running_loop()
-        deadline_s, opened_query = loop.time() + RETRY_S, ""
+        deadline_s = loop.time() + RETRY_S
+        opened_query = ""
         while True:
             if await self._is_confirmed(account, address, opened_query, responses):
                 self._cache_address(account, address)

@@ -63,7 +63,8 @@ def rebuild_from_receipt(reported: ReportedPayment, receipt: Receipt | None) -> 
         raise Untrusted(_MISMATCH)
     outcome, header = receipt.outcome, receipt.block.header
     event = decode_payment_event(decode(receipt.transaction), outcome)
-    legs, settled = {leg.number: leg for leg in event.legs}, outcome.status == Status.SETTLED
+    legs = {leg.number: leg for leg in event.legs}
+    settled = outcome.status == Status.SETTLED
     numbers = [reported_leg.number for reported_leg in reported.legs]
     if not legs or numbers != sorted(legs.keys() & numbers):
         raise Untrusted(_MISMATCH)

@@ -104,10 +104,8 @@ class ProvenReads:
         params = [[query.kind, query.filter], hex(after)]
         result = await self._books.ask("tallystick_changes", params)
         try:
-            height, changes = (
-                parse_quantity(result["height"], "height"),
-                _require_list(result["found"]),
-            )
+            height = parse_quantity(result["height"], "height")
+            changes = _require_list(result["found"])
         except (KeyError, TypeError, RpcError):
             raise Untrusted(
                 "the books service returned a malformed response to a request for a filter's new "
@@ -138,10 +136,8 @@ class ProvenReads:
         if result is None:
             return None
         try:
-            height, transactions = (
-                parse_quantity(result["number"], "number"),
-                _require_list(result["transactions"]),
-            )
+            height = parse_quantity(result["number"], "number")
+            transactions = _require_list(result["transactions"])
         except (KeyError, TypeError, RpcError):
             raise Untrusted(
                 "the books service returned a block without a valid number or transaction list"

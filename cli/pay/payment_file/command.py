@@ -218,7 +218,8 @@ async def _submit_lines(
     Previously signed transactions are resent unchanged, starting with those past their deadline.
     Any that provably can never settle are signed again together with the new lines.
     """
-    wallet, now_ms = loader.wallet, loader.queried_ms or loader.wallet.now_ms()
+    wallet = loader.wallet
+    now_ms = loader.queried_ms or loader.wallet.now_ms()
     run_progress.ended |= {
         index: result
         for index, line in enumerate(lines)

@@ -22,7 +22,10 @@ if TYPE_CHECKING:
     from tallystick.network.wire.ids import AccountId
     from tallystick.wallet.client import Wallet
 
-NEW, PAID, SENT, REJECTED = "new", "already paid", "sent before", "rejected before"
+NEW = "new"
+PAID = "already paid"
+SENT = "sent before"
+REJECTED = "rejected before"
 """States of a line in a dry run. The next real run looks up lines that were sent but are not known
 to be paid, so they are never paid twice.
 """

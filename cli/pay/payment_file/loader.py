@@ -228,10 +228,8 @@ class PaymentFileLoader:
         from tallystick.network.wire.transactions.codec import decode
 
         if (earlier := self.journal.signed.get(line_key(line))) is not None:
-            earlier_payment, height = (
-                decode(earlier.raw),
-                self.settled.get(earlier.reference.digest),
-            )
+            earlier_payment = decode(earlier.raw)
+            height = self.settled.get(earlier.reference.digest)
             if has_same_intent(earlier_payment, build_transfer(self.wallet, line)):
                 return ""
             if height is None and (reason := self._earlier_reject_reason(line)):

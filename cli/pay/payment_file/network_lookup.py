@@ -186,7 +186,8 @@ def _choose_outcome(
 def _classify_line(
     wallet: "Wallet", line: Line, earlier: ReceiptOutcome, lookup: NetworkLookup
 ) -> None:
-    signed, height = decode_transaction(earlier), earlier.height
+    signed = decode_transaction(earlier)
+    height = earlier.height
     sent = line_as_sent(line, PaymentId(signed.id))
     is_recent = wallet.now_ms() <= signed.valid_until_ms + wallet.terms.max_validity_ms
     if not _matches_line(wallet, line, earlier):

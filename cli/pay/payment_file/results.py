@@ -289,7 +289,8 @@ def _build_summary_rows(rows: Sequence[dict[str, Any]]) -> list[tuple[str, str, 
     counts = _count_outcomes([row for row in rows if not row.get("settled_before")])
     if not heights:
         return counts
-    first, last = min(heights), max(heights)
+    first = min(heights)
+    last = max(heights)
     block_range = f"in block {first}" if first == last else f"in blocks {first} to {last}"
     return [("already paid", block_range, len(heights)), *counts]
 

@@ -24,7 +24,8 @@ def _observe_count(_inputs: Inputs, _row: LimitRow, _for_network: bool, attempt:
 
 
 def _build_total_measure(number: int, flow: Flow, unit: Unit) -> Measure:
-    incoming, is_count = flow is Flow.RECEIVED, unit is Unit.COUNT
+    incoming = flow is Flow.RECEIVED
+    is_count = unit is Unit.COUNT
     verb = "received" if incoming else "sent"
     return Measure(
         number=number,

@@ -37,7 +37,8 @@ def check_fraud_score(limit: ScoreLimit, score: int | None, has_manual_review: b
     """
     rule = limit.rule
     if score is None:
-        observed, outcome = NO_SCORE, HOLD if rule.none_waits else ALLOW
+        observed = NO_SCORE
+        outcome = HOLD if rule.none_waits else ALLOW
     else:
         observed = min(score, SCORE_MAX)
         high_outcome = HOLD if rule.high_waits else REPORT

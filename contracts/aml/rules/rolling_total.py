@@ -36,5 +36,6 @@ def check_rolling_total(rule: RollingTotal | None, amount_minor: int, sent_minor
     limit = rule.limit_minor
     if observed <= limit:
         return Finding(R04, rule.version, ALLOW, observed, limit, limit - observed)
-    capped_total, headroom = min(AMOUNT_MINOR_MAX, observed), max(0, limit - sent_minor)
+    capped_total = min(AMOUNT_MINOR_MAX, observed)
+    headroom = max(0, limit - sent_minor)
     return Finding(R04, rule.version, HOLD, capped_total, limit, headroom)

@@ -59,7 +59,8 @@ def find_keys_error(keys: tuple[bytes, ...], threshold: int) -> str | None:
 
 def find_member_change_error(change: ChangeMembers) -> str | None:
     """Return an error message if the fields of a validator set change are invalid, else None."""
-    joining, spares = [entry.id for entry in change.joining], [spare.id for spare in change.spares]
+    joining = [entry.id for entry in change.joining]
+    spares = [spare.id for spare in change.spares]
     if not (change.leaving or joining or spares):
         return "nobody leaves or joins, and no spare is approved"
     for ids in (change.leaving, joining, spares):

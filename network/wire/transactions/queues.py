@@ -122,10 +122,8 @@ def find_calendar_error(days: Sequence[BusinessDay]) -> str | None:
                 f"business day {date_from_number(day.date)} must open before its customer cut-off"
             )
     for previous_day, next_day in pairwise(days):
-        previous_date, next_date = (
-            date_from_number(previous_day.date),
-            date_from_number(next_day.date),
-        )
+        previous_date = date_from_number(previous_day.date)
+        next_date = date_from_number(next_day.date)
         if previous_date >= next_date:
             return f"business day {next_date} follows {previous_date}; list each date once, in ascending order"
         if next_day.open_ms < previous_day.close_ms:

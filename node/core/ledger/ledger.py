@@ -322,7 +322,8 @@ class Ledger:
         )
         height, writes = layer.header.height, self.rows.unsaved
         self.state.apply(layer)
-        bodies, changes = tuple([body.raw for body in layer.bodies]), layer.changes
+        bodies = tuple([body.raw for body in layer.bodies])
+        changes = layer.changes
         layer.record = build_block_record(
             layer.header, layer.result, certificate, bodies, changes.outcomes, changes.findings
         )

@@ -154,7 +154,8 @@ class AbsenceProver:
 def _find_neighbours(
     window: _SortedWindow, search_key: bytes
 ) -> tuple[Neighbour | None, Neighbour | None]:
-    entries, index = window.entries, bisect_left(window.entries, search_key)
+    entries = window.entries
+    index = bisect_left(window.entries, search_key)
     if (
         index < len(entries)
         and entries[index][:ENTRY_PREFIX_BYTES] == search_key[:ENTRY_PREFIX_BYTES]

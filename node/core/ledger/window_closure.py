@@ -45,7 +45,8 @@ def window_keys_before(start_ms: int, keys: Iterable[bytes]) -> list[bytes]:
     """Select the ledger state keys that belong to expiry windows (groups of transactions by
     deadline) starting before the given time.
     """
-    first_key, end_key = window_key(0), window_key(start_ms)
+    first_key = window_key(0)
+    end_key = window_key(start_ms)
     return [key for key in keys if first_key <= key < end_key and len(key) == len(end_key)]
 
 
@@ -157,10 +158,8 @@ class Windows:
         entries = self._load_entries(start_ms, None)
         running_hash, count = entries.running_hash, entries.count
         for row in pending_rows:
-            running_hash, count = (
-                extend_running_hash(running_hash, row),
-                count + len(row) // ENTRY_BYTES,
-            )
+            running_hash = extend_running_hash(running_hash, row)
+            count = count + len(row) // ENTRY_BYTES
         invariant(
             (count, entries.row_count + len(pending_rows), running_hash)
             == (open_window.count, open_window.blocks, open_window.running),

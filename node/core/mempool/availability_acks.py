@@ -37,11 +37,9 @@ class BatchAcknowledgements:
         members = self.ledger.members
         if self.signer.node not in members:
             return False  # a non-voter signs nothing
-        message, holders, required_count = (
-            self._build_message(digest),
-            batch.holders,
-            members.faults + 1,
-        )
+        message = self._build_message(digest)
+        holders = batch.holders
+        required_count = members.faults + 1
         if batch.durable and self.signer.node not in holders:
             holders[self.signer.node] = self.signer.sign(message)
         while len(holders) < required_count and batch.claims:

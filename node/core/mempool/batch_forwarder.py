@@ -81,7 +81,8 @@ class Forwarding:
         if self.alone:
             body_id = self.alone.pop()
             return {body_id: self.outgoing.pop(body_id)}, self.wanted
-        remaining, needs_ack = iter(self.outgoing.items()), self.wanted
+        remaining = iter(self.outgoing.items())
+        needs_ack = self.wanted
         batch = dict(islice(remaining, 4 * FLUSH_BODIES))
         self.outgoing = dict(remaining)
         self.wanted = needs_ack and bool(self.outgoing)

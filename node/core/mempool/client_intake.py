@@ -86,7 +86,8 @@ class ClientIntake:
         ids = body_ids(raws)
         positions: list[tuple[int, int]] = []
         for submit in submits:
-            first, count = len(positions), len(submit.bodies)
+            first = len(positions)
+            count = len(submit.bodies)
             submissions.open_submission(submit.token, submit.wait, ids[first : first + count])
             positions += zip(repeat(submit.token), range(count), strict=False)
         capacity = bank_capacity = self.remaining_capacity
@@ -112,10 +113,8 @@ class ClientIntake:
         if new_indexes:
             origin = FromClient(tuple([positions[index] for index in new_indexes]), participant)
             self._adjust_checking_count(participant, len(new_indexes))
-            bodies, new_ids = (
-                [raws[index] for index in new_indexes],
-                [ids[index] for index in new_indexes],
-            )
+            bodies = [raws[index] for index in new_indexes]
+            new_ids = [ids[index] for index in new_indexes]
             step.check(self.checks.begin(origin), tuple(bodies), tuple(new_ids))
 
     def on_checked(

@@ -70,7 +70,8 @@ class Batches:
         """Return the transactions that can still be ordered: those that are not already pending,
         not already ordered and not expired.
         """
-        time_ms, ids = self.ledger.time_ms, {body.body_id for body in bodies}
+        time_ms = self.ledger.time_ms
+        ids = {body.body_id for body in bodies}
         seen_ids = self.pool.filter_pending(ids) | self.ledger.state.find_rejected_without_id(ids)
         candidates = [
             body
@@ -97,16 +98,15 @@ class Batches:
                 del outgoing[body_id]  # already final via another validator's batch
             if not outgoing:
                 continue
-            ids, raw_bodies = tuple(outgoing), tuple(outgoing.values())
+            ids = tuple(outgoing)
+            raw_bodies = tuple(outgoing.values())
             digest = batch_digest(ids)
             step.pairs[schema.BATCH + digest] = encode_bodies(raw_bodies)
             forwarding.retain(digest, len(ids))
             forwarding.out[digest] = SentBatch(ids, needs_ack)
             self._release(self.pool.assign_batch(ids, digest), step)
-            frame, recipients = (
-                BODY_MESSAGE.encode(Forward(raw_bodies, needs_ack)),
-                self._allowed_recipients(ids),
-            )
+            frame = BODY_MESSAGE.encode(Forward(raw_bodies, needs_ack))
+            recipients = self._allowed_recipients(ids)
             for recipient in (
                 (None,) if recipients is None else sorted(recipients - {self.pool.own})
             ):

@@ -214,7 +214,8 @@ class PeerIntake:
         """Request verification of the transactions that are neither pending nor already being
         verified.
         """
-        pool, ids = self.batches.pool, forwarded or body_ids(bodies)
+        pool = self.batches.pool
+        ids = forwarded or body_ids(bodies)
         new_bodies = dict(zip(ids, bodies, strict=True))
         for body_id in pool.filter_known(ids) | (self._checking & new_bodies.keys()):
             del new_bodies[body_id]

@@ -41,7 +41,8 @@ def explain_readiness_error(ledger: Ledger, transaction: Transaction) -> str:
     have declared that they are ready for it, or because one of their declarations is invalid.
     """
     invariant(isinstance(transaction, RaiseLevel), "the transaction is not a protocol upgrade")
-    members, ready_ids = ledger.members, allowed_recipients(transaction) or ()
+    members = ledger.members
+    ready_ids = allowed_recipients(transaction) or ()
     missing = [str(member_id) for member_id in members.ids if member_id not in ready_ids]
     if len(members) - len(missing) < ready_count_required(members):
         return (
@@ -167,7 +168,8 @@ class PendingUpgrades:
         """Return whether the upgrade would succeed on the certified state. The result is cached per
         block, because verifying its signatures takes up to 8 ms.
         """
-        ledger, cached = self.ledger, self._validity_cache.get(body.body_id)
+        ledger = self.ledger
+        cached = self._validity_cache.get(body.body_id)
         if cached is None or cached[0] != ledger.link:
             error = ledger.block_fault(ledger.link, ledger.time_ms, [body])
             cached = self._validity_cache[body.body_id] = (ledger.link, error is None)

@@ -70,9 +70,8 @@ def find_refusal_reason(
     if deadline_reason is RejectReason.PAST_DEADLINE and ledger.may_have_pruned(
         transaction.valid_until_ms
     ):
-        deadline_reason = (
-            RejectReason.BELOW_SNAPSHOT
-        )  # PAST_DEADLINE would imply it was never ordered
+        # PAST_DEADLINE would imply it was never ordered.
+        deadline_reason = RejectReason.BELOW_SNAPSHOT
     if deadline_reason is not None:
         return deadline_reason, UNKNOWN_BANK
     account = ledger.account(transaction.account)

@@ -35,11 +35,9 @@ class BlockBuilder:
         """Build and execute a block on the parent that the engine specifies. Return None if this
         node cannot, in which case another leader must.
         """
-        ledger, parent, parameters = (
-            self.ledger,
-            request.parent_link,
-            self.ledger.genesis.parameters,
-        )
+        ledger = self.ledger
+        parent = request.parent_link
+        parameters = self.ledger.genesis.parameters
         if not ledger.knows(parent) or ledger.next_block_epoch(parent) != ledger.members.epoch:
             return None
         time_ms = choose_block_timestamp(

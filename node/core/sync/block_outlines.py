@@ -128,10 +128,8 @@ def build_outlines_response(
         blocks.append(outline)
         has_own_certificate = record.certificate.height == height
         if has_own_certificate or height == request.last:
-            complete_count, certificate = (
-                len(blocks),
-                record.certificate if has_own_certificate else None,
-            )
+            complete_count = len(blocks)
+            certificate = record.certificate if has_own_certificate else None
             if record.result.next_epoch != NO_CHANGE:
                 next_members = ledger.get_epoch_step(record.header.epoch + 1).members
                 break
@@ -193,7 +191,9 @@ def build_outline_rows(
     These are the rows that `Ledger.apply` would write, except the block hash and epoch rows.
     Omitted transactions are stored as empty entries.
     """
-    height, time_ms, rows = outline.header.height, outline.header.time_ms, Pairs()
+    height = outline.header.height
+    time_ms = outline.header.time_ms
+    rows = Pairs()
     bodies: list[bytes] = []
     included_bodies = iter(outline.alone)
     for index, outcome in enumerate(outcomes):

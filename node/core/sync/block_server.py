@@ -113,7 +113,8 @@ def serve(ledger: Ledger, height: int) -> Blocks | BelowSnapshot:
         findings = record.findings if isinstance(record, BlockRecord2) else ()
         stored_size += estimate_block_size(block) + sum(map(len, (*record.outcomes, *findings)))
         if record.certificate.height == next_height:
-            complete_count, certificate = len(blocks), record.certificate
+            complete_count = len(blocks)
+            certificate = record.certificate
             closes_epoch = record.result.next_epoch != NO_CHANGE
             is_large = stored_size >= bounds.CATCH_UP_BYTES
             if closes_epoch or len(blocks) >= bounds.CATCH_UP_BLOCKS_MAX or is_large:

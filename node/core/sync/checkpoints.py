@@ -112,11 +112,9 @@ class CheckpointCollector:
         """
         if not self._ledger.genesis.checkpoint_keys:
             return
-        parameters, epoch, due_layer = (
-            self._ledger.genesis.parameters,
-            self._ledger.members.epoch,
-            None,
-        )
+        parameters = self._ledger.genesis.parameters
+        epoch = self._ledger.members.epoch
+        due_layer = None
         for layer in layers:
             header = layer.header
             if is_checkpoint_due(parameters, header.height, header.time_ms, self._time_ms):

@@ -38,7 +38,8 @@ class EvidenceStore:
         reached. The engine has already verified `encoded`.
         """
         evidence = EVIDENCE.decode(encoded)
-        key, signer_epoch = _evidence_key(evidence), (evidence.signer, evidence.epoch)
+        key = _evidence_key(evidence)
+        signer_epoch = (evidence.signer, evidence.epoch)
         is_full = self._counts.get(signer_epoch, 0) >= PER_MEMBER_MAX
         if signer_epoch not in self._counts and len(self._counts) >= MEMBERS_MAX:
             is_full = True

@@ -201,11 +201,10 @@ class LedgerReader:
         if not key.startswith(ACCOUNT_KEY_PREFIX):
             value = ledger.state.record(key)
         elif row := ledger.state.accounts.get_row(key.removeprefix(ACCOUNT_KEY_PREFIX)):
-            value, blind = row.value, blind_of(row.seed, row.height)
-        state_proof, block_proof = (
-            ledger.state.map.prove(sha256(key).digest()),
-            self._get_proven_block(ledger.height).proof,
-        )
+            value = row.value
+            blind = blind_of(row.seed, row.height)
+        state_proof = ledger.state.map.prove(sha256(key).digest())
+        block_proof = self._get_proven_block(ledger.height).proof
         return ProvenRecord(RECORD_FORMAT, 1, key, value, blind, state_proof, block_proof)
 
     def prepare_absence_proof(
@@ -303,7 +302,8 @@ class LedgerReader:
         copied from storage without being decoded.
         """
         block = self._get_proven_block(height)
-        record, body_count = block.record, len(block.record.bodies)
+        record = block.record
+        body_count = len(block.record.bodies)
         body_paths = iter(
             block.transactions.paths([position for position in indexes if position < body_count])
         )

@@ -75,7 +75,9 @@ def build_block_rows(
 
     `certificate` is the block's own, or None if only a later block is certified.
     """
-    header, result, block = layer.header, layer.result, _BlockRowBuilder(ledger, banks, layer)
+    header = layer.header
+    result = layer.result
+    block = _BlockRowBuilder(ledger, banks, layer)
     summary = (
         *(header.height, header.time_ms, layer.link.hex(), header.epoch, header.proposer),
         *(len(layer.bodies), result.state_root.hex(), HEADER.encode(header), RESULT.encode(result)),
@@ -95,7 +97,9 @@ class _BlockRowBuilder:
     """An executed block, with the lookups that its rows share."""
 
     def __init__(self, ledger: Ledger, banks: Mapping[int, str], layer: Layer) -> None:
-        self._ledger, self._layer, self._state = ledger, layer, ledger.layered_state(layer.link)
+        self._ledger = ledger
+        self._layer = layer
+        self._state = ledger.layered_state(layer.link)
         self._height, self._time_ms = layer.header.height, layer.header.time_ms
         self._outcomes = [OUTCOME.decode_trusted(encoded) for encoded in layer.changes.outcomes]
         self._parties: dict[bytes | None, tuple[str | None, str | None]] = {None: (None, None)}
@@ -146,7 +150,8 @@ class _BlockRowBuilder:
         for transaction, outcome in zip(transactions, self._outcomes, strict=True):
             step = index = outcome.index
             event = decode_payment_event(transaction, outcome)
-            queued, digest = event.was_queued, outcome.digest.hex()
+            queued = event.was_queued
+            digest = outcome.digest.hex()
             has_payer = event.kind is not PaymentKind.ISSUANCE
             if queued and outcome.status == Status.SETTLED:
                 step = netting_step = index if netting_step is None else netting_step
@@ -233,7 +238,8 @@ class _BlockRowBuilder:
         window_s: int,
         values: tuple[int, int, int],
     ) -> Row:
-        (account_hex, bank), (action, observed, threshold) = self._describe_party(account), values
+        (account_hex, bank) = self._describe_party(account)
+        (action, observed, threshold) = values
         return (
             *(self._height, digest.hex(), account_hex, rule, window_s, self._time_ms, bank, side),
             *(*describe_rule(rule), DECISIONS[action].lower(), observed, threshold),

@@ -103,5 +103,6 @@ def _have_same_rows(arrow_batches: Iterator[Any], duckdb_batches: Iterator[Any])
             )
             if not all(left.equals(right.cast(left.type)) for left, right in pairs):
                 return False
-            offset, remainder = offset + count, remainder.slice(count)
+            offset = offset + count
+            remainder = remainder.slice(count)
     return not remainder and not any(map(len, duckdb_batches))

@@ -165,7 +165,8 @@ class Exporter:
         certificate. Raises `ProblemFound` when the source ends.
         """
         ledger = working.ledger
-        chain, source_name = CertifiedChain(working.epochs, ledger.height, ledger.link), ""
+        chain = CertifiedChain(working.epochs, ledger.height, ledger.link)
+        source_name = ""
         for source_name, record in self.source.blocks(ledger.height + 1):
             records = [block_record for _, block_record in chain.add(source_name, record)]
             certificates = [block_record.certificate for block_record in records]

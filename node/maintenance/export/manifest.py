@@ -69,7 +69,9 @@ class RowDigest:
     """Counts and hashes a table's rows, independently of their source and of the Parquet writer."""
 
     def __init__(self, table: Table) -> None:
-        self._length, self.hash, self.count = table.certified_length, sha256(), 0
+        self._length = table.certified_length
+        self.hash = sha256()
+        self.count = 0
 
     def add(self, rows: Sequence[Row]) -> None:
         for row in rows:
@@ -156,7 +158,8 @@ def build_manifest(
 
 def has_views(export: Path, sql: str) -> bool:
     """Return whether the export's `views.sql` has exactly this text. The file must exist."""
-    path, expected = export / VIEWS_FILE, sql.encode()
+    path = export / VIEWS_FILE
+    expected = sql.encode()
     return path.stat().st_size == len(expected) and path.read_bytes() == expected
 
 

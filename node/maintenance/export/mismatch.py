@@ -29,4 +29,7 @@ class Mismatch(Exception):
         row: int | None = None,
     ) -> None:
         super().__init__(message)
-        self.kind, self.day, self.table, self.row = kind, day, table, row
+        self.kind = kind
+        self.day = day
+        self.table = table
+        self.row = row

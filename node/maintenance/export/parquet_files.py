@@ -56,7 +56,8 @@ class TableWriter:
     """Writes one table of one day. Methods raise `OSError` if the file cannot be written."""
 
     def __init__(self, folder: Path, table: Table) -> None:
-        self._path, self._schema = folder / table.file_name, _build_schema(table, FORMAT)
+        self._path = folder / table.file_name
+        self._schema = _build_schema(table, FORMAT)
         self.digest = RowDigest(table)
         self._file = self._path.open("wb")
         self._writer = pq.ParquetWriter(
@@ -107,7 +108,8 @@ def check_files_complete(export: Path, day: date) -> None:
     restore. This reads only the last bytes of each file, so it does not replace verification.
     """
     for table in TABLES:
-        name, trailer = f"{folder_name(day)}/{table.file_name}", b""
+        name = f"{folder_name(day)}/{table.file_name}"
+        trailer = b""
         with suppress(FileNotFoundError), (export / name).open("rb") as file:
             file.seek(max(0, file.seek(0, os.SEEK_END) - len(_MAGIC)))
             trailer = file.read()
@@ -123,7 +125,9 @@ class TableReader:
     """Reads one table of one day in order. Methods raise `Mismatch` at the first difference."""
 
     def __init__(self, export: Path, day: date, table: Table, version: str) -> None:
-        self._name, self._day, self._table = f"{folder_name(day)}/{table.file_name}", day, table
+        self._name = f"{folder_name(day)}/{table.file_name}"
+        self._day = day
+        self._table = table
         self._batches = self._read_batches(export / self._name, version)
         self._lookahead: deque[Row] = deque()
         self.confirmed_rows = 0
@@ -157,11 +161,10 @@ class TableReader:
         """Yield a row group's rows, and check its metadata. A query engine skips row groups by
         their statistics and Bloom filters, so false ones would hide genuine rows.
         """
-        columns, metadata = self._table.columns, file.metadata.row_group(group)
-        chunks, null_counts = (
-            [metadata.column(index) for index in range(len(columns))],
-            [0] * len(columns),
-        )
+        columns = self._table.columns
+        metadata = file.metadata.row_group(group)
+        chunks = [metadata.column(index) for index in range(len(columns))]
+        null_counts = [0] * len(columns)
         if any(getattr(chunk, "bloom_filter_offset", None) for chunk in chunks):
             raise self._bad_file_error("has a Bloom filter, which an export does not write")
         for batch in file.iter_batches(BATCH_ROWS, row_groups=[group], use_threads=False):
@@ -205,7 +208,8 @@ class TableReader:
             raise self.added_row_error(0)
 
     def _classify_mismatch(self, expected: Row) -> Mismatch:
-        next_rows, key_length = self.peek(LOOKAHEAD_ROWS), self._table.key_length
+        next_rows = self.peek(LOOKAHEAD_ROWS)
+        key_length = self._table.key_length
         if expected in next_rows:
             return self.added_row_error(0)
         if not next_rows or next_rows[0][:key_length] != expected[:key_length]:

@@ -109,7 +109,8 @@ class _StateReader:
             if limit.rule == R28:
                 if (score := ScoreRule.of(limit.limit_minor)) is None:
                     continue
-                threshold, action = score.high_points, "hold" if score.high_waits else "report"
+                threshold = score.high_points
+                action = "hold" if score.high_waits else "report"
                 if_missing = "hold" if score.none_waits else "allow"
             yield (
                 *(None, None, limit.asset, limit.tier, limit.rule, fixed_window_s(limit.rule)),
@@ -144,15 +145,11 @@ class _StateReader:
         settlement_account = None if role is None else ROLE.decode_trusted(role).holder
         for serial in range(count):
             id_ = account_id(self._ledger.chain, bank.id, serial)
-            account, account_hex = (
-                require_present(self._ledger.account(id_), "an account is missing"),
-                id_.hex(),
-            )
+            account = require_present(self._ledger.account(id_), "an account is missing")
+            account_hex = id_.hex()
             controls = self._read_controls(controls_key(id_, account.seed))
-            customer, is_settlement = (
-                controls.customer.hex() or None,
-                not serial or id_ == settlement_account,
-            )
+            customer = controls.customer.hex() or None
+            is_settlement = not serial or id_ == settlement_account
             yield (
                 tables.ACCOUNTS,
                 [(account_hex, bank_name, serial, account.tier, customer, is_settlement)],
@@ -180,7 +177,8 @@ class _StateReader:
     def _build_balance_rows(
         self, id_: bytes, bank: str, account: Account, controls: ControlsRecord
     ) -> list[Row]:
-        reserved, held = dict(controls.reserved), self._legacy_holds.get(id_, Counter())
+        reserved = dict(controls.reserved)
+        held = self._legacy_holds.get(id_, Counter())
         return [
             (id_.hex(), code, bank, available_minor, reserved.get(code, 0) + held[code])
             for code, available_minor in account.balances
@@ -189,7 +187,8 @@ class _StateReader:
 
 def _iter_limit_rows(owner: Row, source: Source, limit_set: StoredLimitSet) -> Iterator[Row]:
     for row in limit_set.rows:
-        rule, attested = encode_rule_number(source, row), MEASURES[row.measure].attested
+        rule = encode_rule_number(source, row)
+        attested = MEASURES[row.measure].attested
         yield (
             *(*owner, rule, _WINDOWS_S[row.period], *describe_rule(rule), row.threshold),
             DECISIONS[row.action].lower(),

@@ -130,10 +130,8 @@ class _DayVerifier:
         self, export: Path, manifest: Manifest, working: WorkingLedger, stack: ExitStack
     ) -> None:
         self._manifest, self._working, self._day = manifest, working, manifest.day
-        self._folder, self._first_height = (
-            export / folder_name(self._day),
-            working.ledger.height + 1,
-        )
+        self._folder = export / folder_name(self._day)
+        self._first_height = working.ledger.height + 1
         for name in sorted({entry.name for entry in self._folder.iterdir()} - _FILES):
             if name.endswith(".parquet"):
                 raise self._bad_file_error(
@@ -153,7 +151,8 @@ class _DayVerifier:
 
     def verify_next_block(self) -> bool:
         """Verify the next block and its rows, or return False if the day has no more."""
-        height, rows = self._working.ledger.height + 1, self._blocks.peek(1)
+        height = self._working.ledger.height + 1
+        rows = self._blocks.peek(1)
         if not rows:
             if height <= max(self._manifest.last_height, self._first_height):
                 raise self._blocks.dropped_row_error(0, (height,))
@@ -182,7 +181,8 @@ class _DayVerifier:
         """Check a row of `blocks` against the previous block and its own certificate."""
         blocks, ledger = self._blocks, self._working.ledger
         try:
-            header, result = HEADER.decode(row[-3]), RESULT.decode(row[-2])
+            header = HEADER.decode(row[-3])
+            result = RESULT.decode(row[-2])
             certificate = None if row[-1] is None else CERTIFICATE.decode(row[-1])
         except Refused:
             raise blocks.changed_row_error(

@@ -80,7 +80,8 @@ class WorkingLedger:
         self, genesis: Genesis, store: WritableStore, check_vote: Verify, start: Snapshot | None
     ) -> None:
         """Start at genesis or at a snapshot. Raises `OperationalError` if that is damaged."""
-        self._store, self.epochs = store, Epochs(genesis, check_vote)
+        self._store = store
+        self.epochs = Epochs(genesis, check_vote)
         self._last_record: BlockRecord | None = None
         self._banks = bank_names(genesis)
         self.checker = BodyChecker(genesis)
@@ -110,7 +111,8 @@ class WorkingLedger:
         Raises `NotReproduced` if the block is invalid or gives a different result, and
         `OperationalError` if it upgrades to a protocol level that this release lacks.
         """
-        ledger, raw_bodies = self.ledger, list(record.bodies)
+        ledger = self.ledger
+        raw_bodies = list(record.bodies)
         bodies = self.checker.check_all(raw_bodies, body_ids(raw_bodies))
         first_transaction = (
             bodies[0].transaction if bodies and isinstance(bodies[0], CheckedBody) else None
@@ -155,7 +157,8 @@ class WorkingLedger:
     def sweep_live_rows(self) -> Iterator[list[backup_segments.Row]]:
         """Yield the database rows that later blocks can depend on, and delete the others."""
         self._flush()
-        ledger, mark = self.ledger, self._store.get(MARK_KEY)
+        ledger = self.ledger
+        mark = self._store.get(MARK_KEY)
         return iter_live_rows(
             self._store, LiveRowFilter.after(ledger.time_ms, ledger.genesis.parameters, mark)
         )

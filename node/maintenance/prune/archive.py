@@ -66,7 +66,8 @@ class Archive:
         """
         name = f"blocks-{first:016}-{last:016}"
         path, copy_number = self.folder / f"{name}.seg", 1
-        segment, keys = SEGMENT.encode(list(rows)), self._keys
+        segment = SEGMENT.encode(list(rows))
+        keys = self._keys
         while path.exists():
             # Skip a file that is damaged or encrypted with another key.
             with suppress(OperationalError):

@@ -76,7 +76,8 @@ def check_archive(
         anchor_store = _build_placeholder_ledger(archive, genesis, read_errors)
     else:
         anchor_store = _copy_oldest_blocks(ledger)
-    anchor_height, verified_paths = first_stored_height(anchor_store), set[Path]()
+    anchor_height = first_stored_height(anchor_store)
+    verified_paths = set[Path]()
     for file in files:
         first = first_stored_height(anchor_store)
         if file.path in read_errors or file.first >= first or file.last < first - 1:

@@ -167,7 +167,8 @@ def fill_missing_transactions(
     `find_records` supplies candidate copies of each block. The ledger records that it has full
     blocks above the highest incomplete one.
     """
-    first, whole_from_height = first_stored_height(store), first_complete_height(store)
+    first = first_stored_height(store)
+    whole_from_height = first_complete_height(store)
     incomplete_heights: list[int] = []
     pairs: Pairs = {}
     size = 0
@@ -252,7 +253,8 @@ async def fill_from_validators(
     Stops at the first block that no validator has, because validators prune their oldest blocks
     first.
     """
-    first, whole_from_height = first_stored_height(store), first_complete_height(store)
+    first = first_stored_height(store)
+    whole_from_height = first_complete_height(store)
     completed_heights: list[int] = []
     last_height, step = whole_from_height - 1, STEP_BLOCKS
     while last_height >= first:

@@ -171,7 +171,8 @@ def next_window_deletions(store: Store, genesis: Genesis) -> list[Pairs]:
     An expiry window's entries are deleted once all of its blocks are pruned. Each batch takes one
     write. Call again for any entries that remain.
     """
-    horizon, window_ms = load_boundary(store), genesis.parameters.window_ms
+    horizon = load_boundary(store)
+    window_ms = genesis.parameters.window_ms
     if horizon is None:
         return []
     mark = require_present(
@@ -209,7 +210,8 @@ def prune(
     """Move all prunable blocks to the archive and return the result. On `OperationalError`, the
     progress made so far is kept.
     """
-    initial_first, file_count = first_stored_height(store), 0
+    initial_first = first_stored_height(store)
+    file_count = 0
     while (block_range := next_prunable_range(store, genesis, keep_ms)) is not None:
         archive.write_segment(block_range.first, block_range.last, block_range.rows)
         file_count += 1

@@ -69,7 +69,8 @@ def restore_blocks(
     The result's `lacking` lists blocks that are still missing and files that are damaged, missing
     or encrypted with another key. Raises `OperationalError` if the folder cannot be read.
     """
-    initial_first, file_count = first_stored_height(store), 0
+    initial_first = first_stored_height(store)
+    file_count = 0
     read_errors: dict[Path, str] = {}
     for file in archive.list_files():
         first = first_stored_height(store)
@@ -83,7 +84,8 @@ def restore_blocks(
         store.write([pairs])
         file_count += 1
         progress("put back", initial_first - file.first, initial_first)
-    first, archived = first_stored_height(store), ArchivedBlocks(archive)
+    first = first_stored_height(store)
+    archived = ArchivedBlocks(archive)
     incomplete_heights = fill_missing_transactions(store, archived.find_records, progress)
     restore_windows(store, genesis)
     read_errors |= find_unreadable_files(archive, first, read_errors) | archived.read_errors
@@ -168,7 +170,8 @@ def build_restore_rows(
     """Verify an archive file and return the ledger rows that restore it. Raises `OperationalError`
     unless its blocks are certified by a quorum and lead up to the ledger's first block.
     """
-    path, first = file.path, first_stored_height(store)
+    path = file.path
+    first = first_stored_height(store)
     try:
         horizon, records = parse_archive_rows(file, rows)
         records = [record for record in records if record.header.height < first]
@@ -206,7 +209,8 @@ def parse_archive_rows(
     """
     horizon = None
     if rows and rows[0][0] == schema.HORIZON:
-        horizon, rows = HORIZON.decode(rows[0][1]), rows[1:]
+        horizon = HORIZON.decode(rows[0][1])
+        rows = rows[1:]
     heights = range(file.first, file.last + 1)
     if len(rows) != len(heights) or (1 if horizon is None else horizon.first) != file.first:
         raise Damaged("the archive file's blocks do not match the range in its name")
@@ -221,7 +225,8 @@ def parse_archive_rows(
 
 def _build_block_rows(record: BlockRecord) -> Pairs:
     """Return all ledger rows that belong only to this block."""
-    outline, height = build_outline(record), record.header.height
+    outline = build_outline(record)
+    height = record.header.height
     rows = build_outline_rows(outline, check_outline(outline), record.certificate)
     rows[schema.height_key(schema.BLOCK, height)] = _encode(record)
     rows[schema.height_key(schema.LINK, height)] = compute_link(record.header, record.result)
@@ -296,7 +301,8 @@ def restore_windows(store: WritableStore, genesis: Genesis) -> None:
     controls_from = None if stored is None else CONTROLS_FROM.decode(stored).height
     row_numbers: dict[int, int] = {}
     pairs: Pairs = {}
-    size, height = 0, first_stored_height(store)
+    size = 0
+    height = first_stored_height(store)
     while (record := read_block(store, height)).header.time_ms < end_ms:
         for start_ms, entries in _build_window_entries(record, window_ms, controls_from).items():
             if from_ms <= start_ms < end_ms:
@@ -330,7 +336,8 @@ def _find_first_complete_window_ms(store: Store, genesis: Genesis) -> int:
 
     The time is rounded up to the start of an expiry window.
     """
-    horizon, parameters = load_boundary(store), genesis.parameters
+    horizon = load_boundary(store)
+    parameters = genesis.parameters
     if horizon is None:
         return 0
     latest_ms = horizon.header.time_ms + parameters.max_validity_ms
@@ -347,10 +354,8 @@ def _build_window_entries(
     """
     entries: dict[int, bytes] = {}
     for raw, encoded in zip(record.bodies, transaction_outcomes(record), strict=True):
-        outcome, start_ms = (
-            OUTCOME.decode(encoded),
-            window_start(decode(raw).valid_until_ms, window_ms),
-        )
+        outcome = OUTCOME.decode(encoded)
+        start_ms = window_start(decode(raw).valid_until_ms, window_ms)
         flag = get_entry_flag(outcome, controls_from)
         entry = outcome.account + outcome.id + outcome.digest + flag + outcome.body_id
         entries[start_ms] = entries.get(start_ms, b"") + entry

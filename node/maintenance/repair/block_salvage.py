@@ -54,25 +54,26 @@ def _iter_segments(source: Store, heights: range) -> Iterator[tuple[int, int, li
         record = _read_full_block(source, height)
         if last_record is not None and (record is None or size >= SEGMENT_BYTES):
             yield first_height, height - 1, rows
-            horizon, links = (
-                advance_boundary(horizon, last_record.header, last_record.result, links),
-                [],
-            )
-            rows, first_height, size, last_record = _build_horizon_rows(horizon), height, 0, None
+            horizon = advance_boundary(horizon, last_record.header, last_record.result, links)
+            links = []
+            rows = _build_horizon_rows(horizon)
+            first_height = height
+            size = 0
+            last_record = None
         links.append(_require_link(source, height))
         if record is None:
             is_contiguous = False
         elif not is_contiguous:
-            horizon, links, is_contiguous = (
-                advance_boundary(horizon, record.header, record.result, links),
-                [],
-                True,
-            )
-            rows, first_height = _build_horizon_rows(horizon), height + 1
+            horizon = advance_boundary(horizon, record.header, record.result, links)
+            links = []
+            is_contiguous = True
+            rows = _build_horizon_rows(horizon)
+            first_height = height + 1
         else:
             row = _encode(record)
             rows.append((schema.height_key(schema.BLOCK, height), row))
-            size, last_record = size + len(row), record
+            size = size + len(row)
+            last_record = record
     if last_record is not None:
         yield first_height, heights.stop - 1, rows
 

@@ -272,10 +272,8 @@ async def _download_snapshot(fetcher: SnapshotFetcher) -> list[int]:
     """Download a snapshot and complete its blocks with transactions from local storage or
     validators. Return the heights that validators supplied.
     """
-    target, local_blocks = (
-        fetcher.target,
-        require_present(fetcher.own, "repair has no local block source"),
-    )
+    target = fetcher.target
+    local_blocks = require_present(fetcher.own, "repair has no local block source")
     try:
         if not await fetcher.run():
             return []

@@ -35,7 +35,8 @@ class CertifiedChain:
         Raises `ProblemFound` if the block, its contents or its certificate are not authentic.
         """
         header, height = record.header, self._height + 1
-        link, certificate = compute_link(header, record.result), record.certificate
+        link = compute_link(header, record.result)
+        certificate = record.certificate
         if header.height != height:
             raise _bad_block_error(height, f"is replaced by block {header.height}", source)
         self._check_certificate(height, source, record)

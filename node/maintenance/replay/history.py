@@ -65,7 +65,9 @@ class _SourceRange:
         if self.size_bytes is not None:
             return self.size_bytes * len(heights) // (self.last - self.first + 1)
         step = -(-len(heights) // SIZE_SAMPLE_COUNT)
-        sample_heights, lookup, size = heights[step // 2 :: step], self.open(), 0
+        sample_heights = heights[step // 2 :: step]
+        lookup = self.open()
+        size = 0
         for height in sample_heights:
             with _ignore_damage():
                 size += len(lookup(schema.height_key(schema.BLOCK, height)) or b"")
@@ -149,7 +151,9 @@ class History:
         The work of executing blocks is roughly proportional to their size, whereas their number
         says little, because an idle network also produces blocks.
         """
-        last_heights, sizes, covered_height = [last for _, last in bounds], [0] * len(bounds), 0
+        last_heights = [last for _, last in bounds]
+        sizes = [0] * len(bounds)
+        covered_height = 0
         for source in sorted(self._ranges, key=lambda source_range: source_range.first):
             start = max(source.first, covered_height + 1)
             for index in range(bisect_left(last_heights, start), len(bounds)):

@@ -113,7 +113,8 @@ class ParallelReplay:
                     *(self._execute_segment(pool, segment) for segment in pending_segments)
                 )
                 self._record_wrong_states(plan)
-                previous_plan, plan = plan, self._plan_segments()
+                previous_plan = plan
+                plan = self._plan_segments()
                 if plan == previous_plan:
                     break
         finally:

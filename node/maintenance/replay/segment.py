@@ -211,7 +211,9 @@ class SegmentExecutor:
         return ReplayPosition(*progress, self._transactions, cpu_s, self._problem)
 
     def _execute_block(self, source: str, record: BlockRecord) -> None:
-        ledger, height, raws = self._ledger, record.header.height, list(record.bodies)
+        ledger = self._ledger
+        height = record.header.height
+        raws = list(record.bodies)
         bodies = self._checker.check_all(raws, body_ids(raws))
         first_transaction = (
             bodies[0].transaction if bodies and isinstance(bodies[0], CheckedBody) else None
@@ -242,8 +244,10 @@ class SegmentExecutor:
 
     def head(self) -> Head:
         """Return the head of the current state, and restart `next_rows` at its first row."""
-        ledger, record = self._ledger, require_present(self._last_record, "no block was executed")
-        parameters, mark = self._genesis.parameters, self._store.get(MARK_KEY)
+        ledger = self._ledger
+        record = require_present(self._last_record, "no block was executed")
+        parameters = self._genesis.parameters
+        mark = self._store.get(MARK_KEY)
         self._live_filter = LiveRowFilter.after(ledger.time_ms, parameters, mark)
         self._rows = iter_live_rows(self._store, self._live_filter)
         return build_head(self._store, record, ledger.blocks.history.peaks(ledger.height + 1))

@@ -155,7 +155,10 @@ class SegmentFeed:
         The blocks continue past the segment's end until its last block is certified.
         """
         batch: list[tuple[str, bytes]] = []
-        size, last, due_ms, certified_at = 0, self.segment.last, None, set[int]()
+        size = 0
+        last = self.segment.last
+        due_ms = None
+        certified_at = set[int]()
         try:
             blocks = self.history.blocks(self.segment.first)
             for height, (source, row, record) in enumerate(blocks, self.segment.first):

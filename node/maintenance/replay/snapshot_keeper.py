@@ -62,7 +62,10 @@ class SnapshotKeeper:
         self, ledger: Ledger, store: NodeStore, policy: SnapshotPolicy, keys: Callable[[], Keys]
     ) -> None:
         """Create the service. `keys` returns the store's current key, or none if unencrypted."""
-        self._ledger, self._store, self._policy, self._keys = ledger, store, policy, keys
+        self._ledger = ledger
+        self._store = store
+        self._policy = policy
+        self._keys = keys
         self._stopping = threading.Event()
         self._wakeup = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -131,11 +134,9 @@ class SnapshotKeeper:
 
         Tables arrive in key order, so the block and the records precede the rows that can expire.
         """
-        live_filter, parameters, cpu_s = (
-            LiveRowFilter(),
-            self._ledger.genesis.parameters,
-            time.thread_time(),
-        )
+        live_filter = LiveRowFilter()
+        parameters = self._ledger.genesis.parameters
+        cpu_s = time.thread_time()
         for chunk in self._store.export((schema.FINAL, *TABLES), WIRE_CHUNK_BYTES):
             for key, value in chunk:
                 if key == schema.FINAL:

@@ -20,7 +20,9 @@ def verify_head(genesis: Genesis, head: Head, height: int, check_vote: Verify) -
     """Verify from genesis that `head` is a certified block at `height`, and return the validator
     sets. Raises `Damaged` otherwise.
     """
-    epochs, horizon, certificate = Epochs(genesis, check_vote), head.horizon, head.certificate
+    epochs = Epochs(genesis, check_vote)
+    horizon = head.horizon
+    certificate = head.certificate
     if horizon.header.height != height:
         raise Damaged(f"it contains the state of block {horizon.header.height}")
     epoch_numbers = [step.members.epoch for step in head.epochs]
@@ -79,10 +81,8 @@ def _describe_key(key: bytes) -> str:
 def _describe_difference(key: bytes, claimed_value: bytes, executed_value: bytes) -> str:
     if key[:1] == schema.ACCOUNT:
         with suppress(Damaged, Refused):
-            claimed_balances, executed_balances = (
-                _decode_balances(claimed_value),
-                _decode_balances(executed_value),
-            )
+            claimed_balances = _decode_balances(claimed_value)
+            executed_balances = _decode_balances(executed_value)
             for asset in sorted(claimed_balances.keys() | executed_balances.keys()):
                 if claimed_balances.get(asset, 0) != executed_balances.get(asset, 0):
                     return (

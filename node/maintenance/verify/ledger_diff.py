@@ -204,10 +204,8 @@ def compare(
     """Find where ledgers `ledger_a` and `ledger_b` diverge, without modifying either. `scratch`
     opens an empty database for re-execution.
     """
-    common_height, low = (
-        min(ledger_a.height, ledger_b.height),
-        max(ledger_a.first, ledger_b.first) - 1,
-    )
+    common_height = min(ledger_a.height, ledger_b.height)
+    low = max(ledger_a.first, ledger_b.first) - 1
     if common_height < low:
         raise OperationalError(
             f"{ledger_a.name} and {ledger_b.name} have no block in common to compare"
@@ -282,7 +280,8 @@ def _diagnose_divergence(
     progress: Progress,
     scratch: Callable[[], WritableStore],
 ) -> Difference:
-    block_a, block_b = ledger_a.block(height), ledger_b.block(height)
+    block_a = ledger_a.block(height)
+    block_b = ledger_b.block(height)
     block_a, block_b = (
         _with_outcomes(ledger_a, block_a, block_b),
         _with_outcomes(ledger_b, block_b, block_a),
@@ -404,10 +403,8 @@ def _add_execution_result(
             (index for index in first_indexes if index is not None), default=None
         )
     for key in sorted(local_layer.rows):
-        value_a, value_b = (
-            _read_row_at_height(ledger_a, key, difference.height),
-            _read_row_at_height(ledger_b, key, difference.height),
-        )
+        value_a = _read_row_at_height(ledger_a, key, difference.height)
+        value_b = _read_row_at_height(ledger_b, key, difference.height)
         if value_a != value_b and None not in (value_a, value_b):
             difference.keys.append((key, value_a, value_b))
     difference.evidence["own"] = {

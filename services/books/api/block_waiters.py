@@ -133,7 +133,8 @@ class BlockWatcher:
         """Wake the waiting requests that the new blocks affect. Mark the other requests as up to
         date, without waking them.
         """
-        previous_height, self.height = self.height, max(height, self.height)
+        previous_height = self.height
+        self.height = max(height, self.height)
         if self.height == previous_height:
             return
         for waiter in self._waiters:

@@ -63,7 +63,8 @@ async def run_query(
     """Run a query function on a database snapshot and return its result. If the client requires a
     minimum block height (`parse_min_height`), first wait until that block is indexed.
     """
-    deps, required_height = request.app[BOOKS], parse_min_height(request)
+    deps = request.app[BOOKS]
+    required_height = parse_min_height(request)
     with retry_unknown_if_behind(deps, required_height):
         return await deps.watch.ask(required_height, query, *args, **kwargs)
 
@@ -79,7 +80,8 @@ def retry_unknown_if_behind(deps: BooksDependencies, required_height: int) -> It
     try:
         yield
     except UnknownAccount as error:
-        height, age_ms = error.as_of.height, deps.now_ms() - error.as_of.time_ms
+        height = error.as_of.height
+        age_ms = deps.now_ms() - error.as_of.time_ms
         if height >= max(1, required_height) and age_ms <= deps.ready_lag_ms:
             raise
         raise Refused(

@@ -219,10 +219,8 @@ class _Subscriber:
                 if await self._send_page():
                     await self._wait_for_events(heartbeat_at_s)
                 if time.monotonic() >= heartbeat_at_s:
-                    viewer, heartbeat_at_s = (
-                        build_viewer(reauthorize(self.request)),
-                        self._next_heartbeat_s(),
-                    )
+                    viewer = build_viewer(reauthorize(self.request))
+                    heartbeat_at_s = self._next_heartbeat_s()
                     self.about = replace(self.about, viewer=viewer)
                     await self._write(self._encode_position_event())
         except Refused as refusal:

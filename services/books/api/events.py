@@ -119,14 +119,18 @@ def encode_event_page(
     limit = bounds.EVENTS_WITH_RECEIPTS if subscription.receipts else LIMIT_MAX
     page = read_subscribed_events(snapshot, subscription, start.last_complete, limit)
     events = [event for event in page.lines if event.cursor > start]
-    receipts, parts = ReceiptBuilder(snapshot.connection), list[str]()
+    receipts = ReceiptBuilder(snapshot.connection)
+    parts = list[str]()
     for event, next_event in zip_longest(events, events[1:]):
         position = event.cursor.place
         is_last = next_event is None or next_event.cursor.place != position
         if isinstance(event, PendingEvent):
-            event_field, text, is_known = "event: pending\n", json_text(event.document), True
+            event_field = "event: pending\n"
+            text = json_text(event.document)
+            is_known = True
         else:
-            event_field, text = "", json_text(serialize_line(event))
+            event_field = ""
+            text = json_text(serialize_line(event))
             is_known = event.status is not UnknownStatus.UNKNOWN
         include_receipt = subscription.receipts and is_known
         receipt = (

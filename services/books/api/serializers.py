@@ -75,7 +75,8 @@ def payment_document(payment: view_models.KnownPayment) -> dict[str, Any]:
 
 def serialize_found_payment(payment: view_models.KnownPayment) -> documents.FoundPayment:
     """Serialize a payment with what the gateway knows about it, except for the parties' names."""
-    uetr_id, message = parse_uetr_id(payment.id), payment.message
+    uetr_id = parse_uetr_id(payment.id)
+    message = payment.message
     return documents.FoundPayment(
         **structs.asdict(serialize_payment(payment)),
         uetr=UNSET if uetr_id is None else uetr_id.uetr,

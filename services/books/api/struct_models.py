@@ -58,7 +58,8 @@ def derived_from(declaration: type) -> Callable[[type[M]], type[M]]:
 
 def _convert_type(annotation: Any) -> Any:
     """Return the pydantic equivalent of a msgspec type. Only patterns and choices are kept."""
-    origin, arguments = get_origin(annotation), get_args(annotation)
+    origin = get_origin(annotation)
+    arguments = get_args(annotation)
     if origin is Annotated:
         base, *constraints = arguments
         for constraint in constraints:

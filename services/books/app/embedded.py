@@ -59,7 +59,8 @@ class RunningBooks:
 async def start_books(source: Path, messages: MessageSource | None = None) -> RunningBooks:
     """Start the books service configured by the books.toml file at `source`."""
     config = load_config(source)
-    database, stopping = open_books(config, source), asyncio.Event()
+    database = open_books(config, source)
+    stopping = asyncio.Event()
     server = await build_books_server(config, source, database, messages)
     await server.start()
     follower_task = start_background_task(follow(config, database, stopping), "books")

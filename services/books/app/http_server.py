@@ -160,7 +160,8 @@ async def build_books_server(
         version=installed_version(),
         webhooks=config.webhooks,
     )
-    routes, handlers = (*ROUTES, ETHEREUM), {**HANDLERS, **build_ethereum_handlers(deps)}
+    routes = (*ROUTES, ETHEREUM)
+    handlers = {**HANDLERS, **build_ethereum_handlers(deps)}
     app = make_books_app(deps, middleware_parts, routes, handlers)
     app.cleanup_ctx.append(_run_alert_filing)
     install_expiry_monitor(app, registry, lambda: iter_books_expiries(config))

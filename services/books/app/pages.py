@@ -159,7 +159,8 @@ def add_pages(
         submitter: Submits transactions that are signed in the browser. None disables payments.
         issuers: Identity providers to offer in addition to token sign-in.
     """
-    sessions, zone = Sessions(secret), Zone(load_time_zone(time_zone))
+    sessions = Sessions(secret)
+    zone = Zone(load_time_zone(time_zone))
     renderer = PageRenderer(books.genesis, zone, sessions)
     recorder = AccessRecorder(books)
     app[WEB_DEPENDENCIES] = WebDependencies(

@@ -137,10 +137,8 @@ def run_proof_generation(
     configure_logging(config.name, config.log_level)
 
     async def live() -> int:
-        database, genesis = (
-            open_books(config, config_path),
-            NetworkFile.load(config.network).genesis,
-        )
+        database = open_books(config, config_path)
+        genesis = NetworkFile.load(config.network).genesis
         try:
             if account:
                 zone = load_time_zone(config.time_zone)

@@ -141,9 +141,11 @@ def find_not_ready_reasons(deps: BooksDependencies, as_of: view_models.AsOf) -> 
 
 async def status(request: web.Request) -> web.Response:
     """Return the service's height, lag, readiness and open alerts."""
-    deps, viewer = request.app[BOOKS], get_viewer(request)
+    deps = request.app[BOOKS]
+    viewer = get_viewer(request)
     as_of, alerts = await deps.books.ask(_read_status, viewer)
-    genesis, not_ready_reasons = deps.books.genesis, find_not_ready_reasons(deps, as_of)
+    genesis = deps.books.genesis
+    not_ready_reasons = find_not_ready_reasons(deps, as_of)
     network_hash = genesis_hash(genesis)
     model = schemas.Status(
         name=deps.name,
@@ -198,7 +200,8 @@ async def readyz(request: web.Request) -> web.Response:
         as_of = await deps.books.ask(_read_as_of)
         reasons, lag_ms = find_not_ready_reasons(deps, as_of), max(0, deps.now_ms() - as_of.time_ms)
     except (OperationalError, Refused) as error:
-        reasons, lag_ms = [str(error)], None
+        reasons = [str(error)]
+        lag_ms = None
     model = schemas.Ready(ready=not reasons, missing=reasons, lag_ms=lag_ms)
     return web.Response(
         text=model.model_dump_json(),

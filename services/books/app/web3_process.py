@@ -58,7 +58,8 @@ class Web3Server:
         except BadFile as error:
             raise OperationalError(f"{source}: network: {error}") from None
         genesis = network.genesis
-        registry, books = CollectorRegistry(), Books(database, genesis, network=network)
+        registry = CollectorRegistry()
+        books = Books(database, genesis, network=network)
         ProcessMetrics(registry)
         chain = chain_of(genesis_hash(genesis))
         self._credentials = load_credentials(config, source, chain, registry)

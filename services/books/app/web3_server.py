@@ -73,7 +73,8 @@ def authenticate_rpc_caller(request: web.Request) -> Principal:
 
     Raises `Refused` if the caller may not read.
     """
-    middleware, token = request.app[MIDDLEWARE], request.match_info.get("token")
+    middleware = request.app[MIDDLEWARE]
+    token = request.match_info.get("token")
     if token is None:
         return middleware.gate.authorize(request, ETHEREUM) or _raise_unauthenticated()
     tokens = None if middleware.credentials is None else middleware.credentials.tokens
@@ -103,7 +104,8 @@ async def _handle_rpc(request: web.Request) -> web.StreamResponse:
         principal = authenticate_rpc_caller(request)
         quotas = request.app[MIDDLEWARE].quotas
         await quotas.admit_request(principal.name, principal.participant, ETHEREUM.name)
-        body, min_block_height = await request.read(), parse_min_height(request)
+        body = await request.read()
+        min_block_height = parse_min_height(request)
         response_body = await request.app[RPC_HANDLER].handle_message(
             build_viewer(principal), body, min_block_height
         )

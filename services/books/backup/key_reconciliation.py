@@ -199,10 +199,8 @@ async def repair(
     vault = books.keys
     differences = await find_differences(books)
     await asyncio.to_thread(log_erasures, vault, sorted(differences.unfinished))
-    logged_erasures, applied_erasures = (
-        await asyncio.to_thread(vault.erased),
-        await books.database.write_durably(tables.fetch_erased_ids),
-    )
+    logged_erasures = await asyncio.to_thread(vault.erased)
+    applied_erasures = await books.database.write_durably(tables.fetch_erased_ids)
     # Once the store has applied an erasure, records on its accounts are a returning customer's.
     marks_by_id = {
         id_: marks for id_, marks in logged_erasures.items() if id_ not in applied_erasures

@@ -131,7 +131,8 @@ class PostgresStore:
                 env=self._environment,
             ) as session,
         ):
-            pipe, is_complete = require_present(session.stdin, "psql reads from a pipe"), False
+            pipe = require_present(session.stdin, "psql reads from a pipe")
+            is_complete = False
             with suppress(BrokenPipeError), pipe:
                 pipe.write("\n".join(script).encode())
                 command = [*restore_command, "--file=-", str(path.resolve())]

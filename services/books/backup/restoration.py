@@ -83,7 +83,8 @@ async def restore(
     Raises:
         OperationalError, OSError: The backup does not fit, a service is running, or a step failed.
     """
-    store, manifest = open_backup_store(url), read_manifest(source.folder)
+    store = open_backup_store(url)
+    manifest = read_manifest(source.folder)
     if manifest.network != genesis_hash(genesis).hex():
         raise OperationalError(f"{source.folder} is a backup from a different network")
     current_screening = await asyncio.to_thread(_read_current_screening, store, manifest)

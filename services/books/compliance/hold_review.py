@@ -143,7 +143,8 @@ async def _build_decision(
     asset = require_present(payment.asset, "held payment has no asset")
     if case.legs:
         total_minor = sum(leg.asked_minor or 0 for leg in case.legs if leg.asset == asset)
-        payer, payment_id = AccountId(payment.payer.account), PaymentId(payment.id)
+        payer = AccountId(payment.payer.account)
+        payment_id = PaymentId(payment.id)
         pending = PendingKey(payer, payment_id, case.digest, asset.code, total_minor)
         draft, existing = await build_resolution(
             page_request, pending, _RESOLVE_ACTIONS[ruling], account

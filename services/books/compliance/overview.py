@@ -128,7 +128,8 @@ def load_worklist(
     """Load a day's worklist as of the end of that day, or as of now for today."""
     blocked_page = fetch_blocked_payments(snapshot, viewer, day, BlockedPaymentFilters())
     held_page = waiting(snapshot, viewer, CASES_PAGE_SIZE, cursors.held_after)
-    first_height, last_height = find_height_at(snapshot, day.from_ms - 1) + 1, snapshot.as_of.height
+    first_height = find_height_at(snapshot, day.from_ms - 1) + 1
+    last_height = snapshot.as_of.height
     return Worklist(
         waiting=held_page,
         decided=list_ended_holds(

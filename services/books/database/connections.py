@@ -303,7 +303,8 @@ class SqliteDatabase:
                 driver: Any = connection.connection.driver_connection
                 if driver.execute("PRAGMA user_version").fetchone()[0] >= SWEPT:
                     return
-                size, started_s = self.path.stat().st_size, time.monotonic()
+                size = self.path.stat().st_size
+                started_s = time.monotonic()
                 driver.execute("VACUUM")
                 driver.execute("PRAGMA wal_checkpoint(TRUNCATE)")
                 driver.execute(f"PRAGMA user_version={SWEPT}")

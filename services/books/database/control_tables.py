@@ -144,7 +144,8 @@ def define_pending_tables(metadata: MetaData, generation: int) -> PendingTables:
         Column("ended", Number),
         sqlite_with_rowid=False,
     )
-    columns, is_pending = parties.c, parties.c.ended.is_(None)
+    columns = parties.c
+    is_pending = parties.c.ended.is_(None)
     for name, keys in (("account", [columns.account]), ("bank", [columns.bank]), ("all", [])):
         index_name = f"parties_{name}_{generation}"
         Index(

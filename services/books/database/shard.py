@@ -59,7 +59,8 @@ def adopt_shard(connection: Connection, genesis: Genesis, banks: Sequence[str]) 
     Raises:
         OperationalError: The database was filled for other banks.
     """
-    configured, columns = resolve_configured_shard(banks, genesis), GENERATIONS.c
+    configured = resolve_configured_shard(banks, genesis)
+    columns = GENERATIONS.c
     query = select(columns.number, columns.height).where(columns.state == "current")
     generation, height = connection.execute(query.with_for_update()).one()
     recorded = load_shard(connection, generation)

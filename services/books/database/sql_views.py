@@ -124,8 +124,10 @@ def _build_accounts_view(tables: Tables, functions: _DialectFunctions) -> Select
 
 def _build_payments_view(tables: Tables, functions: _DialectFunctions) -> Select[Any]:
     payments, blocks, assets = tables.payments, tables.blocks, tables.assets
-    payer, payee = tables.accounts.alias("payer"), tables.accounts.alias("payee")
-    payer_bank, payee_bank = tables.banks.alias("payer_bank"), tables.banks.alias("payee_bank")
+    payer = tables.accounts.alias("payer")
+    payee = tables.accounts.alias("payee")
+    payer_bank = tables.banks.alias("payer_bank")
+    payee_bank = tables.banks.alias("payee_bank")
     kinds = ((number, kind.__name__) for number, kind in KIND_BY_NUMBER.items())
     reasons = ((number, reason.code) for number, reason in BY_NUMBER.items())
     return (
@@ -160,13 +162,12 @@ def _build_payments_view(tables: Tables, functions: _DialectFunctions) -> Select
 
 
 def _build_entries_view(tables: Tables, functions: _DialectFunctions) -> Select[Any]:
-    entries, accounts, assets, blocks = (
-        tables.entries,
-        tables.accounts,
-        tables.assets,
-        tables.blocks,
-    )
-    counterparty, payments = accounts.alias("other"), tables.payments
+    entries = tables.entries
+    accounts = tables.accounts
+    assets = tables.assets
+    blocks = tables.blocks
+    counterparty = accounts.alias("other")
+    payments = tables.payments
     marker_query = select(payments.c.position).where(
         payments.c.position == entries.c.position, marker_condition(payments)
     )
@@ -232,7 +233,8 @@ def _build_balances_view(tables: Tables, functions: _DialectFunctions) -> Select
 
 def _build_pending_view(tables: Tables, functions: _DialectFunctions) -> Select[Any]:
     waits, assets = tables.waits, tables.assets
-    payer, payee = tables.accounts.alias("payer"), tables.accounts.alias("payee")
+    payer = tables.accounts.alias("payer")
+    payee = tables.accounts.alias("payee")
     states = ((int(state), state.name) for state in PendingState)
     return (
         select(

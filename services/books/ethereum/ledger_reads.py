@@ -220,10 +220,8 @@ class LedgerReads:
         if codes is not None:
             asset_query = select(table.number).where(table.code.in_(sorted(codes)))
             assets = list(self._snapshot.connection.scalars(asset_query))
-        payers, payees = (
-            self._resolve_account_numbers(query.payers),
-            self._resolve_account_numbers(query.payees),
-        )
+        payers = self._resolve_account_numbers(query.payers)
+        payees = self._resolve_account_numbers(query.payees)
         no_payer_matches = payers == [] and ZERO_ADDRESS not in (query.payers or ())
         no_payee_matches = payees == [] and ZERO_ADDRESS not in (query.payees or ())
         return (
@@ -312,7 +310,8 @@ class LedgerReads:
         """Build the query for the legs that have a final outcome and that the viewer may see."""
         tables = self._snapshot.tables
         payments, assets, blocks = tables.payments, tables.assets, tables.blocks
-        payers, payees = tables.accounts.alias("payers"), tables.accounts.alias("payees")
+        payers = tables.accounts.alias("payers")
+        payees = tables.accounts.alias("payees")
         columns = payments.c
         joined = (
             payments.join(payers, payers.c.number == columns.payer)

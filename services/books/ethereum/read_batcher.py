@@ -42,10 +42,8 @@ class ReadBatcher:
     async def _run_batches(self) -> None:
         try:
             while self._pending:
-                batch, self._pending = (
-                    self._pending[:BATCH_SIZE_MAX],
-                    self._pending[BATCH_SIZE_MAX:],
-                )
+                batch = self._pending[:BATCH_SIZE_MAX]
+                self._pending = self._pending[BATCH_SIZE_MAX:]
                 try:
                     results = await self._books.ask(_run_queries, [work for work, _ in batch])
                 except Exception as error:  # noqa: BLE001  # for those who wait, whatever it is

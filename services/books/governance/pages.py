@@ -59,7 +59,8 @@ class RulesPageData:
 
 async def show_rules_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the rules in force on the selected day, and the changes up to the end of that day."""
-    day, query = page_request.day, parse_change_filters(page_request)
+    day = page_request.day
+    query = parse_change_filters(page_request)
     as_of, rules = await page_request.run_query_for_day(day, load_rules_page, query)
     fields = {"asset": query.asset or "", "kind": "" if query.kind is None else query.kind.value}
     return page_request.page("rules.html", as_of, rules=rules, day=day, fields=fields)

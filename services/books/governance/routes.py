@@ -58,7 +58,8 @@ def _serialize_change(change: SignedChange) -> schemas.SignedChange:
 
 
 def _serialize_decision(decision: Decision) -> schemas.Decision:
-    is_limit, asset = decision.kind is ChangeKind.LIMIT, decision.asset
+    is_limit = decision.kind is ChangeKind.LIMIT
+    asset = decision.asset
     return schemas.Decision(
         kind=decision.kind.value,
         from_height=decision.since_height,

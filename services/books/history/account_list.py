@@ -40,7 +40,8 @@ class AccountsPageData:
 
 async def show_accounts_page(page_request: PageRequest) -> web.StreamResponse:
     """Render one page of accounts for the selected day and filters."""
-    day, (query, fields, error_message) = page_request.day, parse_account_filters(page_request)
+    day = page_request.day
+    (query, fields, error_message) = parse_account_filters(page_request)
     as_of, page_data = await page_request.run_query_for_day(day, load_accounts_page, query)
     return page_request.page(
         "accounts.html",
@@ -79,7 +80,9 @@ def parse_account_filters(page_request: PageRequest) -> tuple[AccountQuery, dict
     fields["asset"] = asset = fields["asset"].upper()
     genesis = page_request.pages.books.genesis
     banks = {str(bank.id): int(bank.id) for bank in genesis.participants}
-    min_balance_minor, error_message, after = 1, "", page_request.field("after")
+    min_balance_minor = 1
+    error_message = ""
+    after = page_request.field("after")
     if fields["least"] and not asset:
         error_message = "Select an asset to filter by minimum balance."
     elif fields["least"]:

@@ -113,7 +113,8 @@ async def download_payments(page_request: PageRequest) -> web.StreamResponse:
 
 async def download_accounts(page_request: PageRequest) -> web.StreamResponse:
     """Export all accounts that match the filters, with one row per account and asset."""
-    day, (query, _, _) = page_request.day, parse_account_filters(page_request)
+    day = page_request.day
+    (query, _, _) = parse_account_filters(page_request)
     rows = _iter_account_rows(page_request, day, replace(query, limit=ACCOUNTS_MAX))
     return await _send_download(
         page_request, f"accounts-{day.date}", Table("Accounts", ACCOUNT_COLUMNS, rows)
@@ -122,7 +123,8 @@ async def download_accounts(page_request: PageRequest) -> web.StreamResponse:
 
 async def download_changes(page_request: PageRequest) -> web.StreamResponse:
     """Export the changes to limits, tiers, assets and roles, newest first."""
-    day, query = page_request.day, replace(parse_change_filters(page_request), limit=CHANGES_MAX)
+    day = page_request.day
+    query = replace(parse_change_filters(page_request), limit=CHANGES_MAX)
     return await _send_download(
         page_request,
         "changes",
@@ -150,7 +152,9 @@ async def _iter_payment_rows(
 
 
 def _build_payment_row(payment: KnownPayment) -> Row:
-    asset, amount_minor, is_settled = payment.asset, payment.asked_minor, payment.status == 1
+    asset = payment.asset
+    amount_minor = payment.asked_minor
+    is_settled = payment.status == 1
     payer, payee = payment.payer, payment.payee
     return (
         TimestampCell(payment.time_ms),

@@ -38,7 +38,8 @@ def search_partial_matches(
     search_text = fold_text(text)
     if len(search_text.encode()) < BYTES_MIN:
         return (), None
-    is_match, matches = _build_matcher(search_text), list[KnownPayment]()
+    is_match = _build_matcher(search_text)
+    matches = list[KnownPayment]()
     for _ in range(PAGES_SCANNED_MAX):
         query = PaymentQuery(before=before, limit=LIMIT_MAX, markers=MarkerFilter.REJECTIONS)
         page = payments(snapshot, viewer, query)
@@ -52,7 +53,8 @@ def search_partial_matches(
 
 
 def _build_matcher(search_text: str) -> Callable[[KnownPayment], bool]:
-    terms, id_match = search_text.split(), _ABBREVIATED_ID.fullmatch(search_text)
+    terms = search_text.split()
+    id_match = _ABBREVIATED_ID.fullmatch(search_text)
 
     def is_match(payment: KnownPayment) -> bool:
         parties = [

@@ -73,7 +73,8 @@ async def list_accounts(request: web.Request) -> web.Response:
 
 async def get_balances(request: web.Request) -> web.Response:
     """Return an account's balances, either now or as of a given height or time."""
-    account, zone = parse_path_bytes(request, "account", 20), request.app[BOOKS].zone
+    account = parse_path_bytes(request, "account", 20)
+    zone = request.app[BOOKS].zone
     query = read_query_params(request, frozenset({"height", "time", MIN_HEIGHT}))
     if "height" in query and "time" in query:
         raise Refused(RejectReason.BAD_REQUEST, "Specify either height or time, not both.")

@@ -83,7 +83,8 @@ def store_proof(connection: Connection, record: ProvenRecord) -> None:
     """Store a verified account proof. Do nothing if one already exists for this account and
     height.
     """
-    account, header = record.key.removeprefix(ACCOUNT_KEY_PREFIX), record.block.header
+    account = record.key.removeprefix(ACCOUNT_KEY_PREFIX)
+    header = record.block.header
     table = ACCOUNT_PROOFS.c
     conditions = table.account == account, table.height == header.height
     if connection.execute(select(table.height).where(*conditions)).first() is None:

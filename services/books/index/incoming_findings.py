@@ -53,7 +53,8 @@ def store_batches(connection: Connection, gap: Gap, batches: Sequence[IncomingBa
     table, gaps = INCOMING.findings, INCOMING.gaps
     if not connection.execute(delete(gaps).filter_by(**gap._asdict())).rowcount:
         return None  # another follower has stored them
-    shard, oldest_batch = _read_current_shard(connection), batches[-1]
+    shard = _read_current_shard(connection)
+    oldest_batch = batches[-1]
     position_range = first_position_in(oldest_batch.height), first_position_in(gap.height + 1) - 1
     connection.execute(delete(table).where(table.c.position.between(*position_range)))
     rows = [row for batch in batches for row in _iter_finding_rows(batch, shard)]
@@ -95,7 +96,9 @@ def _adopt_shard(connection: Connection) -> tuple[int, int]:
 
     The findings of removed banks are deleted. For added banks, the whole log is fetched again.
     """
-    progress, table, shard = INCOMING.progress, INCOMING.findings, _read_current_shard(connection)
+    progress = INCOMING.progress
+    table = INCOMING.findings
+    shard = _read_current_shard(connection)
     banks_text = " ".join(map(str, sorted(shard or ())))
     row = connection.execute(select(progress).with_for_update()).first()
     if row is None:

@@ -142,10 +142,8 @@ def _switch_generation(connection: Connection, writer: BlockWriter, generation: 
 
     The follower is blocked during the switch and then continues in the new generation.
     """
-    current, rebuilt = (
-        read_generation_state(connection),
-        read_generation_state(connection, generation),
-    )
+    current = read_generation_state(connection)
+    rebuilt = read_generation_state(connection, generation)
     if current is None or rebuilt is None:
         raise OperationalError("another rebuild of this database ran at the same time")
     if rebuilt.height < current.height:

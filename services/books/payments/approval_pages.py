@@ -70,7 +70,8 @@ async def show_approval_page(page_request: PageRequest) -> web.StreamResponse:
 
 async def prepare_approval(page_request: PageRequest) -> web.StreamResponse:
     """Store a transaction with the preparer's signature, and redirect to its approval."""
-    form, actions = await read_submit_form(page_request), _build_actions(page_request)
+    form = await read_submit_form(page_request)
+    actions = _build_actions(page_request)
     try:
         draft = decode(bytes.fromhex(form.get("transaction", "")))
     except ValueError:
@@ -83,7 +84,8 @@ async def prepare_approval(page_request: PageRequest) -> web.StreamResponse:
 
 async def handle_approval_form(page_request: PageRequest) -> web.StreamResponse:
     """Approve, decline or resubmit an approval."""
-    form, actions = await read_submit_form(page_request), _build_actions(page_request)
+    form = await read_submit_form(page_request)
+    actions = _build_actions(page_request)
     view = await actions.get(page_request.request.match_info["approval"])
     try:
         if "reason" in form:

@@ -82,7 +82,8 @@ def render_sign_page(
     back: str,
 ) -> web.Response:
     """Render the page on which the user checks and signs `draft`, and then returns to `back`."""
-    domain, is_queue = _signing_domain(page_request), isinstance(draft, ManageQueue | Resolve)
+    domain = _signing_domain(page_request)
+    is_queue = isinstance(draft, ManageQueue | Resolve)
     return page_request.page(
         "control_sign.html",
         heading=title,

@@ -42,9 +42,8 @@ def find_payment_by_key(
         if error.reason is not RejectReason.NOT_FOUND:
             raise
         return None
-    return (
-        None if existing.reason in KEY_NOT_CONSUMED_REASONS else existing
-    )  # anyone can cause such a rejection
+    # Anyone can cause such a rejection.
+    return None if existing.reason in KEY_NOT_CONSUMED_REASONS else existing
 
 
 def choose_attempt_key(

@@ -296,11 +296,14 @@ def _to_form_input(terms: Terms, payment: Transfer | Instruction) -> PaymentForm
     """Return the form values that describe a payment. A split has its total and no payee."""
     priority = ""
     if isinstance(payment, Transfer):
-        payee, asset, amount_minor = payment.creditor.hex(), payment.asset, payment.amount_minor
+        payee = payment.creditor.hex()
+        asset = payment.asset
+        amount_minor = payment.amount_minor
     else:
         first_leg = payment.legs[0]
         payee = first_leg.creditor.hex() if len(payment.legs) == 1 else ""
-        asset, amount_minor = first_leg.asset, payment.totals_by_asset().get(first_leg.asset, 0)
+        asset = first_leg.asset
+        amount_minor = payment.totals_by_asset().get(first_leg.asset, 0)
         if payment.options & InstructionOption.MAY_QUEUE:
             priority = Priority(payment.priority).name.lower()
     amount = terms.text(amount_minor, asset)

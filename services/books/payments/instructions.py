@@ -114,11 +114,9 @@ def get_authorization_or_deal(
         raise Refused(
             RejectReason.NOT_FOUND, "No authorization or deal with this digest was found."
         )
-    waits, payments, blocks = (
-        snapshot.tables.waits.c,
-        snapshot.tables.payments.c,
-        snapshot.tables.blocks,
-    )
+    waits = snapshot.tables.waits.c
+    payments = snapshot.tables.payments.c
+    blocks = snapshot.tables.blocks
     end_position = snapshot.connection.scalar(
         select(waits.ended).where(waits.digest == digest).limit(1)
     )
@@ -135,7 +133,8 @@ def get_authorization_or_deal(
         .order_by(payments.leg)
         .limit(1)
     ).one()
-    status, payer = Status(row.status), pending.payer
+    status = Status(row.status)
+    payer = pending.payer
     payees = [leg.payee for leg in pending.legs if leg.payer == payer and status is Status.SETTLED]
     is_visible = any(viewer.owns(party.account, party.participant) for party in (payer, *payees))
     reason = BY_NUMBER.get(row.reason)

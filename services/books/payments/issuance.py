@@ -35,7 +35,8 @@ async def show_issuance_form(page_request: PageRequest) -> web.StreamResponse:
 async def prepare_issuance(page_request: PageRequest) -> web.StreamResponse:
     """Render the signing page, or redirect to the issuance if this form has already made it."""
     form = await read_submit_form(page_request)
-    terms, asset = await load_network_terms(page_request), form.get("asset", "")
+    terms = await load_network_terms(page_request)
+    asset = form.get("asset", "")
     occasion = form.get("occasion") or token_hex(32)
     try:
         if asset not in await page_request.ask(list_issued_assets):

@@ -90,7 +90,8 @@ def build_queued_payment(
 
 def _next_opening_ms(calendar: CalendarRecord, now_ms: int) -> int:
     """Return when interbank payments are next accepted, or 0 if they are accepted now."""
-    day, phase = calendar.day_at(now_ms), calendar.phase_at(now_ms)
+    day = calendar.day_at(now_ms)
+    phase = calendar.phase_at(now_ms)
     if day is None or phase not in (Phase.CLOSED, Phase.AFTER_INTERBANK_CUTOFF):
         return 0
     if phase is Phase.CLOSED:
@@ -132,10 +133,8 @@ def _was_behind_queue(
     snapshot: ReadSnapshot, payment: KnownPayment, code: str, amount_minor: int
 ) -> bool:
     """Return whether the payer had the funds for a payment while another one was queued."""
-    payer, asset = (
-        lookup_account_number(snapshot, payment.payer.account),
-        lookup_asset_number(snapshot, code),
-    )
+    payer = lookup_account_number(snapshot, payment.payer.account)
+    asset = lookup_asset_number(snapshot, code)
     position, waits = payment.place.position, snapshot.tables.waits.c
     if fetch_running_totals(snapshot, payer, asset, position).balance_minor < amount_minor:
         return False

@@ -39,7 +39,8 @@ async def show_redemption_form(page_request: PageRequest) -> web.StreamResponse:
 async def prepare_redemption(page_request: PageRequest) -> web.StreamResponse:
     """Render the signing page, or redirect to the redemption if this form has already made it."""
     form = await read_submit_form(page_request)
-    terms, asset = await load_network_terms(page_request), form.get("asset", "")
+    terms = await load_network_terms(page_request)
+    asset = form.get("asset", "")
     occasion = form.get("occasion") or token_hex(32)
     try:
         if asset not in await page_request.ask(list_issued_assets):
@@ -94,7 +95,8 @@ def _load_holdings(
     snapshot: ReadSnapshot, viewer: Viewer
 ) -> tuple[AsOf, tuple[str, ...], AccountId, dict[str, Balance]]:
     """Return the assets of the viewer's bank, its issuing account, and the balances."""
-    codes, account = list_issued_assets(snapshot, viewer), get_issuing_account(snapshot, viewer)
+    codes = list_issued_assets(snapshot, viewer)
+    account = get_issuing_account(snapshot, viewer)
     if not codes:
         return snapshot.as_of, (), account, {}
     balances = read_balances(snapshot, viewer, account, snapshot.as_of.height)

@@ -74,10 +74,8 @@ async def build_resolution(
     Raises:
         Refused: The amount exceeds the authorization, or the user may not read `account`.
     """
-    terms, resolved_minor = (
-        await load_network_terms(page_request),
-        amount_minor or pending.amount_minor,
-    )
+    terms = await load_network_terms(page_request)
+    resolved_minor = amount_minor or pending.amount_minor
     ids = (
         build.derive_resolve_id(pending, action, resolved_minor, number)
         for number in range(ATTEMPTS_MAX)

@@ -116,7 +116,8 @@ def _count_shared_records(
 ) -> int:
     if not _is_user(subject):
         return 0
-    ids, accounts = set(held_subject.ids), set(held_subject.accounts)
+    ids = set(held_subject.ids)
+    accounts = set(held_subject.accounts)
     count = sum(row.account in accounts for row in _iter_authored_notes(connection, vault, subject))
     is_authored = _is_authored_by(PAYEES.c.author, subject) | _is_authored_by(
         PAYEES.c.ended_by, subject

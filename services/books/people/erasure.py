@@ -99,7 +99,8 @@ async def load_subject_data(
     books: Books, kinds: Sequence[RecordKind], person: PersonId
 ) -> SubjectData:
     """Read all data about a person from one consistent snapshot, except confidential records."""
-    vault, kinds = books.keys, [kind for kind in kinds if not kind.is_confidential]
+    vault = books.keys
+    kinds = [kind for kind in kinds if not kind.is_confidential]
     subject = DataSubject(*await asyncio.to_thread(vault.same, person))
     hold = await asyncio.to_thread(vault.held, person)
 
@@ -167,10 +168,8 @@ def _format_protected_message(count: int) -> str:
 def _load_subject_account(snapshot: ReadSnapshot, account: bytes) -> SubjectAccount:
     if find_foreign_bank(snapshot, [account]) is not None:
         # The retention period runs from the shard's last payment to or from the account.
-        query, index_range = (
-            PaymentQuery(limit=1),
-            counterparty_range(snapshot, lookup_account_number(snapshot, account), ()),
-        )
+        query = PaymentQuery(limit=1)
+        index_range = counterparty_range(snapshot, lookup_account_number(snapshot, account), ())
         rows = scan_page(
             snapshot, [index_range], resolve_position_span(snapshot, EVERYTHING, query), query
         ).rows

@@ -37,7 +37,8 @@ async def show_payees_page(page_request: PageRequest) -> web.StreamResponse:
 async def search_payees(page_request: PageRequest) -> web.StreamResponse:
     """Search the payee directory by name, IBAN or account number."""
     form = await page_request.request.post()
-    csrf_token, text = str(form.get("mark", "")), str(form.get("text", "")).strip()
+    csrf_token = str(form.get("mark", ""))
+    text = str(form.get("text", "")).strip()
     if not page_request.pages.sessions.is_csrf_token_valid(
         page_request.request.cookies.get(CSRF_COOKIE, ""), csrf_token
     ):
@@ -147,14 +148,16 @@ async def _render_payees_page(
 
     If `found` is given, it contains the results of the search for `text`.
     """
-    ended, before = page_request.field("ended") == "yes", page_request.field("before")
+    ended = page_request.field("ended") == "yes"
+    before = page_request.field("before")
     has_more = False
     if found is None:
         cursor = bytes.fromhex(before) if re.fullmatch("[0-9a-fA-F]{32}", before) else None
         found = await page_request.ask(
             payee_directory.list_payees, cursor, PAGE_SIZE + 1, ended=ended
         )
-        has_more, found = len(found) > PAGE_SIZE, found[:PAGE_SIZE]
+        has_more = len(found) > PAGE_SIZE
+        found = found[:PAGE_SIZE]
     lacks_scope = not page_request.identity.gateway and await page_request.ask(
         payee_directory.has_gateway
     )

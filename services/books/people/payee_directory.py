@@ -100,7 +100,8 @@ def list_payees(
     snapshot: ReadSnapshot, viewer: Viewer, before: bytes | None, limit: int, *, ended: bool
 ) -> list[DirectoryPayee]:
     """Return one page of the payee directory of the viewer's bank."""
-    bank, vault = require_directory_bank(viewer), require_vault(snapshot)
+    bank = require_directory_bank(viewer)
+    vault = require_vault(snapshot)
     entries = payees.list_entries(
         snapshot.connection, vault, bank, before=before, limit=limit, ended=ended
     )
@@ -186,7 +187,8 @@ async def add_payees(
     Each item has the keys `name` and `account`, and may have the other fields of `Payee`. If any
     item is invalid, none is added.
     """
-    bank, vault = require_directory_bank(viewer), require_vault(books)
+    bank = require_directory_bank(viewer)
+    vault = require_vault(books)
     parsed, conflicts = _parse_payees(submitted)
     existing_accounts, bank_accounts = await books.ask(
         _find_existing_accounts, {payee.account for _, payee in parsed}

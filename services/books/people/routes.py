@@ -191,7 +191,8 @@ _PAYEE_ID: Final = re.compile("[0-9a-fA-F]{32}")
 
 async def list_payees(request: web.Request) -> web.Response:
     """Return one page of the bank's payee directory."""
-    cursor, ended = request.query.get("older_than"), request.query.get("ended", "false")
+    cursor = request.query.get("older_than")
+    ended = request.query.get("ended", "false")
     if ended not in ("true", "false"):
         raise Refused(RejectReason.BAD_REQUEST, "The parameter `ended` must be true or false.")
     older_than = None if cursor is None else _parse_payee_id(cursor)
@@ -219,7 +220,8 @@ async def find_payees(request: web.Request) -> web.Response:
 async def add_payees(request: web.Request) -> web.Response:
     """Add payees to the bank's directory. If any is invalid, add none."""
     _require_write_scopes(request)
-    body, parts = await parse_json_body(request, NewPayees), request.app[BOOKS]
+    body = await parse_json_body(request, NewPayees)
+    parts = request.app[BOOKS]
     new_payees = [payee.model_dump() for payee in body.payees]
     result = await payee_directory.add_payees(
         parts.books,
@@ -243,8 +245,10 @@ async def add_payees(request: web.Request) -> web.Response:
 async def remove_payee(request: web.Request) -> web.Response:
     """Remove a payee from the bank's directory."""
     _require_write_scopes(request)
-    parts, payee_id = request.app[BOOKS], _parse_payee_id(request.match_info["payee"])
-    viewer, has_gateway_scope = get_viewer(request), Scope.GATEWAY in request[PRINCIPAL].scopes
+    parts = request.app[BOOKS]
+    payee_id = _parse_payee_id(request.match_info["payee"])
+    viewer = get_viewer(request)
+    has_gateway_scope = Scope.GATEWAY in request[PRINCIPAL].scopes
     await payee_directory.remove_payee(
         parts.books, viewer, payee_id, parts.now_ms(), gateway_scope=has_gateway_scope
     )

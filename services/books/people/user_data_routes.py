@@ -295,8 +295,10 @@ async def save_references(request: web.Request) -> web.Response:
 
 async def list_payment_notes(request: web.Request) -> web.Response:
     """Return the notes that the caller's organization has attached to a payment."""
-    account, id_ = parse_path_bytes(request, "account", 20), parse_path_bytes(request, "id", 32)
-    viewer, keys = get_viewer(request), request.app[BOOKS].books.keys
+    account = parse_path_bytes(request, "account", 20)
+    id_ = parse_path_bytes(request, "id", 32)
+    viewer = get_viewer(request)
+    keys = request.app[BOOKS].books.keys
     stored_notes = await run_query(
         request, lambda snapshot: notes.list_notes(snapshot.connection, keys, viewer, account, id_)
     )
@@ -305,7 +307,8 @@ async def list_payment_notes(request: web.Request) -> web.Response:
 
 async def create_note(request: web.Request) -> web.Response:
     """Attach a note to a payment."""
-    account, id_ = parse_path_bytes(request, "account", 20), parse_path_bytes(request, "id", 32)
+    account = parse_path_bytes(request, "account", 20)
+    id_ = parse_path_bytes(request, "id", 32)
     text = (await _parse_body(request, NewNote)).text
     refuse_card_numbers([text], "a note")
     now_ms = request.app[BOOKS].now_ms()
@@ -320,7 +323,8 @@ async def create_note(request: web.Request) -> web.Response:
 
 async def list_webhooks(request: web.Request) -> web.Response:
     """Return the caller's webhooks."""
-    viewer, keys = get_viewer(request), request.app[BOOKS].books.keys
+    viewer = get_viewer(request)
+    keys = request.app[BOOKS].books.keys
     webhooks = await run_query(
         request, lambda snapshot: subscriptions.list_webhooks(snapshot.connection, keys, viewer)
     )
@@ -331,7 +335,8 @@ async def list_webhooks(request: web.Request) -> web.Response:
 
 async def create_webhook(request: web.Request) -> web.Response:
     """Create a webhook and return it with its signing secret."""
-    body, viewer = await _parse_body(request, NewWebhook), get_viewer(request)
+    body = await _parse_body(request, NewWebhook)
+    viewer = get_viewer(request)
     validate_webhook_url(body.url, request.app[BOOKS].webhooks)
     account = None if body.account is None else bytes.fromhex(body.account.removeprefix("0x"))
 
@@ -373,11 +378,9 @@ async def rotate_webhook_secret(request: web.Request) -> web.Response:
 
 async def send_test_event(request: web.Request) -> web.Response:
     """Send a test event to a webhook and report whether it was delivered."""
-    viewer, number, keys = (
-        get_viewer(request),
-        _parse_webhook_number(request),
-        request.app[BOOKS].books.keys,
-    )
+    viewer = get_viewer(request)
+    number = _parse_webhook_number(request)
+    keys = request.app[BOOKS].books.keys
     webhook = await run_query(
         request,
         lambda snapshot: subscriptions.get_webhook(snapshot.connection, keys, viewer, number),
@@ -390,11 +393,9 @@ async def send_test_event(request: web.Request) -> web.Response:
 
 async def list_undelivered_events(request: web.Request) -> web.Response:
     """Return one page of a webhook's undelivered events."""
-    viewer, number, keys = (
-        get_viewer(request),
-        _parse_webhook_number(request),
-        request.app[BOOKS].books.keys,
-    )
+    viewer = get_viewer(request)
+    number = _parse_webhook_number(request)
+    keys = request.app[BOOKS].books.keys
     after = (
         subscriptions.parse_event_id(request.query["after"])
         if "after" in request.query

@@ -56,7 +56,8 @@ def read_balances(
     height = resolve_height(snapshot, at)
 
     def compute_balances() -> tuple[Balance, ...]:
-        results, reserved = [], load_reserved_funds(snapshot, number, last_position_in(height))
+        results = []
+        reserved = load_reserved_funds(snapshot, number, last_position_in(height))
         for asset, asset_info in assets_by_number(
             snapshot, list_held_assets(snapshot, number)
         ).items():

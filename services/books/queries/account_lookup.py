@@ -77,10 +77,8 @@ def list_accounts(
         (cursor_account,) = _load_accounts(snapshot, (after,)) or (None,)
         if cursor_account is None:
             return ()
-        banks, serial = (
-            [bank for bank in banks if bank >= cursor_account.participant],
-            cursor_account.serial + 1,
-        )
+        banks = [bank for bank in banks if bank >= cursor_account.participant]
+        serial = cursor_account.serial + 1
         serial = serial if banks[:1] == [cursor_account.participant] else 0
     accounts = []
     chain = chain_of(genesis_hash(snapshot.genesis))
@@ -207,12 +205,11 @@ def _iter_usages(snapshot: ReadSnapshot, pairs: Iterable[tuple[int, int]]) -> It
     payment.
     """
     pairs = list(pairs)
-    people, codes = (
-        parties_by_number(snapshot, {party_number for party_number, _ in pairs}),
-        assets_by_number(snapshot, {asset_number for _, asset_number in pairs}),
-    )
+    people = parties_by_number(snapshot, {party_number for party_number, _ in pairs})
+    codes = assets_by_number(snapshot, {asset_number for _, asset_number in pairs})
     rules = group_limits(get_current_limits(snapshot))
-    time_ms, window_start = snapshot.as_of.time_ms, _find_window_start(snapshot)
+    time_ms = snapshot.as_of.time_ms
+    window_start = _find_window_start(snapshot)
     tiers = _load_tiers(snapshot, people)
     for account, asset in pairs:
         totals = fetch_running_totals(
@@ -243,10 +240,8 @@ def _sum_uncounted_debits(snapshot: ReadSnapshot, account: int, asset: int, sinc
     waits, payments = snapshot.tables.waits.c, snapshot.tables.payments.c
     end = last_position_in(snapshot.as_of.height)
     pending_amounts = select(waits.amount_minor).where(waits.payer == account, waits.asset == asset)
-    began_in_window, is_queued = (
-        waits.position.between(since, end),
-        waits.state == int(PendingState.QUEUED),
-    )
+    began_in_window = waits.position.between(since, end)
+    is_queued = waits.state == int(PendingState.QUEUED)
     funded_payment = select(payments.position).where(
         payments.position == waits.ended, settled_condition(snapshot)
     )

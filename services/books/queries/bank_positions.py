@@ -77,7 +77,8 @@ def list_asset_supplies(
     """
     if not viewer.everything:
         return ()
-    holdings, table = _load_holdings(snapshot), snapshot.tables.assets.c
+    holdings = _load_holdings(snapshot)
+    table = snapshot.tables.assets.c
     caps = {asset.code: asset.supply_cap_minor for asset in snapshot.genesis.assets}
     for settled_change in load_rule_changes(snapshot):
         if settled_change.height <= snapshot.as_of.height:
@@ -110,11 +111,9 @@ def list_asset_supplies(
 
 def _load_holdings(snapshot: ReadSnapshot) -> Mapping[tuple[int, int], int]:
     """Return the total balance for each (bank, asset), using one index seek per pair."""
-    holdings, banks, table = (
-        snapshot.tables.holdings.c,
-        snapshot.tables.banks,
-        snapshot.tables.assets,
-    )
+    holdings = snapshot.tables.holdings.c
+    banks = snapshot.tables.banks
+    table = snapshot.tables.assets
     balance = (
         select(holdings.balance_minor)
         .where(
@@ -141,10 +140,8 @@ def _sum_settled_since(
     kind_condition: ColumnElement[bool],
 ) -> Mapping[int, int]:
     payments = snapshot.tables.payments.c
-    first, last = (
-        first_position_in(find_height_at(snapshot, since_ms - 1) + 1),
-        last_position_in(snapshot.as_of.height),
-    )
+    first = first_position_in(find_height_at(snapshot, since_ms - 1) + 1)
+    last = last_position_in(snapshot.as_of.height)
     return {
         number: int(
             snapshot.connection.scalar(

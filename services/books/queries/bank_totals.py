@@ -137,10 +137,8 @@ def count_rejections(
     Each count comes with the baseline for the same time of day.
     """
     table = snapshot.tables.flows.c
-    first_quarter, end_quarter = (
-        from_ms // QUARTER_MS,
-        -(-min(to_ms, snapshot.as_of.time_ms + 1) // QUARTER_MS),
-    )
+    first_quarter = from_ms // QUARTER_MS
+    end_quarter = -(-min(to_ms, snapshot.as_of.time_ms + 1) // QUARTER_MS)
     rows = snapshot.connection.execute(
         select(table.quarter, table.reason, table.asset, table.payments, table.out_minor).where(
             *_visible_bank_conditions(snapshot, viewer),

@@ -123,10 +123,8 @@ def get_current_business_date(snapshot: ReadSnapshot, asset: str, zone: ZoneInfo
 
 def _find_day_start(snapshot: ReadSnapshot, asset: str, day: date, zone: ZoneInfo) -> _Boundary:
     """Return the boundary after which every block has the date `day` or a later one."""
-    by_clock, days = (
-        _find_day_start_by_clock(snapshot, asset, day, zone),
-        snapshot.tables.queues.days.c,
-    )
+    by_clock = _find_day_start_by_clock(snapshot, asset, day, zone)
+    days = snapshot.tables.queues.days.c
     next_day_row = snapshot.connection.execute(
         select(days.from_ms, days.open_ms)
         .where(days.asset == asset, days.date >= date_to_number(day))

@@ -75,7 +75,8 @@ def build_visibility_conditions(
     """
     if viewer.everything:
         return []
-    payments, bank = snapshot.tables.payments.c, viewer.bank or 0
+    payments = snapshot.tables.payments.c
+    bank = viewer.bank or 0
     was_paid_to_bank = and_(
         settled_condition(snapshot), bank_condition(snapshot, payments.payee, bank)
     )

@@ -117,11 +117,9 @@ def get_current_roles(
 
 def _fetch_change_rows(snapshot: ReadSnapshot, query: ChangeQuery, end: int) -> Sequence[AnyRow]:
     """Return the next batch of change rows at or before position `end`, newest first."""
-    changes, blocks, tiers = (
-        snapshot.tables.changes,
-        snapshot.tables.blocks,
-        snapshot.tables.tiers.c,
-    )
+    changes = snapshot.tables.changes
+    blocks = snapshot.tables.blocks
+    tiers = snapshot.tables.tiers.c
     join_condition = blocks.c.height == height_expression(changes.c.position)
     statement = select(changes.c.position, changes.c.body, blocks.c.time_ms).join_from(
         changes, blocks, join_condition

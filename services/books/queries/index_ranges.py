@@ -66,7 +66,8 @@ def iter_entry_ranges(
 ) -> Iterator[IndexRange]:
     """Yield one index range of the account's entries per asset, or only the range for `asset`."""
     entries, payments = snapshot.tables.entries, snapshot.tables.payments.c
-    asset_filter, filters = None, list(conditions)
+    asset_filter = None
+    filters = list(conditions)
     if asset is not None:
         asset_filter = lookup_asset_number(snapshot, asset)
         if not asset_exists(snapshot, asset_filter):
@@ -132,11 +133,9 @@ def side_range(
     returned row, because a join would make PostgreSQL read all entries first.
     """
     payments = snapshot.tables.payments.c
-    is_issue, is_settled, is_payer_side = (
-        payments.kind == ISSUE,
-        settled_condition(snapshot),
-        side == PAYER,
-    )
+    is_issue = payments.kind == ISSUE
+    is_settled = settled_condition(snapshot)
+    is_payer_side = side == PAYER
     account = payments.payer if is_payer_side else payments.payee
     counterparty = payments.payee if is_payer_side else case((is_issue, None), else_=payments.payer)
     is_paid = and_(is_settled, payments.payee.is_not(None))

@@ -75,7 +75,8 @@ def resolve_position_span(
     snapshot: ReadSnapshot, viewer: Viewer, query: PaymentQuery
 ) -> PositionSpan:
     """Return the range of ledger positions allowed by the query's cursors and time filters."""
-    low, high = 0, last_position_in(snapshot.as_of.height)
+    low = 0
+    high = last_position_in(snapshot.as_of.height)
     if query.after is not None:
         low = max(low, query.after.position + 1)
     if query.before is not None:

@@ -40,10 +40,8 @@ def find_last_late_opening(snapshot: ReadSnapshot) -> int:
         position = snapshot.connection.execute(
             _select_late_opening(snapshot.tables.payments), params
         ).scalar()
-        late_height, scanned_height = (
-            late_height if position is None else decode_position(position).height,
-            height,
-        )
+        late_height = late_height if position is None else decode_position(position).height
+        scanned_height = height
     cache.openings = generation, scanned_height, late_height
     return late_height
 
@@ -53,7 +51,8 @@ def _select_late_opening(payments: Table) -> Select[Any]:
     """Build the query that finds accounts opened after a rejected payment had mentioned them. It
     returns the position of the latest such opening within a range of ledger positions.
     """
-    opening, earlier = payments.c, payments.alias("earlier").c
+    opening = payments.c
+    earlier = payments.alias("earlier").c
     # Payer and payee each have a partial index of rejected payments. Match its predicate exactly.
     is_earlier_rejection = and_(
         earlier.reason != literal_column("0"), earlier.position < opening.position

@@ -125,7 +125,8 @@ def list_bank_role_changes(
 ) -> Page[BankRoleChange]:
     """Return one page of the changes to the visible banks' roles, newest first."""
     table = snapshot.tables.controls.bank_roles
-    roles, conditions = table.c, [visible_banks_condition(viewer, ControlDetail.HIDDEN_ROWS, table)]
+    roles = table.c
+    conditions = [visible_banks_condition(viewer, ControlDetail.HIDDEN_ROWS, table)]
     if query.bank is not None:
         conditions.append(roles.bank == query.bank)
     rows, next_cursor = fetch_versions_page(snapshot, table, conditions, query)

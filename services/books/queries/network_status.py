@@ -36,7 +36,8 @@ def list_validator_statuses(snapshot: ReadSnapshot, viewer: Viewer) -> tuple[Val
     """
     if viewer.is_customer or viewer.sees_nothing:
         return ()
-    entries, votes = _load_validator_set(snapshot), dict[int, AsOf]()
+    entries = _load_validator_set(snapshot)
+    votes = dict[int, AsOf]()
     rows = snapshot.connection.scalars(
         select(RECORDS.c.data)
         .where(RECORDS.c.last > 0, RECORDS.c.last <= snapshot.as_of.height)

@@ -361,7 +361,8 @@ def has_no_activity_since(snapshot: ReadSnapshot, accounts: Sequence[int], heigh
 @lru_cache(maxsize=4)
 def _select_newest_entry(entries: Table) -> Select[Any]:
     """Build the query for the position of an account's newest entry, with one seek per asset."""
-    asset, is_own_entry = entries.c.asset, entries.c.account == bindparam("account")
+    asset = entries.c.asset
+    is_own_entry = entries.c.account == bindparam("account")
     held_assets = (
         select(func.min(asset).label("asset")).where(is_own_entry).cte("held", recursive=True)
     )

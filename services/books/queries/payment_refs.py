@@ -48,7 +48,8 @@ def list_refunds(
     snapshot: ReadSnapshot, position: Place, leg: int | None = None
 ) -> tuple[Place, ...]:
     """Return the positions of the settled refunds of a payment or of one leg, oldest first."""
-    payments, positions = snapshot.tables.payments.c, set[int]()
+    payments = snapshot.tables.payments.c
+    positions = set[int]()
     lowest_reference, highest_reference = (
         encode_refund_reference(position.height, position.index, fill_byte * 12)
         for fill_byte in (b"\x00", b"\xff")
@@ -71,7 +72,8 @@ def list_refunds(
 
 
 def _load_settled_legs(snapshot: ReadSnapshot, positions: set[int]) -> dict[int, list[AnyRow]]:
-    payments, legs_by_position = snapshot.tables.payments.c, dict[int, list[AnyRow]]()
+    payments = snapshot.tables.payments.c
+    legs_by_position = dict[int, list[AnyRow]]()
     if positions:
         columns = payments["position", "leg", "kind", "payer", "payee", "asset"]
         conditions = (

@@ -134,7 +134,8 @@ def list_entries(snapshot: ReadSnapshot, viewer: Viewer, payment_query: PaymentQ
     )
     ranges = []
     if conditions is not None:
-        columns, bank = snapshot.tables.payments.c, viewer.bank or 0
+        columns = snapshot.tables.payments.c
+        bank = viewer.bank or 0
         if payment_query.asset is not None:
             conditions.append(columns.asset == lookup_asset_number(snapshot, payment_query.asset))
         sees_all = viewer.everything
@@ -207,7 +208,8 @@ def get_payment_legs(
 
 
 def _select_payment(snapshot: ReadSnapshot, locator: Place | tuple[bytes, bytes]) -> Select[Any]:
-    statement, columns = payment_range(snapshot, (), ()).found, snapshot.tables.payments.c
+    statement = payment_range(snapshot, (), ()).found
+    columns = snapshot.tables.payments.c
     if isinstance(locator, Place):
         return statement.where(columns.position == locator.position).order_by(columns.leg)
     account, payment_id = locator
@@ -255,10 +257,8 @@ def _build_search_ranges(
                 or_(*asset_conditions, rejection_condition(snapshot.tables.payments))
             ]
     if isinstance(counterparty, bytes):
-        number, is_unsettled = (
-            lookup_account_number(snapshot, counterparty),
-            unsettled_condition(snapshot),
-        )
+        number = lookup_account_number(snapshot, counterparty)
+        is_unsettled = unsettled_condition(snapshot)
         ranges = [
             payment_range(
                 snapshot, (columns.payee == number, is_unsettled), conditions + asset_conditions

@@ -115,7 +115,8 @@ def list_pending_payments(
     Raises:
         Refused: FOREIGN_ACCOUNT if the query names an account that the viewer may not read.
     """
-    parties, end = snapshot.tables.pending.parties.c, last_position(snapshot)
+    parties = snapshot.tables.pending.parties.c
+    end = last_position(snapshot)
     is_pending: ColumnElement[bool] = parties.ended.is_(None)
     conditions = [
         or_(is_pending, parties.ended > end) if snapshot.is_past else is_pending,
@@ -155,11 +156,9 @@ def find_pending_by_digest(
     snapshot: ReadSnapshot, viewer: Viewer, digest: bytes
 ) -> PendingPayment | None:
     """Return a payment that is or was pending, or None if the viewer is not a party to it."""
-    parties, bodies, blocks = (
-        snapshot.tables.pending.parties,
-        snapshot.tables.pending.bodies,
-        snapshot.tables.blocks,
-    )
+    parties = snapshot.tables.pending.parties
+    bodies = snapshot.tables.pending.bodies
+    blocks = snapshot.tables.blocks
     rows = snapshot.connection.execute(
         select(
             parties.c.position, parties.c.digest, parties.c.state, bodies.c.body, blocks.c.time_ms
@@ -179,11 +178,9 @@ def find_party_outcome_position(
     """Return the position of the latest outcome of an authorization or deal with this payer and id,
     or None if there is none to which the viewer is a party.
     """
-    payments, waits, parties = (
-        snapshot.tables.payments.c,
-        snapshot.tables.waits.c,
-        snapshot.tables.pending.parties.c,
-    )
+    payments = snapshot.tables.payments.c
+    waits = snapshot.tables.waits.c
+    parties = snapshot.tables.pending.parties.c
     number = lookup_account_number(snapshot, payer)
     same_id = select(payments.position).where(
         payments.id_end == id_suffix(payment_id),
@@ -217,10 +214,8 @@ def compare_deal_terms(committed: Instruction, offered: Instruction) -> tuple[Te
             )
             continue
         for name, field in _LEG_FIELDS.items():
-            committed_text, offered_text = (
-                _format_value(getattr(committed_leg, field)),
-                _format_value(getattr(offered_leg, field)),
-            )
+            committed_text = _format_value(getattr(committed_leg, field))
+            offered_text = _format_value(getattr(offered_leg, field))
             if committed_text != offered_text:
                 differences.append(TermDifference(name, number, committed_text, offered_text))
     return tuple(differences)

@@ -69,7 +69,8 @@ def list_pending_events(
 
     `is_party` selects the rows of `parties` whose events the caller may see.
     """
-    parties, rows = snapshot.tables.pending.parties.c, list[Any]()
+    parties = snapshot.tables.pending.parties.c
+    rows = list[Any]()
     states = [int(state) for kind, state in _STATES.items() if kind in kinds]
     for position in (parties.position, parties.ended) if states else ():
         rows += snapshot.connection.execute(

@@ -62,10 +62,8 @@ def period_of(snapshot: ReadSnapshot, text: str, zone: ZoneInfo) -> Period:
 
 def resolve_period(snapshot: ReadSnapshot, begin_ms: int, end_ms: int) -> Period:
     """Return the period from `begin_ms` (inclusive) to `end_ms` (exclusive)."""
-    first_height, last_height = (
-        find_height_at(snapshot, begin_ms - 1) + 1,
-        find_height_at(snapshot, end_ms - 1),
-    )
+    first_height = find_height_at(snapshot, begin_ms - 1) + 1
+    last_height = find_height_at(snapshot, end_ms - 1)
     return Period(begin_ms, end_ms, first_height, last_height)
 
 

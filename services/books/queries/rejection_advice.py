@@ -471,10 +471,8 @@ def _describe_score(finding: Finding) -> str:
     }.get(finding.outcome, "")
     if finding.observed_minor == NO_SCORE:
         return f"No fraud score was provided.{consequence}"
-    observed, threshold = (
-        format_score(finding.observed_minor),
-        format_score(finding.threshold_minor),
-    )
+    observed = format_score(finding.observed_minor)
+    threshold = format_score(finding.threshold_minor)
     return f"The fraud score is {observed}; a score of {threshold} or more is considered high.{consequence}"
 
 

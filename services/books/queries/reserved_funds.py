@@ -13,7 +13,8 @@ def load_reserved_funds(snapshot: ReadSnapshot, account: int, position: int) -> 
 
     The cost depends on the payments that are pending now or ended later, not on the whole history.
     """
-    waits, reserved = snapshot.tables.waits.c, Counter[int]()
+    waits = snapshot.tables.waits.c
+    reserved = Counter[int]()
     query = select(waits.asset, waits.amount_minor).where(
         waits.payer == account, reserving_condition(snapshot)
     )

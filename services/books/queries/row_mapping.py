@@ -54,7 +54,8 @@ def fetch_hold_outcomes(snapshot: ReadSnapshot, rows: Sequence[Any]) -> Mapping[
     held_rows = [row for row in rows if row.status in INTERIM_STATUSES]
     if not held_rows:
         return {}
-    waits, end = snapshot.tables.waits.c, last_position_in(snapshot.as_of.height)
+    waits = snapshot.tables.waits.c
+    end = last_position_in(snapshot.as_of.height)
     hold_rows = snapshot.connection.execute(
         select(waits.position, waits.digest, waits.ended).where(
             waits.payer.in_(sorted({row.payer for row in held_rows})),
@@ -110,15 +111,11 @@ def build_lines(
     Pass `resolved` if the rows' accounts and assets have already been looked up.
     """
     resolved = resolved or resolve_names(snapshot, rows, LINE_PARTIES)
-    parties_by_number, assets_by_number = (
-        attach_payee_names(snapshot, viewer, resolved.people),
-        resolved.codes,
-    )
+    parties_by_number = attach_payee_names(snapshot, viewer, resolved.people)
+    assets_by_number = resolved.codes
     references = _fetch_references(snapshot, viewer, rows, parties_by_number)
-    refunds, hold_outcomes = (
-        find_refund_originals(snapshot, rows),
-        fetch_hold_outcomes(snapshot, rows),
-    )
+    refunds = find_refund_originals(snapshot, rows)
+    hold_outcomes = fetch_hold_outcomes(snapshot, rows)
     leg_counts = _count_legs(snapshot, rows)
     lines = []
     for row in rows:
@@ -191,18 +188,15 @@ def build_payments(
     `resolved` is the same as in `build_lines`.
     """
     resolved = resolved or resolve_names(snapshot, rows, PAYMENT_PARTIES)
-    parties_by_number, assets_by_number = (
-        attach_payee_names(snapshot, viewer, resolved.people),
-        resolved.codes,
-    )
+    parties_by_number = attach_payee_names(snapshot, viewer, resolved.people)
+    assets_by_number = resolved.codes
     references = _fetch_references(snapshot, viewer, rows, parties_by_number)
-    refunds, hold_outcomes = (
-        find_refund_originals(snapshot, rows),
-        fetch_hold_outcomes(snapshot, rows),
-    )
+    refunds = find_refund_originals(snapshot, rows)
+    hold_outcomes = fetch_hold_outcomes(snapshot, rows)
     payments: dict[tuple[int, int], KnownPayment] = {}
     for row in rows:
-        payer, payee = parties_by_number[row.payer], parties_by_number.get(row.payee)
+        payer = parties_by_number[row.payer]
+        payee = parties_by_number.get(row.payee)
         visible_details = _get_visible_details(viewer, payer, payee)
         if not _is_row_visible(row, visible_details):
             continue

@@ -42,7 +42,8 @@ def compute_turnover(
 ) -> Turnover:
     """Return the turnover of an account, given its totals for the same blocks."""
     waits, payments = snapshot.tables.waits.c, snapshot.tables.payments.c
-    low, high = first_position_in(first_height), last_position_in(last_height)
+    low = first_position_in(first_height)
+    high = last_position_in(last_height)
     is_hold_end = payments.position == waits.ended, payments.leg == waits.leg
     settled_amount = select(payments.amount_minor).where(
         *is_hold_end, payments.status == int(Status.SETTLED)
@@ -58,7 +59,10 @@ def compute_turnover(
             or_(waits.ended.is_(None), waits.ended >= low),
         )
     )
-    received, paid, reserved_before, reserved_after = totals.in_minor, totals.out_minor, 0, 0
+    received = totals.in_minor
+    paid = totals.out_minor
+    reserved_before = 0
+    reserved_after = 0
     for held_minor, start_position, end_position, paid_minor in holds:
         if start_position < low:
             reserved_before += held_minor

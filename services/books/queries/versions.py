@@ -58,7 +58,9 @@ def fetch_versions_page(
 
     A page never ends between the rows of one transaction.
     """
-    blocks, position, end = snapshot.tables.blocks, table.c.position, last_position(snapshot)
+    blocks = snapshot.tables.blocks
+    position = table.c.position
+    end = last_position(snapshot)
     end = end if query.before is None else min(end, query.before.position - 1)
     filters = *conditions, position <= end
     newest_first = select(position).where(*filters).order_by(position.desc())

@@ -47,7 +47,8 @@ PROOF_LIMITER: web.AppKey[ConcurrencyLimit] = web.AppKey("proving", ConcurrencyL
 
 async def get_proven_statement(request: web.Request) -> web.Response:
     """Return a statement that can be verified offline. Verification detects any omitted entry."""
-    deps, viewer = request.app[BOOKS], get_viewer(request)
+    deps = request.app[BOOKS]
+    viewer = get_viewer(request)
     account = parse_path_bytes(request, "account", 20)
     query = read_query_params(request, PERIOD_PARAMS | {MIN_HEIGHT})
 

@@ -78,16 +78,12 @@ def resolve_proof_heights(
     One statement proves all of `account`'s assets. If any has a business calendar, the range covers
     each asset's business dates, and also the calendar days once those are over.
     """
-    calendar_period, business_period = (
-        period_of(snapshot, period, zone),
-        resolve_statement_period(snapshot, account, period, zone),
-    )
+    calendar_period = period_of(snapshot, period, zone)
+    business_period = resolve_statement_period(snapshot, account, period, zone)
     if not business_period.has_ended:
         raise Refused(RejectReason.BAD_REQUEST, f"The period {period} has not ended yet.")
-    first_height, last_height = (
-        min(business_period.first_height, calendar_period.first_height),
-        business_period.last_height,
-    )
+    first_height = min(business_period.first_height, calendar_period.first_height)
+    last_height = business_period.last_height
     are_days_over = calendar_period.end_ms <= snapshot.as_of.time_ms
     if are_days_over:
         last_height = max(last_height, calendar_period.last_height)
@@ -121,7 +117,8 @@ def _read_receipt_page(
     snapshot: ReadSnapshot, viewer: Viewer, account: bytes, query: PaymentQuery
 ) -> tuple[list[Receipt], PaymentQuery | None]:
     """Return the receipts for one page of history, and the query for the next page."""
-    page, builder = history(snapshot, viewer, account, query), ReceiptBuilder(snapshot.connection)
+    page = history(snapshot, viewer, account, query)
+    builder = ReceiptBuilder(snapshot.connection)
     positions = dict.fromkeys(line.place for line in page.lines if _belongs_in_statement(line))
     return [builder.at(position) for position in positions], query.next(page)
 
@@ -163,10 +160,8 @@ def _select_account_proofs(
     later = later or [proof for proof in stored_proofs if proof.height == last_height]
     if not earlier or not later:
         raise Refused(RejectReason.NOT_FOUND, _missing_proofs_message(stored_proofs))
-    selected, candidates = (
-        [earlier[-1]],
-        [proof for proof in stored_proofs if earlier[-1].height < proof.height],
-    )
+    selected = [earlier[-1]]
+    candidates = [proof for proof in stored_proofs if earlier[-1].height < proof.height]
     while selected[-1].height < last_height:
         reachable = [
             proof for proof in candidates if selected[-1].height < proof.height <= later[0].height

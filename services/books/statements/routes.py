@@ -178,7 +178,8 @@ async def _stream_json(head: StatementHead, lines: LinePages) -> AsyncIterator[s
         totals=totals,
         lines=[],
     )
-    text, separator = document.model_dump_json().removesuffix("]}"), ""
+    text = document.model_dump_json().removesuffix("]}")
+    separator = ""
     async for page in lines:
         for line in page:
             text += separator + serializers.json_text(serializers.serialize_line(line))

@@ -120,7 +120,8 @@ async def iter_workbook_rows(head: StatementHead, lines: LinePages) -> AsyncIter
 
 
 def _build_balance_row(entry: str, head: StatementHead, totals: Totals) -> Row:
-    is_opening, exponent = entry.startswith("opening"), totals.asset.exponent
+    is_opening = entry.startswith("opening")
+    exponent = totals.asset.exponent
     balance_minor = totals.opening_minor if is_opening else totals.closing_minor
     first_height, last_height = head.period.asset_heights(totals.asset.code)
     return _build_row(

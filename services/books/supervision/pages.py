@@ -93,10 +93,8 @@ def load_supervision_data(
     """Load the data for the supervision page. `asset` selects the chart; if it is empty or unknown,
     use the asset with the day's most payments.
     """
-    bank_flows, follower_progress = (
-        list_bank_flows(snapshot, viewer, day.from_ms, day.to_ms),
-        read_follower_progress(snapshot.connection),
-    )
+    bank_flows = list_bank_flows(snapshot, viewer, day.from_ms, day.to_ms)
+    follower_progress = read_follower_progress(snapshot.connection)
     codes = list_asset_codes(snapshot)
     if asset not in codes:
         asset = max(bank_flows, key=lambda flow: flow.payments).asset.code if bank_flows else ""

@@ -48,7 +48,8 @@ def compute_review_statistics(
     if not viewer.can_see_compliance(ComplianceDetail.STATISTICS):
         return ()
     since_ms = at_ms - WINDOW_DAYS * 86_400_000
-    tables, end = snapshot.tables, last_position_in(snapshot.as_of.height)
+    tables = snapshot.tables
+    end = last_position_in(snapshot.as_of.height)
     waits, cases = tables.waits.c, CASES.c
     holds = _select_holds(snapshot, end)
     ended_holds = holds.where(

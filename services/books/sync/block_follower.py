@@ -108,7 +108,8 @@ async def follow(config: BooksConfig, database: Database, stop: asyncio.Event) -
     Raises `OperationalError` if the database belongs to another network or a file cannot be used.
     """
     network = load_network_file(config)
-    connections, statuses = NodeConnections(config, network), HttpStatusSource(config, network)
+    connections = NodeConnections(config, network)
+    statuses = HttpStatusSource(config, network)
     try:
         await _run_until_first_finishes(
             stop.wait(), write_when_reachable(database, initialize_books, network.genesis)
@@ -302,7 +303,8 @@ class BlockFollower:
         self, connection: Connection, batch: Sequence[FetchedRange], payments: int
     ) -> None:
         """Write the derived rows, the raw blocks and the new height in one transaction."""
-        ranges, now_ms = [fetched.run for fetched in batch], self._now_ms()
+        ranges = [fetched.run for fetched in batch]
+        now_ms = self._now_ms()
         written = self._writer.write(
             connection, [block for block_range in ranges for block in block_range.blocks]
         )

@@ -62,7 +62,8 @@ class BlockRangeVerifier:
 
         Raises `Refused` if they do not follow from the genesis document.
         """
-        self.height, self.link = height, Link(link)
+        self.height = height
+        self.link = Link(link)
         self.epoch = len(steps)
         self._lane = genesis.lane
         self._chain = chain_of(genesis_hash(genesis))

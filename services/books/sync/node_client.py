@@ -160,10 +160,8 @@ class NodeConnections:
     async def blocks(self, name: str, first: int, wait_ms: int) -> BlockRangeResponse:
         """Fetch blocks from the named node. See `Node.blocks`."""
         endpoint = self._find_endpoint(name)
-        path, timeout_s = (
-            f"/v1/blocks?from={first}&wait_ms={wait_ms}",
-            wait_ms / 1_000 + RESPONSE_TIMEOUT_S,
-        )
+        path = f"/v1/blocks?from={first}&wait_ms={wait_ms}"
+        timeout_s = wait_ms / 1_000 + RESPONSE_TIMEOUT_S
         try:
             response = await self._endpoints.call(endpoint, "GET", path, timeout_s=timeout_s)
         except Silent as error:

@@ -97,7 +97,8 @@ class NodeMonitor:
     async def poll_once(self) -> None:
         """Poll every node once and store the results."""
         reports = await self._statuses.ask()
-        node_ids, now_ms = self._statuses.numbers, self._now_ms()
+        node_ids = self._statuses.numbers
+        now_ms = self._now_ms()
         states = [
             _build_node_state(report, node_ids.get(report.name), now_ms) for report in reports
         ]

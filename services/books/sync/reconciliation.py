@@ -145,7 +145,9 @@ class BalanceReconciler:
             if balance.balance_minor
         }
         certified = {code: amount for code, amount in proven.minor.items() if amount}
-        subject, now_ms, database = account.hex(), self._now_ms(), self._books.database
+        subject = account.hex()
+        now_ms = self._now_ms()
+        database = self._books.database
         if indexed == certified:
             if subject in await database.read(list_open_alerts_of_kind, BooksAlertKind.BALANCE):
                 await database.write(resolve_alert, BooksAlertKind.BALANCE, subject, now_ms)

@@ -120,14 +120,18 @@ async def _read_next_batch(
     source: AsyncIterator[_FetchedRange], target: int
 ) -> list[_FetchedRange]:
     """Return the ranges for one transaction. The last one may extend beyond block `target`."""
-    batch, payment_count, block_count, height = list[_FetchedRange](), 0, 0, 0
+    batch = list[_FetchedRange]()
+    payment_count = 0
+    block_count = 0
+    height = 0
     while (
         height < target and payment_count < rebuild.PAYMENTS_PER_BATCH and block_count < BLOCKS_MAX
     ):
         batch.append(await anext(source))
         new_blocks = batch[-1].stored.run.blocks
         payment_count += sum(len(block.bodies) for block in new_blocks)
-        block_count, height = block_count + len(new_blocks), new_blocks[-1].header.height
+        block_count = block_count + len(new_blocks)
+        height = new_blocks[-1].header.height
     return batch
 
 
@@ -135,7 +139,8 @@ def _write_batch(
     connection: Connection, writer: BlockWriter, number: int, batch: Sequence[_FetchedRange]
 ) -> int | None:
     """Index and stage some ranges. Return the height still to reach, or None after the switch."""
-    current, staging_table = read_generation_state(connection), _define_staging_table(number)
+    current = read_generation_state(connection)
+    staging_table = _define_staging_table(number)
     if current is None or current.number == number:
         raise OperationalError("another rebuild of this database ran at the same time")
     written_blocks = iter(

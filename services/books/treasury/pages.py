@@ -180,7 +180,8 @@ async def _render_treasury_page(
     page_request: PageRequest, account_bytes: bytes
 ) -> web.StreamResponse:
     day = page_request.day
-    asset, zone = page_request.field("asset").upper(), page_request.pages.zone.info
+    asset = page_request.field("asset").upper()
+    zone = page_request.pages.zone.info
     data = await page_request.ask(load_treasury_data, account_bytes, asset, day, zone)
     is_owner = not page_request.viewer.everything
     return page_request.page("treasury.html", data.as_of, screen=data, day=day, owns=is_owner)
@@ -262,9 +263,13 @@ def _load_asset_days(
         asset_usage.asset.code: asset_usage
         for asset_usage in get_limit_usage(snapshot, viewer, account_bytes)
     }
-    dated_assets, days = find_assets_with_calendar(latest_snapshot), []
+    dated_assets = find_assets_with_calendar(latest_snapshot)
+    days = []
     for day_totals in fetch_statement_totals(snapshot, viewer, account_bytes, *day_heights):
-        code, totals, heights, business_day = day_totals.asset.code, day_totals, day_heights, None
+        code = day_totals.asset.code
+        totals = day_totals
+        heights = day_heights
+        business_day = None
         if code in dated_assets:
             business_date = (
                 day.date

@@ -226,7 +226,8 @@ class IssuerSignIn:
         except UnknownKey:
             await provider.refresh_and_wait()
             claims = verify_and_decode_claims(id_token, provider.keys)
-        audience, expires_s = claims.get("aud"), claims.get("exp")
+        audience = claims.get("aud")
+        expires_s = claims.get("exp")
         audience_matches = (audience if isinstance(audience, list) else [audience]) == [
             login.client
         ]

@@ -123,7 +123,8 @@ class StaticFiles:
             hdrs.CACHE_CONTROL: "public, max-age=31536000, immutable" if is_current else "no-cache",
             hdrs.VARY: hdrs.ACCEPT_ENCODING,
         }
-        body, suffix = self._files[name], Path(name).suffix
+        body = self._files[name]
+        suffix = Path(name).suffix
         if suffix != ".woff2" and "gzip" in request.headers.get(hdrs.ACCEPT_ENCODING, ""):
             body = self._gzipped[name]
             headers[hdrs.CONTENT_ENCODING] = "gzip"

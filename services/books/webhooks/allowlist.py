@@ -42,7 +42,8 @@ def validate_webhook_url(url: str, allowlist: Sequence[str]) -> Target:
     """
     try:
         parts = urlsplit(url)
-        host, port = (parts.hostname or "").rstrip("."), parts.port or HTTPS_PORT
+        host = (parts.hostname or "").rstrip(".")
+        port = parts.port or HTTPS_PORT
     except ValueError:
         raise _bad_field_error("the webhook URL is not a valid URL") from None
     if parts.scheme != "https" or parts.username or parts.password or parts.fragment:

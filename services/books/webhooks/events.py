@@ -85,7 +85,8 @@ def _build_events(sources: Sequence[Line | PendingEvent]) -> list[Event]:
         if isinstance(source, PendingEvent):
             event_type, data, side = source.type, source.document, source.cursor.number
         else:
-            event_type, data = PAYMENT_EVENT_TYPE, msgspec.to_builtins(serialize_line(source))
+            event_type = PAYMENT_EVENT_TYPE
+            data = msgspec.to_builtins(serialize_line(source))
             side = events[-1].side + 1 if events and events[-1].position == position else 0
         document = {"type": event_type, **event_time_fields(source.time_ms), "data": data}
         events.append(Event(position, side, json.dumps(document, ensure_ascii=False).encode()))

@@ -183,10 +183,8 @@ class WebhookWorker:
         results = [
             replace(pair[0], why=result.why) for pair, result in zip(pairs, attempts, strict=True)
         ]
-        delivered, failed = (
-            [delivery for delivery in results if not delivery.why],
-            [delivery for delivery in results if delivery.why],
-        )
+        delivered = [delivery for delivery in results if not delivery.why]
+        failed = [delivery for delivery in results if delivery.why]
         if failed:
             log.info(
                 "webhook delivery failed",

@@ -27,10 +27,8 @@ def read_customer_kinds(path: Path) -> dict[bytes, CustomerKind]:
         for row in table.rows():
             try:
                 fields = table.fields(row)
-                account, kind = (
-                    parse_account(fields["account"]),
-                    parse_customer_kind(fields["kind"]),
-                )
+                account = parse_account(fields["account"])
+                kind = parse_customer_kind(fields["kind"])
             except ValueError as error:
                 raise OperationalError(f"{table.unit} {row.number}: {error}") from None
             if kinds.setdefault(account, kind) is not kind:

@@ -22,7 +22,8 @@ def build_history_examples(
     Raises:
         OperationalError: No payment precedes `before_ms`.
     """
-    history, has_labels = PaymentHistory(), False
+    history = PaymentHistory()
+    has_labels = False
     examples: deque[Example] = deque(maxlen=EXAMPLES_MAX)
     for labelled in takewhile(
         lambda candidate: not before_ms or candidate.payment.time_ms < before_ms, payments

@@ -97,7 +97,8 @@ def read_history(
         OperationalError: The file is unreadable, has no payments, or has invalid rows. The message
             names the first `ERRORS_SHOWN` of them.
     """
-    options, settings = options or HistoryOptions(), settings or FeatureSettings()
+    options = options or HistoryOptions()
+    settings = settings or FeatureSettings()
     try:
         if unknown_fields := sorted(options.columns.keys() - PAYMENT_HEADERS.keys()):
             raise OperationalError(
@@ -175,7 +176,10 @@ class _RowParser:
         settings: FeatureSettings,
         names: dict[bytes, str] | None,
     ) -> None:
-        self._table, self._options, self._settings, self._names = table, options, settings, names
+        self._table = table
+        self._options = options
+        self._settings = settings
+        self._names = names
         columns = table.columns
         self._is_statement = not ("payer" in columns and "payee" in columns)
         self._amount_field = "amount" if "amount" in columns else "amount_minor"
@@ -225,7 +229,10 @@ class _RowParser:
 
     def payments(self) -> Iterator[LabelledPayment]:
         """Yield the payments in file order, then raise `OperationalError` if rows were invalid."""
-        table, errors, invalid_count, valid_count = self._table, list[str](), 0, 0
+        table = self._table
+        errors = list[str]()
+        invalid_count = 0
+        valid_count = 0
         for row in table.rows():
             try:
                 if audit_export.is_bookkeeping(fields := table.fields(row)):
@@ -236,10 +243,8 @@ class _RowParser:
                 if row.cells == table.header or (words and words[0] in _TOTALS):
                     continue
                 reason = error.detail if isinstance(error, Refused) else str(error)
-                message, invalid_count = (
-                    f"{table.unit} {row.number}: {reason[:300]}",
-                    invalid_count + 1,
-                )
+                message = f"{table.unit} {row.number}: {reason[:300]}"
+                invalid_count = invalid_count + 1
                 if self._options.on_bad_row is not None:
                     self._options.on_bad_row(message)
                 elif invalid_count <= ERRORS_SHOWN:
@@ -325,7 +330,8 @@ class _RowParser:
             text, asset, exponent, self._decimal_sign, prefers_point=shows_points
         )
         whole, _, fraction = decimal_text.partition(".")  # databases pad both ends with zeros
-        whole, fraction = whole.lstrip("0") or "0", fraction.rstrip("0")
+        whole = whole.lstrip("0") or "0"
+        fraction = fraction.rstrip("0")
         return parse_amount(
             decimal_text and whole + f".{fraction}" * bool(fraction), exponent, minimum_minor
         )
@@ -341,7 +347,8 @@ def _split_sign(text: str) -> tuple[str, bool]:
 
 def _join_date_and_time(fields: Mapping[str, str]) -> str:
     """Return a row's time, joined with its date if the time column holds only a time of day."""
-    time, date = fields.get("time", ""), fields.get("date", "")
+    time = fields.get("time", "")
+    date = fields.get("date", "")
     if date and time.isdecimal() and len(time) <= 6:
         time = ":".join(re.findall("..", time.zfill(6)))
     return f"{date} {time}".strip() if not time or (date and ":" in time[:3]) else time
@@ -380,11 +387,13 @@ def _drop_duplicates(payments: Iterable[LabelledPayment]) -> Iterator[LabelledPa
     """Drop rows that repeat an earlier row's id, time, accounts, amount and status, as overlapping
     exports and the two sides of an internal transfer do.
     """
-    time_ms, seen = 0, set[tuple[object, ...]]()
+    time_ms = 0
+    seen = set[tuple[object, ...]]()
     for labelled in payments:
         payment = labelled.payment
         if payment.time_ms != time_ms or len(seen) >= RUN_ROWS:
-            time_ms, seen = payment.time_ms, set()
+            time_ms = payment.time_ms
+            seen = set()
         key = (
             labelled.id,
             payment.payer,

@@ -192,14 +192,16 @@ def _open_parquet_table(
     path: Path, known_headers: Headers, overrides: Mapping[str, str]
 ) -> ExportedTable:
     try:
-        arrow, parquet = import_module("pyarrow"), import_module("pyarrow.parquet")
+        arrow = import_module("pyarrow")
+        parquet = import_module("pyarrow.parquet")
     except ImportError:
         raise OperationalError(
             "reading Parquet requires pyarrow. Export the file as CSV, or install it with: "
             + pip_install_command("parquet")
         ) from None
     try:
-        names, stored_schema = parquet.read_schema(path).names, parquet.read_metadata(path).schema
+        names = parquet.read_schema(path).names
+        stored_schema = parquet.read_metadata(path).schema
     except (arrow.ArrowException, OSError) as error:
         raise OperationalError(f"the Parquet file is damaged: {error}") from None
     columns = find_columns(names, known_headers, overrides)

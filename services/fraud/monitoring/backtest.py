@@ -80,8 +80,12 @@ class Backtest:
         """Payments before `since_ms` only build up the accounts' history."""
         self.draft, self.active = draft, active
         self.rules = {rule.name: RuleResult() for rule in draft.rules}
-        self.total, self.flagged, self.held = Tally(), Tally(), Tally()
-        self.flagged_by_active, self.added, self.removed = Tally(), Tally(), Tally()
+        self.total = Tally()
+        self.flagged = Tally()
+        self.held = Tally()
+        self.flagged_by_active = Tally()
+        self.added = Tally()
+        self.removed = Tally()
         self.patterns: defaultdict[str, list[int]] = defaultdict(lambda: [0, 0])
         """The numbers of flagged and of all payments, by fraud pattern."""
         self.examples: deque[Finding] = deque(maxlen=EXAMPLES_MAX)
@@ -149,7 +153,8 @@ async def replay_ledger(backtest: Backtest, books: Books, settings: FeatureSetti
     }
     async for payments in iter_payment_batches(books, _BATCH_SIZE, settings):
         for payment in payments:
-            label, payment_id = labels.get(payment.position), str(decode_position(payment.position))
+            label = labels.get(payment.position)
+            payment_id = str(decode_position(payment.position))
             backtest.add(
                 LabelledPayment(payment, "fraud" if label else "", label is not None, id=payment_id)
             )

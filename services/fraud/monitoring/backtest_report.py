@@ -31,7 +31,9 @@ class FindingsCsv:
 
     def __init__(self, settings: FeatureSettings, names: Mapping[bytes, str]) -> None:
         """`names` maps accounts to their identifiers in a history file."""
-        self._settings, self._names, self._text = settings, names, StringIO()
+        self._settings = settings
+        self._names = names
+        self._text = StringIO()
         self._writer = csv.writer(self._text)
         self._writer.writerow(_CSV_HEADER)
 

@@ -63,7 +63,8 @@ class RuleMonitor:
         """
         for store in self._stores:
             try:
-                version, current = store.state().active, self.active.get(store.bank)
+                version = store.state().active
+                current = self.active.get(store.bank)
                 if version is not None and (current is None or current.version != version):
                     self.active[store.bank] = store.load(version)
                     log.info("monitoring rules activated", bank=store.bank, version=version[:12])
@@ -82,7 +83,8 @@ class RuleMonitor:
         This replaces a call to `in_flight.features`. The payer's earlier in-flight payments count
         as settled, so simultaneous payments cannot evade a rule.
         """
-        rules, hits = self.active.get(payment.bank), list[Hit]()
+        rules = self.active.get(payment.bank)
+        hits = list[Hit]()
         if rules is None or not any(rule.action == "hold" for rule in rules.rules):
             return in_flight.compute_features(payment), False
 

@@ -88,11 +88,13 @@ def parse_rules(content: bytes, source: str, decimals: Mapping[str, int]) -> Rul
     except Refused as error:
         raise RuleFileError(source, [error.detail + _syntax_hint(error.detail)]) from None
     errors: list[tuple[int, str]] = []
-    tables, lines = list(iter_table_lines(text)), text.split("\n")
+    tables = list(iter_table_lines(text))
+    lines = text.split("\n")
     top_level_lines = {name: key_lines[""] for name, key_lines in reversed(tables)} | tables[0][1]
     rows = _extract_rule_tables(document, top_level_lines, errors)
     rule_key_lines = [key_lines for name, key_lines in tables if name == "rule"]
-    rules, names = [], set[str]()
+    rules = []
+    names = set[str]()
     for index, row in enumerate(rows):
         field_lines = (
             rule_key_lines[index]
@@ -155,7 +157,10 @@ class _RuleReader:
         lines: list[str],
         errors: list[tuple[int, str]],
     ) -> None:
-        self._row, self._field_lines, self._lines, self._errors = row, field_lines, lines, errors
+        self._row = row
+        self._field_lines = field_lines
+        self._lines = lines
+        self._errors = errors
 
     def error(self, field: str, message: str, quoted: str = "") -> None:
         """Record an error at the field's line, or at the later line that contains `quoted`."""
@@ -176,7 +181,8 @@ class _RuleReader:
                 self.error(field, "bank applies to the whole file; move it above the first rule")
             elif field not in _FIELDS:
                 self.error(field, f"unknown field {field!r}{_format_suggestion(field, _FIELDS)}")
-        name, description = self._row.get("name"), self._row.get("description", "")
+        name = self._row.get("name")
+        description = self._row.get("description", "")
         if not isinstance(name, str) or not _NAME.fullmatch(name):
             hint = 'of up to 64 letters, digits, spaces and hyphens, such as name = "fan-in"'
             self.error("name", f"the rule needs a name {hint}")
@@ -305,10 +311,8 @@ def _parse_condition(text: str, direction: Direction, asset: Asset) -> Condition
 def _check_satisfiable(conditions: list[Condition], asset: Asset) -> None:
     """Raise `ValueError` if no value meets all conditions on the last condition's variable."""
     name = conditions[-1].variable
-    variable, related = (
-        VARIABLES[name],
-        [condition for condition in conditions if condition.variable == name],
-    )
+    variable = VARIABLES[name]
+    related = [condition for condition in conditions if condition.variable == name]
     # The conditions define an interval, so one of its end points meets them if any value does.
     candidates = {condition.threshold + step for condition in related for step in (-1, 0, 1)}
     possible = [

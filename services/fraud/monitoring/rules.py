@@ -59,17 +59,13 @@ class Scope:
         """Return whether the payment is in this scope."""
         payment = observation.payment
         if observation.is_outgoing:
-            customer_kind, counterparty_kind, tier = (
-                payment.payer_kind,
-                payment.payee_kind,
-                payment.tier,
-            )
+            customer_kind = payment.payer_kind
+            counterparty_kind = payment.payee_kind
+            tier = payment.tier
         else:
-            customer_kind, counterparty_kind, tier = (
-                payment.payee_kind,
-                payment.payer_kind,
-                payment.payee_tier,
-            )
+            customer_kind = payment.payee_kind
+            counterparty_kind = payment.payer_kind
+            tier = payment.payee_tier
         return (
             observation.direction == self.direction
             and (not self.assets or payment.asset in self.assets)
@@ -139,7 +135,9 @@ class Hit:
 
     def reasons(self) -> tuple[str, ...]:
         """Return one sentence per variable, with its observed value and the rule's thresholds."""
-        asset, observed, required = self.rule.asset, {}, dict[str, list[str]]()
+        asset = self.rule.asset
+        observed = {}
+        required = dict[str, list[str]]()
         for condition, value in zip(self.rule.conditions, self.values, strict=True):
             variable = VARIABLES[condition.variable]
             if condition.operator == IS_UNKNOWN:

@@ -118,7 +118,8 @@ def _make_received_reader(days: int) -> Reader:
 
 
 def _make_passed_on_reader(days: int) -> Reader:
-    read_sent, read_received = _make_sent_reader(days), _make_received_reader(days)
+    read_sent = _make_sent_reader(days)
+    read_received = _make_received_reader(days)
 
     def read(observation: Observation, in_band: InBand) -> int:
         inflow = read_received(observation, in_band)
@@ -135,10 +136,8 @@ def _get_counterparties(observation: Observation, direction: Direction) -> Count
 
 def _make_counterparty_reader(direction: Direction, days: int, *, only_new: bool) -> Reader:
     def read(observation: Observation, _: InBand) -> int:
-        now_ms, counterparties = (
-            observation.payment.time_ms,
-            _get_counterparties(observation, direction),
-        )
+        now_ms = observation.payment.time_ms
+        counterparties = _get_counterparties(observation, direction)
         if direction == observation.direction:
             first_ms = counterparties.get(observation.counterparty, (now_ms,))[0]
             counterparties = counterparties | {observation.counterparty: (first_ms, now_ms)}
@@ -173,11 +172,9 @@ def _elapsed_ms(observation: Observation, event_ms: int) -> int:
 
 
 def _read_dormancy(observation: Observation, _: InBand) -> int:
-    features, activity, started_ms = (
-        observation.features,
-        observation.activity,
-        observation.history.started_ms,
-    )
+    features = observation.features
+    activity = observation.activity
+    started_ms = observation.history.started_ms
     days = features.dormant_days if observation.is_outgoing else features.payee_dormant_days
     is_recent = (
         observation.payment.time_ms - activity.first_ms < WEEK_MS

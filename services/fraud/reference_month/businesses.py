@@ -24,10 +24,13 @@ def add_payroll(town: SimulatedTown) -> dict[int, float]:
             staff.setdefault(rng.choose_popular(employers), []).append(person)
     for employer, employees in staff.items():
         if rng.chance(0.65):
-            days, share = list(range(rng.choice((0, 7)), TOTAL_DAYS, 14)), 12 / 26
+            days = list(range(rng.choice((0, 7)), TOTAL_DAYS, 14))
+            share = 12 / 26
         else:
-            days, share = monthly_days(rng.choice((1, 15, 25, 28))), 1.0
-        hours, spread = rng.choice((BATCH, OFFICE)), rng.choice((0.0, 0.0, 0.12))
+            days = monthly_days(rng.choice((1, 15, 25, 28)))
+            share = 1.0
+        hours = rng.choice((BATCH, OFFICE))
+        spread = rng.choice((0.0, 0.0, 0.12))
         for day in days:
             time = random_time(rng, nearest_business_day(day), hours)
             for person in employees:
@@ -73,9 +76,11 @@ def _add_merchant_launch(town: SimulatedTown, merchant: int) -> None:
 def _add_agency_payments(town: SimulatedTown, agency: int) -> None:
     """An agency passes each receipt to a supplier within hours, less its commission."""
     rng = town.rng
-    suppliers, commission = rng.sample(town.suppliers, 5), rng.uniform(0.02, 0.12)
+    suppliers = rng.sample(town.suppliers, 5)
+    commission = rng.uniform(0.02, 0.12)
     for day in rng.days(rng.log_normal(0.7, 0.4), 0, TOTAL_DAYS):
-        time, amount = random_time(rng, day), rng.billed_amount(rng.log_normal(750, 1.0))
+        time = random_time(rng, day)
+        amount = rng.billed_amount(rng.log_normal(750, 1.0))
         town.pay(time, rng.choice(town.residents), agency, amount, "agency")
         net_minor = int(amount * (1 - commission))
         town.pay(
@@ -89,10 +94,8 @@ def _add_agency_payments(town: SimulatedTown, agency: int) -> None:
 
 def _add_invoices(town: SimulatedTown, business: int) -> None:
     rng = town.rng
-    regular_suppliers, median = (
-        rng.sample(town.suppliers, rng.integer(3, 8)),
-        rng.log_normal(2600, 0.6),
-    )
+    regular_suppliers = rng.sample(town.suppliers, rng.integer(3, 8))
+    median = rng.log_normal(2600, 0.6)
     for day in rng.days(rng.log_normal(0.5, 0.5), town.first_day(business), TOTAL_DAYS):
         if rng.chance(0.86):
             payee = rng.choose_popular(regular_suppliers)
@@ -113,10 +116,12 @@ def _forward_receipts(town: SimulatedTown, merchant: int, daily_minor: list[int]
     """A merchant pays most of its takings to suppliers and its owner at a fixed interval."""
     rng = town.rng
     payees = [*rng.sample(town.suppliers, 3), rng.choice(town.residents)]
-    interval, share = rng.choice((1, 2, 3, 7, 7, 14)), rng.uniform(0.55, 0.95)
+    interval = rng.choice((1, 2, 3, 7, 7, 14))
+    share = rng.uniform(0.55, 0.95)
     hours = rng.choice((BATCH, OFFICE))
     for day in range(rng.integer(1, interval), TOTAL_DAYS, interval):
         dollars = sum(daily_minor[max(0, day - interval) : day]) * share / 100
         if dollars >= 40:
-            time, payee = random_time(rng, day, hours), rng.choose_popular(payees)
+            time = random_time(rng, day, hours)
+            payee = rng.choose_popular(payees)
             town.pay(time, merchant, payee, rng.billed_amount(dollars), "forwarded_receipts")

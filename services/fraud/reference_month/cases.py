@@ -81,7 +81,8 @@ class _Case:
             self.pay(time, victim, payees[0], rng.typed(rng.log_normal(4, 1.0)))
         for _ in range(rng.integer(1, 5)):
             time = random_time_after(rng, time, pace_minutes)
-            payee, amount = rng.choice(payees), rng.typed(rng.log_normal(median_dollars, 0.5))
+            payee = rng.choice(payees)
+            amount = rng.typed(rng.log_normal(median_dollars, 0.5))
             self.pay(time, victim, payee, amount)
             self.cash_out(time, payee, amount, 0.15)
 
@@ -108,14 +109,16 @@ def _build_purchase_scam(case: _Case) -> None:
     rng = case.rng
     duration = rng.integer(2, 12)
     start = case.pick_start_day(duration)
-    seller, median = case.pick_receiving_account(start, 0.35), rng.log_normal(120, 0.8)
+    seller = case.pick_receiving_account(start, 0.35)
+    median = rng.log_normal(120, 0.8)
     round_amount = rng.billed_amount if case.town.holders[seller].kind == "business" else rng.typed
     latest_ms = total = 0
     for victim in rng.sample(case.town.residents, rng.integer(5, 18)):
         time = random_time(rng, start + rng.integer(0, duration - 1))
         amount = round_amount(rng.log_normal(median, 0.5))
         case.pay(time, victim, seller, amount)
-        latest_ms, total = max(latest_ms, time), total + amount
+        latest_ms = max(latest_ms, time)
+        total = total + amount
     case.cash_out(latest_ms, seller, total, 0.6)
 
 
@@ -123,13 +126,17 @@ def _build_romance_scam(case: _Case) -> None:
     """A victim sends growing sums to one payee over several weeks."""
     rng = case.rng
     day = case.pick_start_day(21)
-    victim, payee = rng.choice(case.town.residents), case.pick_receiving_account(day, 0.0)
-    dollars, growth = rng.log_normal(90, 0.7), rng.uniform(1.25, 1.8)
+    victim = rng.choice(case.town.residents)
+    payee = case.pick_receiving_account(day, 0.0)
+    dollars = rng.log_normal(90, 0.7)
+    growth = rng.uniform(1.25, 1.8)
     for _ in range(rng.integer(4, 8)):
-        time, amount = random_time(rng, day), rng.typed(rng.log_normal(dollars, 0.25))
+        time = random_time(rng, day)
+        amount = rng.typed(rng.log_normal(dollars, 0.25))
         case.pay(time, victim, payee, amount)
         case.cash_out(time, payee, amount, 0.1)
-        day, dollars = day + rng.integer(2, 6), dollars * growth
+        day = day + rng.integer(2, 6)
+        dollars = dollars * growth
 
 
 def _build_investment_scam(case: _Case) -> None:
@@ -138,15 +145,19 @@ def _build_investment_scam(case: _Case) -> None:
     start = case.pick_start_day(18)
     platform = case.pick_receiving_account(start, 0.7)
     for victim in rng.sample(case.town.residents, rng.integer(1, 3)):
-        day, dollars, payee = start + rng.integer(0, 7), rng.log_normal(350, 0.6), platform
+        day = start + rng.integer(0, 7)
+        dollars = rng.log_normal(350, 0.6)
+        payee = platform
         for deposit in range(rng.integer(2, 4)):
-            time, amount = random_time(rng, day), rng.typed(dollars)
+            time = random_time(rng, day)
+            amount = rng.typed(dollars)
             case.pay(time, victim, payee, amount)
             case.cash_out(time, payee, amount, 0.15)
             if deposit == 0 and rng.chance(0.4):
                 profit = rng.typed(dollars * rng.uniform(0.1, 0.4))
                 case.pay(random_time(rng, day + 1), payee, victim, profit)
-            day, dollars = day + rng.integer(2, 7), dollars * rng.uniform(1.4, 3.6)
+            day = day + rng.integer(2, 7)
+            dollars = dollars * rng.uniform(1.4, 3.6)
             if rng.chance(0.2):
                 payee = case.pick_receiving_account(day, 0.7)
 
@@ -157,14 +168,15 @@ def _build_impersonation(case: _Case) -> None:
     day = case.pick_start_day(1)
     if rng.chance(0.5):
         day = nearest_business_day(day)
-        victim, payee = (
-            rng.choice(town.employers + town.dealers),
-            case.pick_receiving_account(day, 0.7),
-        )
-        time, amount = random_time(rng, day, OFFICE), rng.billed_amount(rng.log_normal(11_000, 0.8))
+        victim = rng.choice(town.employers + town.dealers)
+        payee = case.pick_receiving_account(day, 0.7)
+        time = random_time(rng, day, OFFICE)
+        amount = rng.billed_amount(rng.log_normal(11_000, 0.8))
     else:
-        victim, payee = rng.choice(town.residents), case.pick_receiving_account(day)
-        time, amount = random_time(rng, day), rng.typed(rng.log_normal(3500, 0.8))
+        victim = rng.choice(town.residents)
+        payee = case.pick_receiving_account(day)
+        time = random_time(rng, day)
+        amount = rng.typed(rng.log_normal(3500, 0.8))
     case.pay(time, victim, payee, amount)
     if rng.chance(0.25):
         second_amount = rng.typed(amount * rng.uniform(0.3, 1.1) / 100)
@@ -180,13 +192,16 @@ def _build_mule_chain(case: _Case) -> None:
     chain.append(
         rng.choice(town.exchanges) if rng.chance(0.6) else case.pick_receiving_account(day)
     )
-    median, pace_minutes = rng.log_normal(1100, 0.7), rng.choice((15, 60, 240, 900))
+    median = rng.log_normal(1100, 0.7)
+    pace_minutes = rng.choice((15, 60, 240, 900))
     for _ in range(rng.integer(2, 4)):
-        time, payer = random_time(rng, day), rng.choice(town.residents)
+        time = random_time(rng, day)
+        payer = rng.choice(town.residents)
         dollars = rng.log_normal(median, 0.5)
         for payee in chain:
             case.pay(time, payer, payee, rng.typed(dollars))
-            time, payer = random_time_after(rng, time, pace_minutes), payee
+            time = random_time_after(rng, time, pace_minutes)
+            payer = payee
             dollars *= rng.uniform(0.88, 0.99)
         day += rng.integer(0, 4)
 
@@ -197,7 +212,8 @@ def _build_structuring(case: _Case) -> None:
     day = case.pick_start_day(9)
     payer = rng.choice(town.shops + town.dealers if rng.chance(0.4) else town.residents)
     payees = [case.pick_receiving_account(day, 0.4) for _ in range(rng.choose_popular((1, 2, 3)))]
-    lowest, longest_gap = rng.choice((8000, 9000, 9500)), rng.integer(1, 4)
+    lowest = rng.choice((8000, 9000, 9500))
+    longest_gap = rng.integer(1, 4)
     time = random_time(rng, day)
     for _ in range(rng.integer(3, 7)):
         amount = rng.typed(rng.uniform(lowest, REPORTING_THRESHOLD_MINOR / 100 - 30))

@@ -46,16 +46,19 @@ def add_households(town: SimulatedTown, incomes: dict[int, float]) -> None:
 def _add_bills(town: SimulatedTown, person: int, income: float) -> None:
     rng = town.rng
     if rng.chance(0.6):
-        landlord, rent = rng.choice(town.landlords), rng.typed(income * rng.uniform(0.2, 0.4))
+        landlord = rng.choice(town.landlords)
+        rent = rng.typed(income * rng.uniform(0.2, 0.4))
         hours = rng.choice((BATCH, WAKING))
         for day in monthly_days(rng.choice((1, 1, 1, 2, 3, 15))):
             if rng.chance(0.025):  # a move: a new landlord and a security deposit
-                landlord, rent = rng.choice(town.landlords), rng.typed(income * 0.33)
+                landlord = rng.choice(town.landlords)
+                rent = rng.typed(income * 0.33)
                 town.pay(random_time(rng, day - rng.integer(3, 12)), person, landlord, rent, "rent")
             delay = rng.integer(1, 5) if rng.chance(0.12) else 0
             town.pay(random_time(rng, day + delay, hours), person, landlord, rent, "rent")
     for utility in rng.sample(town.utilities, rng.integer(1, 4)):
-        usual_minor, is_fixed = rng.billed_amount(rng.log_normal(80, 0.6)), rng.chance(0.4)
+        usual_minor = rng.billed_amount(rng.log_normal(80, 0.6))
+        is_fixed = rng.chance(0.4)
         hours = rng.choice((BATCH, WAKING))
         for day in monthly_days(rng.integer(1, 28)):
             amount = usual_minor if is_fixed else int(rng.log_normal(usual_minor, 0.2))
@@ -70,7 +73,8 @@ def _add_bills(town: SimulatedTown, person: int, income: float) -> None:
 
 def _add_shopping(town: SimulatedTown, person: int, income: float) -> None:
     rng = town.rng
-    first_day, activity = town.first_day(person), rng.log_normal(1.0, 0.55)
+    first_day = town.first_day(person)
+    activity = rng.log_normal(1.0, 0.55)
     hours = LATE if rng.chance(0.1) else WAKING
     basket = 18 + income / 300
     favourites = [rng.choose_popular(town.shops) for _ in range(rng.integer(3, 8))]
@@ -112,12 +116,14 @@ def _add_services(town: SimulatedTown, person: int) -> None:
 
 def _add_friend_payments(town: SimulatedTown, person: int, friends: list[int]) -> None:
     rng = town.rng
-    first_day, activity = town.first_day(person), rng.log_normal(1.0, 0.7)
+    first_day = town.first_day(person)
+    activity = rng.log_normal(1.0, 0.7)
     for day in rng.days(0.045 * activity, first_day, TOTAL_DAYS):
         amount = rng.typed(rng.log_normal(40, 1.1))
         town.pay(random_time(rng, day), person, rng.choose_popular(friends), amount, "friends")
     for day in rng.days(0.015 * activity, first_day, TOTAL_DAYS):
-        time, share = random_time(rng, day, LATE), rng.log_normal(30, 0.7)
+        time = random_time(rng, day, LATE)
+        share = rng.log_normal(30, 0.7)
         guests = rng.sample(friends, rng.integer(1, 5))
         bill = rng.billed_amount(share * (len(guests) + 1))
         town.pay(time, person, rng.choice(town.shops), bill, "shop")
@@ -129,7 +135,8 @@ def _add_friend_payments(town: SimulatedTown, person: int, friends: list[int]) -
         amount = rng.typed(rng.log_normal(3, 0.8))
         town.pay(random_time(rng, day), person, rng.choice(friends), amount, "friends")
     for day in rng.days(0.0012, first_day, TOTAL_DAYS):
-        friend, amount = rng.choice(friends), rng.typed(rng.log_normal(700, 1.0))
+        friend = rng.choice(friends)
+        amount = rng.typed(rng.log_normal(700, 1.0))
         if town.pay(random_time(rng, day), person, friend, amount, "loan"):
             town.pay(random_time(rng, day + rng.integer(3, 50)), friend, person, amount, "loan")
 
@@ -162,7 +169,8 @@ def _add_large_purchases(town: SimulatedTown, person: int, savings: int | None) 
     rng = town.rng
     for day in rng.days(0.005, town.first_day(person), TOTAL_DAYS):
         seller = rng.choice(town.dealers if rng.chance(0.7) else town.residents)
-        time, dollars = random_time(rng, day), rng.log_normal(3200, 1.1)
+        time = random_time(rng, day)
+        dollars = rng.log_normal(3200, 1.1)
         if savings is not None:
             town.pay(time, savings, person, rng.typed(dollars), "savings")
         elif rng.chance(0.15):
@@ -177,7 +185,8 @@ def _add_large_purchases(town: SimulatedTown, person: int, savings: int | None) 
 def _add_family_support(town: SimulatedTown, person: int, income: float) -> None:
     rng = town.rng
     relative = rng.choice(rng.choice((town.residents, town.residents, town.newcomers)))
-    dollars, growth = income * rng.uniform(0.02, 0.12), rng.choice((1.0, 1.0, 1.0, 1.12))
+    dollars = income * rng.uniform(0.02, 0.12)
+    growth = rng.choice((1.0, 1.0, 1.0, 1.12))
     first_day = rng.integer(0, 80) if rng.chance(0.3) else rng.integer(0, 6)
     for day in range(first_day, TOTAL_DAYS, rng.choice((7, 14, 30))):
         amount = rng.typed(dollars * (rng.uniform(2, 6) if rng.chance(0.08) else 1))
@@ -197,8 +206,10 @@ def _add_investments(town: SimulatedTown, person: int, income: float) -> None:
 def _add_group_collection(town: SimulatedTown) -> None:
     """An organiser collects for a gift or a group trip, then spends the total."""
     rng = town.rng
-    organiser, start = rng.choice(town.residents), rng.integer(-4, TOTAL_DAYS - 1)
-    share, total = rng.log_normal(25 if rng.chance(0.75) else 260, 0.5), 0
+    organiser = rng.choice(town.residents)
+    start = rng.integer(-4, TOTAL_DAYS - 1)
+    share = rng.log_normal(25 if rng.chance(0.75) else 260, 0.5)
+    total = 0
     for giver in rng.sample(town.residents, rng.integer(5, 24)):
         amount = rng.typed(rng.log_normal(share, 0.3))
         time = random_time(rng, start + rng.choose_popular(range(5)))
@@ -213,7 +224,8 @@ def _add_private_sales(town: SimulatedTown) -> None:
     """An individual sells furniture or tickets to several strangers within days."""
     rng = town.rng
     seller = rng.choice(town.newcomers if rng.chance(0.3) else town.residents)
-    start, median = rng.integer(town.first_day(seller), TOTAL_DAYS - 1), rng.log_normal(120, 0.7)
+    start = rng.integer(town.first_day(seller), TOTAL_DAYS - 1)
+    median = rng.log_normal(120, 0.7)
     for buyer in rng.sample(town.residents, rng.integer(3, 14)):
         time = random_time(rng, start + rng.integer(0, 8))
         town.pay(time, buyer, seller, rng.typed(rng.log_normal(median, 0.6)), "private_sale")

@@ -77,7 +77,8 @@ def resolve_bank(genesis: Genesis, text: str) -> int:
 
 def read_bank_status(connection: Connection, bank: int) -> BankStatus:
     """Read the state of a bank's screening."""
-    lists, progress = list_versions(connection, bank), load_progress(connection, bank)
+    lists = list_versions(connection, bank)
+    progress = load_progress(connection, bank)
     return BankStatus(lists, progress, count_hits(connection, bank))
 
 

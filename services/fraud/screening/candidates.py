@@ -50,10 +50,12 @@ class CandidateFilter:
         for number, name in enumerate(names):
             for form in name.unspaced:
                 unspaced[form].append(number)
-        self._unspaced, self._words = Postings(unspaced), WordIndex(names)
+        self._unspaced = Postings(unspaced)
+        self._words = WordIndex(names)
         self._name_count = len(names)
         self._owners = np.arange(len(names)).repeat([len(name.words) for name in names])
-        price, is_distinctive = cache(_price_leftover_word), cache(similarity.is_distinctive)
+        price = cache(_price_leftover_word)
+        is_distinctive = cache(similarity.is_distinctive)
         self._unpaired_costs = np.array(
             [price(word, name.words.count(word)) for name in names for word in name.words]
         )
@@ -88,7 +90,8 @@ class CandidateFilter:
         numbers, name_indexes = _renumber(self._owners[slots], self._name_count)
         columns = name_indexes[self._owners[slots]]
         screened_costs = np.full((len(name.words), len(numbers)), UNRELATED_WORD_COST)
-        slot_costs, is_shared = np.full(len(slots), UNRELATED_WORD_COST), np.zeros(len(slots), bool)
+        slot_costs = np.full(len(slots), UNRELATED_WORD_COST)
+        is_shared = np.zeros(len(slots), bool)
         for group in partners:
             indexes = slot_indexes[group.slots]
             np.minimum.at(slot_costs, indexes, group.costs)
@@ -148,7 +151,8 @@ def _price_leftover_word(word: Word, occurrences: int) -> float:
 
 def _renumber(numbers: Indexes, limit: int) -> tuple[Indexes, Indexes]:
     """Return the distinct numbers, and a table from each of them to its index among them."""
-    is_present, indexes = np.zeros(limit, bool), np.empty(limit, np.intp)
+    is_present = np.zeros(limit, bool)
+    indexes = np.empty(limit, np.intp)
     is_present[numbers] = True
     distinct = np.flatnonzero(is_present)
     indexes[distinct] = np.arange(len(distinct))

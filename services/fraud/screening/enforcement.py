@@ -200,7 +200,8 @@ class HitEnforcement:
     async def _update_freezes(self, bank: int) -> None:
         reasons: list[RejectReason | None] = []
         for hit, holders in await self._books.ask(self._read_due_freezes, bank):
-            flags, is_due = int(freezes.FREEZE_FLAGS), hit.freeze_state == "due"
+            flags = int(freezes.FREEZE_FLAGS)
+            is_due = hit.freeze_state == "due"
             change = (flags, 0) if is_due else (0, flags)
             reference = freezes.freeze_reference(hit.id)
             # An account may have been linked to a customer since it was frozen alone.
@@ -232,7 +233,8 @@ class HitEnforcement:
     def _build_pause(self, payment: BankPayment, action: PauseAction) -> Attest:
         basis, payer = payment.digest, ZERO
         if payment.is_instruction:
-            basis, payer = payment.id, payment.payer.rjust(len(ZERO), b"\0")
+            basis = payment.id
+            payer = payment.payer.rjust(len(ZERO), b"\0")
         return Attest(*self._build_envelope(payer), int(Subject.PAUSE), int(action), basis)
 
     def _build_blocks(self, payment: BankPayment) -> list[Restrict]:

@@ -126,10 +126,8 @@ def evaluate_matcher(
         for pair, (pair_score, _) in zip(pairs, scored, strict=True)
         if pair.is_match and pair_score < threshold
     )
-    best_f1_rates, high_recall_rates = (
-        cross_validate(_find_best_f1_threshold),
-        cross_validate(find_recall_threshold),
-    )
+    best_f1_rates = cross_validate(_find_best_f1_threshold)
+    high_recall_rates = cross_validate(find_recall_threshold)
     return Evaluation(compute_rates(scored, threshold), best_f1_rates, high_recall_rates, missed)
 
 

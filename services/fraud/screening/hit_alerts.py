@@ -91,7 +91,8 @@ def _read_review_state(
     connection: Connection, vault: Vault, finding: Finding
 ) -> tuple[list[Hit], list[ListMatch]]:
     """Return the open or confirmed hits that cover the matches, and the matches without a hit."""
-    person, keys = vault.person(*finding.party.marks), {match.key for match in finding.matches}
+    person = vault.person(*finding.party.marks)
+    keys = {match.key for match in finding.matches}
     earlier_hits = [
         hit
         for hit in load_hits_for_people(connection, vault, finding.bank, [person])

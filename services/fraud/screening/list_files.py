@@ -53,7 +53,8 @@ def iter_csv_rows(
     """
     text = read_csv_text(path, fallback_encoding)
     csv.field_size_limit(max(csv.field_size_limit(), FIELD_CHARACTERS_MAX))
-    reader, line = csv.reader(io.StringIO(text, newline=""), strict=True), 1
+    reader = csv.reader(io.StringIO(text, newline=""), strict=True)
+    line = 1
     try:
         for row in reader:
             if any(map(str.strip, row)):

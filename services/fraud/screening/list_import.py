@@ -86,10 +86,8 @@ def import_list(
     )
     if current is not None and not force and (problem := _find_regression(current, sanctions_list)):
         raise OperationalError(f"{problem}. Download it again, or pass --force if this is intended")
-    stored, is_new = (
-        put_list(connection, new_version, content),
-        current is None or current.digest != digest,
-    )
+    stored = put_list(connection, new_version, content)
+    is_new = current is None or current.digest != digest
     if is_new:
         _log_change(connection, bank, now_ms, f"{name}: version {stored.version} imported", digest)
     return stored, is_new

@@ -180,7 +180,8 @@ def _group_rows_by_entry(
 def _build_entry(
     row: list[str], aliases: Sequence[list[str]], addresses: Sequence[list[str]], comment: str
 ) -> ListEntry:
-    name, remarks = " ".join(row[1].split()), (row[11] + comment).strip()
+    name = " ".join(row[1].split())
+    remarks = (row[11] + comment).strip()
     strong_aliases = sorted_unique((alias[3] for alias in aliases), exclude=[name])
     statements = [part.removeprefix("alt. ") for part in remarks.removesuffix(".").split("; ")]
     documents = {*_find_documents(statements), *find_imo_numbers(remarks)}

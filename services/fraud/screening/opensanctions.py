@@ -78,7 +78,8 @@ def _build_entry(fields: Mapping[str, str]) -> ListEntry:
         text = " ".join(fields.get(column, "").split())
         return sorted_unique(next(csv.reader([text], delimiter=";"), []))
 
-    name, identifiers = " ".join(fields["name"].split()), split_column("identifiers")
+    name = " ".join(fields["name"].split())
+    identifiers = split_column("identifiers")
     kind = _KINDS.get(fields["schema"].strip(), "other")
     bics = [
         identifier[:BIC8]

@@ -70,7 +70,8 @@ def read_named_parties(
     for payment, parties in zip(payments, known_parties, strict=True):
         # A message names the customers behind the banks' accounts, and the banks themselves.
         has_message = any(party.account is None for party in parties)
-        named, request = {party.account for party in parties}, None
+        named = {party.account for party in parties}
+        request = None
         certified = certified_names.get(payment.digest)
         holder = accounts.get(certified.account) if certified else None
         if (

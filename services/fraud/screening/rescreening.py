@@ -127,7 +127,8 @@ class BackgroundScreening:
 
     async def screen_directories(self) -> bool:
         """Screen one page of each bank's directory, and return whether more are waiting."""
-        started_s, lists = time.monotonic(), dict(self._screener.lists)
+        started_s = time.monotonic()
+        lists = dict(self._screener.lists)
         self._scans = {
             bank: scan for bank, scan in self._scans.items() if scan.lists is lists.get(bank)
         }
@@ -140,7 +141,8 @@ class BackgroundScreening:
         return has_more
 
     async def _advance_scan(self, bank: int, lists: LoadedLists) -> None:
-        state, read = self._scans.get(bank), self._books.database.read
+        state = self._scans.get(bank)
+        read = self._books.database.read
         known_ids = set() if state is None else state.recent
         recent = await read(bank_parties.read_recent_entry_ids, bank, LATE_ENTRY_MS, known_ids)
         if state is None:

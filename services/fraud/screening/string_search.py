@@ -39,7 +39,8 @@ class StringSearch:
         start, end = self._lengths.searchsorted(
             (len(query) - edits_max, len(query) + edits_max + 1)
         )
-        masks, mask = self._masks[start:end], np.uint64(_letter_mask(query))
+        masks = self._masks[start:end]
+        mask = np.uint64(_letter_mask(query))
         unshared = np.maximum(np.bitwise_count(masks & ~mask), np.bitwise_count(~masks & mask))
         candidates = np.flatnonzero(unshared <= edits_max) + start
         if not len(candidates):
@@ -82,7 +83,8 @@ class Postings:
         return self._places[offsets + np.arange(len(offsets))], distances.repeat(counts)
 
     def _find_range(self, first: str, end: str) -> Indexes:
-        start, stop = bisect_left(self._keys, first), bisect_left(self._keys, end)
+        start = bisect_left(self._keys, first)
+        stop = bisect_left(self._keys, end)
         return self._places[self._bounds[start] : self._bounds[stop]]
 
 

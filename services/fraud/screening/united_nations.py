@@ -43,7 +43,8 @@ def read_united_nations(path: Path) -> SanctionsList:
         raise DamagedList(path, int(root.attrib[_LINE]), problem)
     entries: dict[str, ListEntry] = {}
     for element in (*root.iter("INDIVIDUAL"), *root.iter("ENTITY")):
-        entry, line = _build_entry(element), int(element.attrib[_LINE])
+        entry = _build_entry(element)
+        line = int(element.attrib[_LINE])
         if not entry.id or not entry.name:
             missing = "name" if entry.id else "REFERENCE_NUMBER"
             raise DamagedList(path, line, f"the {element.tag} has no {missing}")
@@ -51,14 +52,16 @@ def read_united_nations(path: Path) -> SanctionsList:
             raise DamagedList(path, line, f"entry {entry.id} appears twice")
     if not entries:
         raise DamagedList(path, None, "the list has no entries; download it again")
-    line, generated = int(root.attrib[_LINE]), root.get("dateGenerated", "")
+    line = int(root.attrib[_LINE])
+    generated = root.get("dateGenerated", "")
     published = parse_publication_date(path, line, "dateGenerated", generated)
     return SanctionsList(tuple(entries.values()), published, file_date=read_file_date(path))
 
 
 def _parse_xml(path: Path) -> Element:
     """Parse the file. A DTD is refused, so no entity is ever expanded or fetched."""
-    builder, parser = TreeBuilder(), expat.ParserCreate()
+    builder = TreeBuilder()
+    parser = expat.ParserCreate()
 
     def on_start_element(tag: str, attributes: dict[str, str]) -> None:
         builder.start(tag, attributes | {_LINE: str(parser.CurrentLineNumber)})
@@ -79,11 +82,14 @@ def _parse_xml(path: Path) -> Element:
 
 
 def _build_entry(element: Element) -> ListEntry:
-    tag, name = element.tag, _join_child_texts(element, _NAME_PARTS, " ")
-    strong, weak = list(_find_all_texts(element, "NAME_ORIGINAL_SCRIPT")), list[str]()
+    tag = element.tag
+    name = _join_child_texts(element, _NAME_PARTS, " ")
+    strong = list(_find_all_texts(element, "NAME_ORIGINAL_SCRIPT"))
+    weak = list[str]()
     former: list[str] = []
     for alias in element.iterfind(f"{tag}_ALIAS"):
-        quality, names = _find_text(alias, "QUALITY").lower(), _find_text(alias, "ALIAS_NAME")
+        quality = _find_text(alias, "QUALITY").lower()
+        names = _find_text(alias, "ALIAS_NAME")
         (weak if quality == "low" else strong).extend(names.split(";"))
         if quality == "f.k.a.":
             former += names.split(";")

@@ -34,7 +34,8 @@ class WordIndex:
     """An immutable index of the words of many names."""
 
     def __init__(self, names: Sequence[Name]) -> None:
-        slots_by_word, joins = defaultdict[Word, list[int]](list), defaultdict[str, list[int]](list)
+        slots_by_word = defaultdict[Word, list[int]](list)
+        joins = defaultdict[str, list[int]](list)
         lengths: list[int] = []
         for name in names:
             for sound, positions in word_pairs.list_joinable_words(name):

@@ -82,7 +82,8 @@ def list_pairings(screened: Name, listed: Name) -> Iterator[list[WordPair]]:
 
 def list_joinable_words(name: Name) -> Iterator[tuple[str, tuple[int, ...]]]:
     """Yield the sound and the positions of each group of words that may be written as one word."""
-    sounds, last = [word.sound for word in name.words], len(name.words) - 1
+    sounds = [word.sound for word in name.words]
+    last = len(name.words) - 1
     for start in range(last):
         for end in range(start + 2, min(start + JOINED_WORDS_MAX, last + 1) + 1):
             yield "".join(sounds[start:end]), tuple(range(start, end))
@@ -110,7 +111,9 @@ def strip_vowels(sound: str) -> str:
 
 def _select_disjoint(pairs: list[WordPair]) -> list[WordPair]:
     """Take the pairs in order, skipping those with a word that is already paired."""
-    selected, screened, listed = [], set[int](), set[int]()
+    selected = []
+    screened = set[int]()
+    listed = set[int]()
     for pair in pairs:
         if screened.isdisjoint(pair.screened) and listed.isdisjoint(pair.listed):
             selected.append(pair)
@@ -157,7 +160,8 @@ def _price_words(word: Word, other: Word, letter_count: int, *, is_cut: bool) ->
             return CUT_WORD_COST, "cut short"
     if word.sound == other.sound and _fold_umlauts(text) == _fold_umlauts(other_text):
         return UMLAUT_COST, "umlaut"
-    edits, lengths = _count_edits(word, other), (len(text), len(other_text))
+    edits = _count_edits(word, other)
+    lengths = (len(text), len(other_text))
     points = edits * price_edit(max(lengths), letter_count)
     if 2 * edits > min(lengths) or points >= UNRELATED_WORD_COST:
         return UNRELATED_WORD_COST + (edits > DISTANT_WORD_EDITS) * DISTANT_WORD_COST, "other word"

@@ -67,7 +67,8 @@ def simulate_days(
             (attempt, "") for attempt in generate_legitimate_day(rng, population, day, midnight_ms)
         )
         for _ in range(int(cases_per_day + rng.random()) if patterns else 0):
-            name, begin_ms = rng.choice(list(patterns)), midnight_ms + rng.randrange(DAY_MS)
+            name = rng.choice(list(patterns))
+            begin_ms = midnight_ms + rng.randrange(DAY_MS)
             attempts += ((attempt, name) for attempt in patterns[name](rng, population, begin_ms))
     end_ms = BEGIN_MS + days * DAY_MS
     return build_ledger_payments(

@@ -33,17 +33,17 @@ def generate_mule_ring(
     hour.
     """
     case_id = rng.getrandbits(48)
-    boss, divisor = (
-        _pick_fraudster_account(rng, population, f"boss {case_id}"),
-        _random_amount_divisor(rng),
-    )
+    boss = _pick_fraudster_account(rng, population, f"boss {case_id}")
+    divisor = _random_amount_divisor(rng)
     for number in range(rng.randint(2, 4)):
         mule = _pick_fraudster_account(rng, population, f"{case_id}/{number}")
-        time_ms, received = begin_ms + rng.randrange(2 * HOUR_MS), 0
+        time_ms = begin_ms + rng.randrange(2 * HOUR_MS)
+        received = 0
         for _ in range(rng.randint(3, 9)):
             amount = rng.randint(300_00, 2_500_00) // divisor
             yield PaymentAttempt(time_ms, _random_resident(rng, population, mule), mule, amount)
-            time_ms, received = time_ms + rng.randrange(20 * MINUTE_MS), received + amount
+            time_ms = time_ms + rng.randrange(20 * MINUTE_MS)
+            received = received + amount
         fee = received * rng.randint(3, 10) // 100
         for part in _split_within_limit(received - fee):
             time_ms += rng.randint(2 * MINUTE_MS, 30 * MINUTE_MS)
@@ -56,7 +56,9 @@ def generate_account_takeover(
     """Generate an account takeover: an attacker with the customer's keys drains the account to new
     payees within minutes.
     """
-    victim, case_id, time_ms = _random_resident(rng, population), rng.getrandbits(48), begin_ms
+    victim = _random_resident(rng, population)
+    case_id = rng.getrandbits(48)
+    time_ms = begin_ms
     divisor = _random_amount_divisor(rng)
     for number in range(rng.randint(4, 14)):
         amount = rng.randint(400_00, PERSON_LIMIT_MINOR) // divisor
@@ -72,11 +74,10 @@ def generate_structuring(
     """Generate structuring: a large sum is sent to one payee in parts that each stay within the
     limit.
     """
-    person, time_ms = rng.choice(population.people), begin_ms
-    payer, receiver = (
-        person.account,
-        _pick_fraudster_account(rng, population, f"receiver {rng.getrandbits(48)}"),
-    )
+    person = rng.choice(population.people)
+    time_ms = begin_ms
+    payer = person.account
+    receiver = _pick_fraudster_account(rng, population, f"receiver {rng.getrandbits(48)}")
     if rng.random() < 0.5:  # a long-standing payee, or one made familiar by a small earlier payment
         receiver = rng.choice((receiver, person.shops[0], person.landlord))
         yield PaymentAttempt(
@@ -95,16 +96,15 @@ def generate_phone_scam(
     in between.
     """
     case_id = rng.getrandbits(48)
-    scammer, time_ms, received = (
-        _pick_fraudster_account(rng, population, f"caller {case_id}"),
-        begin_ms,
-        0,
-    )
+    scammer = _pick_fraudster_account(rng, population, f"caller {case_id}")
+    time_ms = begin_ms
+    received = 0
     divisor = _random_amount_divisor(rng)
     for number in range(rng.randint(3, 8)):
         amount = rng.randint(1_500_00, PERSON_LIMIT_MINOR) // divisor
         yield PaymentAttempt(time_ms, _random_resident(rng, population, scammer), scammer, amount)
-        time_ms, received = time_ms + rng.randint(10 * MINUTE_MS, 5 * HOUR_MS), received + amount
+        time_ms = time_ms + rng.randint(10 * MINUTE_MS, 5 * HOUR_MS)
+        received = received + amount
         if number % 2:
             for part in _split_within_limit(received):
                 yield PaymentAttempt(
@@ -124,7 +124,8 @@ def generate_dormant_account_case(
     immediately disperses them.
     """
     case_id = rng.getrandbits(48)
-    account, time_ms = population.account(f"sleeper {case_id}"), begin_ms
+    account = population.account(f"sleeper {case_id}")
+    time_ms = begin_ms
     yield PaymentAttempt(time_ms - 12 * DAY_MS, account, rng.choice(population.shops), 3_00)
     amounts = [rng.randint(2_000_00, PERSON_LIMIT_MINOR) for _ in range(rng.randint(2, 4))]
     for amount in amounts:
@@ -146,13 +147,15 @@ def generate_round_trip(
     """Generate round-tripping: funds pass through a chain of accounts back to the first, shrinking
     slightly at each step.
     """
-    case_id, time_ms = rng.getrandbits(48), begin_ms
+    case_id = rng.getrandbits(48)
+    time_ms = begin_ms
     chain = [population.account(f"link {case_id}/{number}") for number in range(rng.randint(4, 7))]
     amount = rng.randint(2_000_00, PERSON_LIMIT_MINOR)
     for _ in range(2):
         for payer, payee in zip(chain, [*chain[1:], chain[0]], strict=True):
             yield PaymentAttempt(time_ms, payer, payee, amount)
-            amount, time_ms = amount * 98 // 100, time_ms + rng.randint(MINUTE_MS, 40 * MINUTE_MS)
+            amount = amount * 98 // 100
+            time_ms = time_ms + rng.randint(MINUTE_MS, 40 * MINUTE_MS)
 
 
 TRAINING_PATTERNS: Final[dict[str, Pattern]] = {

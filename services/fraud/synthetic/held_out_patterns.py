@@ -36,7 +36,8 @@ def generate_layered_mules(
         yield PaymentAttempt(time_ms, victim, holder, amount)
         for layer in layers[1:]:
             time_ms = _add_random_delay(rng, time_ms, 5 * MINUTE_MS, 10 * HOUR_MS)
-            payee, amount = rng.choice(layer), _deduct_fee(rng, amount)
+            payee = rng.choice(layer)
+            amount = _deduct_fee(rng, amount)
             yield PaymentAttempt(time_ms, holder, payee, amount)
             holder = payee
         yield from _generate_cash_out(rng, time_ms, holder, exits, amount)
@@ -53,15 +54,11 @@ def generate_safe_account_scam(
         _pick_mule_account(rng, population, resident) for resident in residents[: rng.randint(1, 2)]
     ]
     exits = [_random_new_account(rng, population), rng.choice(population.shops)]
-    time_ms, typical_amount = (
-        _shift_to_daytime(rng, begin_ms),
-        _random_amount(rng, 1_100_00, 200_00, 4_000_00),
-    )
+    time_ms = _shift_to_daytime(rng, begin_ms)
+    typical_amount = _random_amount(rng, 1_100_00, 200_00, 4_000_00)
     for _ in range(rng.randint(2, 5)):
-        mule, amount = (
-            rng.choice(mules),
-            _random_amount(rng, typical_amount, 60_00, population.limit(victim)),
-        )
+        mule = rng.choice(mules)
+        amount = _random_amount(rng, typical_amount, 60_00, population.limit(victim))
         yield PaymentAttempt(time_ms, victim, mule, amount)
         yield from _generate_cash_out(rng, time_ms, mule, exits, amount)
         calls_again = rng.random() < 0.25
@@ -77,14 +74,10 @@ def generate_purchase_scam(
     extra fees, and withdraws the proceeds.
     """
     resident, *buyers = _sample_residents(rng, population, rng.randint(5, 13))
-    seller, boss = (
-        _pick_mule_account(rng, population, resident),
-        _random_new_account(rng, population),
-    )
-    price, duration_ms = (
-        _random_amount(rng, 130_00, 25_00, 900_00),
-        rng.randint(6 * HOUR_MS, 3 * DAY_MS),
-    )
+    seller = _pick_mule_account(rng, population, resident)
+    boss = _random_new_account(rng, population)
+    price = _random_amount(rng, 130_00, 25_00, 900_00)
+    duration_ms = rng.randint(6 * HOUR_MS, 3 * DAY_MS)
     sales = []
     for buyer in buyers:
         time_ms = _shift_to_daytime(rng, begin_ms + rng.randrange(duration_ms))
@@ -144,15 +137,16 @@ def generate_front_business(
     shop = rng.choice(population.shops)
     owner, *residents = _sample_residents(rng, population, rng.randint(4, 7))
     runners = [_pick_mule_account(rng, population, resident) for resident in residents]
-    duration_ms, takings, last_ms = rng.randint(DAY_MS, 3 * DAY_MS), 0, begin_ms
+    duration_ms = rng.randint(DAY_MS, 3 * DAY_MS)
+    takings = 0
+    last_ms = begin_ms
     for _ in range(rng.randint(7, 20)):
-        time_ms, runner = (
-            _shift_to_daytime(rng, begin_ms + rng.randrange(duration_ms)),
-            rng.choice(runners),
-        )
+        time_ms = _shift_to_daytime(rng, begin_ms + rng.randrange(duration_ms))
+        runner = rng.choice(runners)
         amount = _random_amount(rng, 140_00, 15_00, 1_500_00)
         yield PaymentAttempt(time_ms, runner, shop, amount)
-        takings, last_ms = takings + amount, max(last_ms, time_ms)
+        takings = takings + amount
+        last_ms = max(last_ms, time_ms)
     payees = (owner, _random_new_account(rng, population), rng.choice(population.employers))
     for part in _split_unevenly(rng, _deduct_fee(rng, takings), rng.randint(1, 3)):
         yield PaymentAttempt(

@@ -40,10 +40,8 @@ def generate_legitimate_day(
             yield PaymentAttempt(time_ms, person.employer, person.account, person.wage_minor)
     for shop in population.shops:
         if rng.random() < 0.5:
-            time_ms, supplier = (
-                _random_daytime_ms(rng, midnight_ms),
-                rng.choice(population.employers),
-            )
+            time_ms = _random_daytime_ms(rng, midnight_ms)
+            supplier = rng.choice(population.employers)
             yield PaymentAttempt(time_ms, shop, supplier, int(rng.lognormvariate(11.5, 0.8)))
     for scenario, probability in _UNUSUAL_SCENARIOS:
         for _ in range(len(residents)):
@@ -86,7 +84,8 @@ def _generate_shared_bill(
 ) -> Iterator[PaymentAttempt]:
     """Yield a split bill: friends pay the host, who pays the restaurant."""
     host, *guests = rng.sample(residents, rng.randint(4, 9))
-    time_ms, share = midnight_ms + 20 * HOUR_MS, rng.randint(15_00, 80_00)
+    time_ms = midnight_ms + 20 * HOUR_MS
+    share = rng.randint(15_00, 80_00)
     for guest in guests:
         time_ms += rng.randrange(5 * MINUTE_MS)
         yield PaymentAttempt(time_ms, guest.account, host.account, share)

@@ -111,10 +111,8 @@ def _generate_private_sale(rng: Random, population: Population, time_ms: int) ->
 
 
 def _generate_used_car_sale(rng: Random, population: Population, time_ms: int) -> Payments:
-    buyer, seller = (
-        random_resident(rng, population),
-        rng.choice((random_resident(rng, population), random_business(rng, population))),
-    )
+    buyer = random_resident(rng, population)
+    seller = rng.choice((random_resident(rng, population), random_business(rng, population)))
     price = random_amount_near(rng, 7_000_00, 0.6)
     if rng.random() < 0.4:
         yield PaymentAttempt(
@@ -124,7 +122,8 @@ def _generate_used_car_sale(rng: Random, population: Population, time_ms: int) -
 
 
 def _generate_renovation(rng: Random, population: Population, time_ms: int) -> Payments:
-    customer, builder = random_resident(rng, population), random_business(rng, population)
+    customer = random_resident(rng, population)
+    builder = random_business(rng, population)
     for _ in range(rng.randint(1, 4)):
         yield PaymentAttempt(time_ms, customer, builder, random_amount_near(rng, 2_000_00))
         time_ms += random_delay_ms(rng, 4 * DAY_MS, 20 * DAY_MS)
@@ -132,7 +131,8 @@ def _generate_renovation(rng: Random, population: Population, time_ms: int) -> P
 
 def _generate_windfall(rng: Random, population: Population, time_ms: int) -> Payments:
     """Yield a loan or an insurance payout that is soon spent or saved."""
-    person, amount = rng.choice(population.people), random_amount_near(rng, 6_000_00, 0.9)
+    person = rng.choice(population.people)
+    amount = random_amount_near(rng, 6_000_00, 0.9)
     yield PaymentAttempt(time_ms, random_business(rng, population), person.account, amount)
     payee = rng.choice(
         (random_business(rng, population), random_business(rng, population), *person.friends[:1])
@@ -143,11 +143,9 @@ def _generate_windfall(rng: Random, population: Population, time_ms: int) -> Pay
 
 def _generate_collection(rng: Random, population: Population, time_ms: int) -> Payments:
     """Yield a collection for a gift, a trip or a charity, which the organizer then spends."""
-    organizer, median, total = (
-        random_resident(rng, population),
-        random_amount_near(rng, 45_00, 0.9),
-        0,
-    )
+    organizer = random_resident(rng, population)
+    median = random_amount_near(rng, 45_00, 0.9)
+    total = 0
     span_ms = random_delay_ms(rng, 6 * HOUR_MS, 7 * DAY_MS)
     for _ in range(rng.randint(4, 20)):
         total += (amount := random_amount_near(rng, median, 0.4))
@@ -160,11 +158,9 @@ def _generate_collection(rng: Random, population: Population, time_ms: int) -> P
 
 def _generate_shared_costs(rng: Random, population: Population, time_ms: int) -> Payments:
     """Yield the shared costs of a new couple or flatmates, which flow in both directions."""
-    first, second, median = (
-        random_resident(rng, population),
-        random_resident(rng, population),
-        random_amount_near(rng, 70_00),
-    )
+    first = random_resident(rng, population)
+    second = random_resident(rng, population)
+    median = random_amount_near(rng, 70_00)
     for _ in range(rng.randint(3, 10)):
         payer, payee = (first, second) if rng.random() < 0.7 else (second, first)
         yield PaymentAttempt(time_ms, payer, payee, random_amount_near(rng, median))
@@ -172,7 +168,8 @@ def _generate_shared_costs(rng: Random, population: Population, time_ms: int) ->
 
 
 def _generate_family_loan(rng: Random, population: Population, time_ms: int) -> Payments:
-    person, amount = rng.choice(population.people), random_amount_near(rng, 1_200_00, 1.0)
+    person = rng.choice(population.people)
+    amount = random_amount_near(rng, 1_200_00, 1.0)
     relative = rng.choice(person.friends)
     yield PaymentAttempt(time_ms, person.account, relative, amount)
     yield PaymentAttempt(
@@ -206,10 +203,8 @@ def _generate_refund_or_fee(rng: Random, population: Population, time_ms: int) -
 
 
 def _generate_new_business(rng: Random, population: Population, time_ms: int) -> Payments:
-    business, median = (
-        random_external_account(rng, population, "business"),
-        random_amount_near(rng, 80_00, 1.0),
-    )
+    business = random_external_account(rng, population, "business")
+    median = random_amount_near(rng, 80_00, 1.0)
     for _ in range(rng.randint(5, 30)):
         yield PaymentAttempt(
             time_ms, random_resident(rng, population), business, random_amount_near(rng, median)
@@ -226,10 +221,8 @@ def _generate_new_business(rng: Random, population: Population, time_ms: int) ->
 
 def _generate_account_reactivation(rng: Random, population: Population, time_ms: int) -> Payments:
     """Yield the payments of a second account that its owner uses again after several weeks."""
-    owner, account = (
-        random_resident(rng, population),
-        random_external_account(rng, population, "person"),
-    )
+    owner = random_resident(rng, population)
+    account = random_external_account(rng, population, "person")
     funded_ms = time_ms - rng.randint(15, 55) * DAY_MS
     yield PaymentAttempt(funded_ms, owner, account, random_amount_near(rng, 300_00))
     payee = rng.choice((owner, random_business(rng, population)))

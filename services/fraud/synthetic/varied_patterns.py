@@ -28,20 +28,17 @@ from tallystick.services.fraud.synthetic.varied_activity import (
 
 def generate_romance_scam(rng: Random, town: Population, time_ms: int) -> Payments:
     """Generate a victim's payments to one account over weeks, in amounts that tend to grow."""
-    victim, scammer, exit_accounts = (
-        random_resident(rng, town),
-        _pick_mule(rng, town),
-        _pick_exit_accounts(rng, town),
-    )
-    typical_amount, growth = float(random_amount_near(rng, 250_00)), rng.uniform(1.05, 1.7)
+    victim = random_resident(rng, town)
+    scammer = _pick_mule(rng, town)
+    exit_accounts = _pick_exit_accounts(rng, town)
+    typical_amount = float(random_amount_near(rng, 250_00))
+    growth = rng.uniform(1.05, 1.7)
     for _ in range(rng.randint(4, 10)):
         amount = random_amount_near(rng, min(typical_amount, 8_000_00), 0.3)
         yield PaymentAttempt(time_ms, victim, scammer, amount)
         yield from _forward_proceeds(rng, time_ms, scammer, exit_accounts, amount)
-        time_ms, typical_amount = (
-            time_ms + random_delay_ms(rng, DAY_MS, 7 * DAY_MS),
-            typical_amount * growth,
-        )
+        time_ms = time_ms + random_delay_ms(rng, DAY_MS, 7 * DAY_MS)
+        typical_amount = typical_amount * growth
 
 
 def generate_investment_scam(rng: Random, town: Population, begin_ms: int) -> Payments:
@@ -53,7 +50,8 @@ def generate_investment_scam(rng: Random, town: Population, begin_ms: int) -> Pa
     )
     exit_accounts = _pick_exit_accounts(rng, town)
     for _ in range(rng.randint(1, 4)):
-        victim, time_ms = random_resident(rng, town), begin_ms + rng.randrange(10 * DAY_MS)
+        victim = random_resident(rng, town)
+        time_ms = begin_ms + rng.randrange(10 * DAY_MS)
         amount = random_amount_near(rng, 500_00)
         for deposit_index in range(rng.randint(2, 5)):
             yield PaymentAttempt(time_ms, victim, platform, amount)
@@ -70,10 +68,8 @@ def generate_structuring(rng: Random, town: Population, time_ms: int) -> Payment
     payees = [_pick_exit_account(rng, town) for _ in range(rng.choice((1, 1, 2, 4)))]
     if rng.random() < 0.2:
         payers = [random_business(rng, town)]
-    lowest_percent, gap_ms = (
-        rng.choice((70, 80, 90, 95)),
-        rng.choice((4 * HOUR_MS, DAY_MS, 4 * DAY_MS)),
-    )
+    lowest_percent = rng.choice((70, 80, 90, 95))
+    gap_ms = rng.choice((4 * HOUR_MS, DAY_MS, 4 * DAY_MS))
     for _ in range(rng.randint(3, 9)):
         amount = rng.randrange(THRESHOLD_MINOR * lowest_percent // 100, THRESHOLD_MINOR, 10_00)
         yield PaymentAttempt(time_ms, rng.choice(payers), rng.choice(payees), amount)
@@ -82,11 +78,11 @@ def generate_structuring(rng: Random, town: Population, time_ms: int) -> Payment
 
 def generate_slow_mule(rng: Random, town: Population, time_ms: int) -> Payments:
     """Generate a mule that collects from strangers over days and forwards the money in batches."""
-    mule, exit_accounts, collected = _pick_mule(rng, town), _pick_exit_accounts(rng, town), 0
-    typical_amount, gap_ms = (
-        random_amount_near(rng, 500_00, 1.0),
-        rng.choice((3 * HOUR_MS, DAY_MS, 2 * DAY_MS)),
-    )
+    mule = _pick_mule(rng, town)
+    exit_accounts = _pick_exit_accounts(rng, town)
+    collected = 0
+    typical_amount = random_amount_near(rng, 500_00, 1.0)
+    gap_ms = rng.choice((3 * HOUR_MS, DAY_MS, 2 * DAY_MS))
     for remaining in reversed(range(rng.randint(3, 12))):
         collected += (amount := random_amount_near(rng, typical_amount, 0.5))
         yield PaymentAttempt(time_ms, random_resident(rng, town), mule, amount)
@@ -105,30 +101,31 @@ def generate_layering(rng: Random, town: Population, time_ms: int) -> Payments:
     for _ in range(rng.randint(3, 6)):
         payee = _pick_exit_account(rng, town)
         yield PaymentAttempt(time_ms, holder, payee, amount)
-        holder, amount = payee, amount * rng.randint(88, 99) // 100
+        holder = payee
+        amount = amount * rng.randint(88, 99) // 100
         time_ms += random_delay_ms(rng, 10 * MINUTE_MS, DAY_MS)
 
 
 def generate_drained_account(rng: Random, town: Population, time_ms: int) -> Payments:
     """Generate a few large payments to one or two mules, by an intruder or a deceived customer."""
     victim = random_business(rng, town) if rng.random() < 0.1 else random_resident(rng, town)
-    mules, exit_accounts = (
-        [_pick_mule(rng, town) for _ in range(rng.randint(1, 2))],
-        _pick_exit_accounts(rng, town),
-    )
+    mules = [_pick_mule(rng, town) for _ in range(rng.randint(1, 2))]
+    exit_accounts = _pick_exit_accounts(rng, town)
     typical_amount = random_amount_near(rng, 2_000_00)
     if rng.random() < 0.3:
         yield PaymentAttempt(time_ms, victim, mules[0], random_amount_near(rng, 3_00))
     for _ in range(rng.randint(1, 4)):
         time_ms += random_delay_ms(rng, 2 * MINUTE_MS, 5 * HOUR_MS)
-        mule, amount = rng.choice(mules), random_amount_near(rng, typical_amount, 0.4)
+        mule = rng.choice(mules)
+        amount = random_amount_near(rng, typical_amount, 0.4)
         yield PaymentAttempt(time_ms, victim, mule, amount)
         yield from _forward_proceeds(rng, time_ms, mule, exit_accounts, amount)
 
 
 def generate_false_invoice(rng: Random, town: Population, time_ms: int) -> Payments:
     """Generate a business's payments to an impostor, who disperses them."""
-    victim, exit_accounts = random_business(rng, town), _pick_exit_accounts(rng, town)
+    victim = random_business(rng, town)
+    exit_accounts = _pick_exit_accounts(rng, town)
     impostor = (
         random_external_account(rng, town, "business")
         if rng.random() < 0.5
@@ -143,10 +140,8 @@ def generate_false_invoice(rng: Random, town: Population, time_ms: int) -> Payme
 
 def generate_reactivated_account(rng: Random, town: Population, time_ms: int) -> Payments:
     """Generate an account that was unused for weeks and is then emptied or used as a mule."""
-    account, exit_accounts = (
-        random_external_account(rng, town, "person"),
-        _pick_exit_accounts(rng, town),
-    )
+    account = random_external_account(rng, town, "person")
+    exit_accounts = _pick_exit_accounts(rng, town)
     last_used_ms = time_ms - rng.randint(20, 55) * DAY_MS
     yield PaymentAttempt(
         last_used_ms, account, random_business(rng, town), random_amount_near(rng, 30_00)

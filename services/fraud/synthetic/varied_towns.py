@@ -79,7 +79,8 @@ def generate_varied_payments(
         attempts += ((attempt, "") for attempt in source(rng, town, BEGIN_MS, days))
     names = list(patterns)
     for number in range(round(days * cases_a_day) if names else 0):
-        name, begin_ms = names[number % len(names)], BEGIN_MS + rng.randrange(days * DAY_MS)
+        name = names[number % len(names)]
+        begin_ms = BEGIN_MS + rng.randrange(days * DAY_MS)
         attempts += (  # what precedes a case only prepares an account's history
             (attempt, name if attempt.time_ms >= begin_ms else "")
             for attempt in patterns[name](rng, town, begin_ms)
@@ -104,7 +105,8 @@ def _cap_to_limit(rng: Random, town: Population, attempt: PaymentAttempt) -> Pay
 
 def _drop_random_fields(rng: Random, labelled: LabelledPayment) -> LabelledPayment:
     """Randomly remove what a bank may not know: the threshold, the payee's kind, or both kinds."""
-    payment, roll = labelled.payment, rng.random()
+    payment = labelled.payment
+    roll = rng.random()
     if roll < 0.35:
         payment = structs.replace(payment, payee_kind=CustomerKind.UNKNOWN)
     if roll < 0.2:

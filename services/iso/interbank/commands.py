@@ -159,7 +159,8 @@ class GatewayAdmin:
 
     def _build_descriptor(self, bank: int, address: str, *, new_keys: bool) -> GatewayDescriptor:
         """Return a new, unsigned gateway descriptor."""
-        settings, now_ms = self.settings, unix_ms()
+        settings = self.settings
+        now_ms = unix_ms()
         if not address:
             if not settings.card.exists():
                 message = (

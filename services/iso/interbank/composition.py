@@ -110,10 +110,8 @@ async def open_interbank(
             _log_disputed_payment,
             screening=screening,
         )
-        handovers, lost_messages = (
-            TimeLimitedSender(sender),
-            LostMessages(books, sender, local_gateway.card.bank),
-        )
+        handovers = TimeLimitedSender(sender)
+        lost_messages = LostMessages(books, sender, local_gateway.card.bank)
         try:
             yield InterbankComponents(handovers, receiver, delivery, lost_messages)
         finally:

@@ -240,12 +240,11 @@ def _read_settled_payments(snapshot: ReadSnapshot) -> tuple[list[SettledInboundP
     """Return settled payments whose messages await delivery, and the latest indexed block's
     time.
     """
-    payments, accounts, assets = (
-        snapshot.tables.payments.c,
-        snapshot.tables.accounts,
-        snapshot.tables.assets.c,
-    )
-    payer, payee = accounts.alias("payer"), accounts.alias("payee")
+    payments = snapshot.tables.payments.c
+    accounts = snapshot.tables.accounts
+    assets = snapshot.tables.assets.c
+    payer = accounts.alias("payer")
+    payee = accounts.alias("payee")
     conditions = (
         PASSED.c.until_ms.is_not(None),
         PASSED.c.state != int(State.READY),

@@ -83,7 +83,8 @@ class LostMessages:
 
     async def recover(self) -> None:
         """Check the newly settled payments, and request the messages that are missing."""
-        database, now_ms = self._books.database, self._clock_ms()
+        database = self._books.database
+        now_ms = self._clock_ms()
         if self._position is None:
             self._position = await self._books.ask(_starting_position, now_ms - FIRST_SEARCH_MS)
         position: int = self._position
@@ -127,7 +128,8 @@ class LostMessages:
         position to continue from, and whether more may follow.
         """
         payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts
-        payer, payee = accounts.alias("payer"), accounts.alias("payee")
+        payer = accounts.alias("payer")
+        payee = accounts.alias("payee")
         newest = last_position_in(snapshot.as_of.height)
         rows = snapshot.connection.execute(
             select(payments.position, payments.id, payer.c.participant)

@@ -205,7 +205,8 @@ class EnvelopeReceiver:
         """
         if not valid:
             return [], {}
-        now_ms, signing_key = self._clock_ms(), self._own.signing_key
+        now_ms = self._clock_ms()
+        signing_key = self._own.signing_key
         new_messages = [
             _build_new_message(sender, own_descriptor, item, message, now_ms, signing_key)
             for item, message in valid
@@ -222,11 +223,9 @@ class EnvelopeReceiver:
         accepted: list[AcceptedMessage] = []
         rejections: dict[bytes, RejectedMessage] = {}
         for item in new_messages:
-            message_id, row, message = (
-                item.key.id,
-                stored_rows[item.key],
-                earlier_messages.get(item.key, item.message),
-            )
+            message_id = item.key.id
+            row = stored_rows[item.key]
+            message = earlier_messages.get(item.key, item.message)
             if message is None or not _is_same_message(message, item.message):
                 rejections[message_id] = build_rejection(message_id, "AM05", CONFLICTING_MESSAGE)
                 continue
@@ -302,9 +301,12 @@ def _build_new_message(
     signing_key: Ed25519PrivateKey,
 ) -> NewMessage:
     """Build the record and the signed acknowledgement for a newly received message."""
-    message_id, root, until_ms = _get_message_id(message), ZERO, now_ms
+    message_id = _get_message_id(message)
+    root = ZERO
+    until_ms = now_ms
     if isinstance(message, AnnouncedPayment):
-        root, until_ms = message_root(message.salt, parsed.content_hash), message.until_ms
+        root = message_root(message.salt, parsed.content_hash)
+        until_ms = message.until_ms
     if parsed.content is None:
         fail_invariant("an invalid message passed validation", name=parsed.name)
     acknowledgement = sign_acknowledgement(

@@ -216,10 +216,8 @@ class InterbankSender:
         """
         ids = [*_index_messages(batch)]
         try:
-            descriptor, own_descriptor = (
-                await self._descriptors.get_approved_descriptor(bank),
-                self._own.card,
-            )
+            descriptor = await self._descriptors.get_approved_descriptor(bank)
+            own_descriptor = self._own.card
             envelope = await asyncio.to_thread(
                 seal_envelope, batch, own_descriptor, self._own.signing_key, descriptor
             )
@@ -327,7 +325,8 @@ def _split_into_batches(messages: Sequence[T]) -> Iterator[tuple[T, ...]]:
         size += len(message.document)
         if batch and (size > bounds.BATCH_BYTES_MAX or len(batch) == bounds.PAYMENTS_MAX):
             yield tuple(batch)
-            batch, size = [], len(message.document)
+            batch = []
+            size = len(message.document)
         batch.append(message)
     if batch:
         yield tuple(batch)
@@ -353,7 +352,8 @@ def _verify_response(
     Raises:
         Refused: An acknowledgement is invalid.
     """
-    messages, results = _index_messages(batch), dict[bytes, bytes | DeliveryFailure]()
+    messages = _index_messages(batch)
+    results = dict[bytes, bytes | DeliveryFailure]()
     for rejected in response.not_taken:
         results[rejected.id] = DeliveryFailure(rejected.code, rejected.sentence)
     for accepted in response.taken:

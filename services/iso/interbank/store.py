@@ -298,7 +298,8 @@ def _update_rows(connection: Connection, keys: Sequence[Key], **values: int | No
 
 def is_backlog_full(connection: Connection, bank: int) -> bool:
     """Return whether more than `bounds.WAITING_MAX` messages from a bank await their payments."""
-    first_key, last_key = Key(Side.GOT, bank, b"").raw, Key(Side.GOT, bank, b"\xff" * 33).raw
+    first_key = Key(Side.GOT, bank, b"").raw
+    last_key = Key(Side.GOT, bank, b"\xff" * 33).raw
     waiting = select(PASSED.c.key).where(
         PASSED.c.until_ms.is_not(None), PASSED.c.key.between(first_key, last_key)
     )

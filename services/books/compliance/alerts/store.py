@@ -136,7 +136,8 @@ def _derive_storage_key(alert: NewAlert) -> bytes:
 
 
 def _build_alert_row(key: bytes, alert: NewAlert, vault: Vault | None) -> dict[str, object]:
-    details, person = msgspec.json.encode(alert.details), None
+    details = msgspec.json.encode(alert.details)
+    person = None
     if (name := alert.details.screened_name) or alert.subject_marks:
         required_vault = require_present(vault, "an alert with a screened name requires the vault")
         person = required_vault.person(*(alert.subject_marks or (name_mark(name),)))

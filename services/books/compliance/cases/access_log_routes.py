@@ -140,7 +140,8 @@ def parse_period(request: web.Request, query: Mapping[str, str]) -> Period:
 
 async def list_access_log(request: web.Request) -> web.Response:
     """Return one page of the caller's access log."""
-    deps, viewer = request.app[BOOKS], get_viewer(request)
+    deps = request.app[BOOKS]
+    viewer = get_viewer(request)
     institution = require_log_institution(viewer, compliance=has_compliance_scope(request))
     params = read_query_params(request, frozenset(dict(ACCESS_LOG_ROUTES[0].query)))
     log_query = parse_access_query(params, parse_period(request, params))
@@ -153,7 +154,8 @@ async def list_access_log(request: web.Request) -> web.Response:
 
 async def verify_access_log(request: web.Request) -> web.Response:
     """Verify the caller's access log. It reads the whole log, so it counts as an export."""
-    books, viewer = request.app[BOOKS].books, get_viewer(request)
+    books = request.app[BOOKS].books
+    viewer = get_viewer(request)
     institution = require_log_institution(viewer, compliance=has_compliance_scope(request))
     head = read_query_params(request, frozenset({"head"})).get("head", "")
     with request.app[EXPORTS].reserve(viewer.name, 1):

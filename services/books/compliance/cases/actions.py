@@ -90,7 +90,8 @@ async def open_case(
         require_readable_account(snapshot, officer.viewer, account)
         return list_customer_accounts(snapshot, account)
 
-    accounts, vault = await books.ask(read_customer_accounts), books.keys
+    accounts = await books.ask(read_customer_accounts)
+    vault = books.keys
     author = await asyncio.to_thread(pseudonymize_subject, vault, officer.name)
     (person_id,) = await asyncio.to_thread(lookup_account_owners, vault, [account])
 
@@ -121,7 +122,8 @@ async def change_case(
     Raises `Refused(NOT_FOUND)` if the case or alert does not exist, and `Refused(BAD_FIELD)` if the
     change is incomplete or the case's state does not allow it.
     """
-    key, vault = CaseKey(officer.bank, number), books.keys
+    key = CaseKey(officer.bank, number)
+    vault = books.keys
     event = await asyncio.to_thread(_build_event, vault, officer, change, now_ms)
     no_freeze_reason = _validate_freeze_choice(change)
     if no_freeze_reason or event.kind is EventKind.HIT_CLEARED:
@@ -134,7 +136,8 @@ async def change_case(
 
     def apply_change(connection: Connection) -> int:
         lock_head(connection, key.bank)
-        case, events = require_case(connection, key), [event]
+        case = require_case(connection, key)
+        events = [event]
         if event.kind is EventKind.REOPENED:
             if case.closed_ms is None:
                 _raise_bad_field("The case is already open.")
@@ -176,7 +179,8 @@ def _build_event(vault: Vault, officer: Officer, change: CaseChange, now_ms: int
         case CaseAction.NOTE:
             return replace(event, text=_require_text(change.text, "a note"))
         case CaseAction.ASSIGN:
-            text, owner = _normalize_text(change.text), change.owner.strip()
+            text = _normalize_text(change.text)
+            owner = change.owner.strip()
             if len(owner) > SUBJECT_MAX or not owner.isprintable() or owner == UNASSIGNED:
                 _raise_bad_field(
                     f"The owner must be a user name of up to {SUBJECT_MAX} characters."

@@ -53,10 +53,8 @@ async def show_blocked_amounts_page(page_request: PageRequest) -> web.StreamResp
 
 async def handle_blocked_amount_form(page_request: PageRequest) -> web.StreamResponse:
     """Prepare a seizure, or render the signing page of a release, an endorsement or a seizure."""
-    officer, form = (
-        _require_officer(page_request),
-        await control_signing.read_bank_form(page_request),
-    )
+    officer = _require_officer(page_request)
+    form = await control_signing.read_bank_form(page_request)
     case, amounts = await page_request.ask(
         lambda snapshot, _: _load_case_amounts(snapshot, page_request)
     )
@@ -71,7 +69,8 @@ async def handle_blocked_amount_form(page_request: PageRequest) -> web.StreamRes
         if form.get("asset") in (None, amount.blocked.asset.code)
     )
     blocked, plan = next(matching, (None, None))
-    action, case_no = form.get("action"), case.summary.number
+    action = form.get("action")
+    case_no = case.summary.number
     try:
         if blocked is None or blocked.step != ("release" if action == "release" else "seize"):
             return await _render_amounts_page(page_request, _CHANGED_MESSAGE)
@@ -178,10 +177,8 @@ async def _render_amounts_page(
 def _load_case_amounts(
     snapshot: ReadSnapshot, page_request: PageRequest
 ) -> tuple[CaseFile, list[_AmountWithPlan]]:
-    officer, case_no = (
-        _require_officer(page_request),
-        parse_case_number(page_request.request.match_info["number"]),
-    )
+    officer = _require_officer(page_request)
+    case_no = parse_case_number(page_request.request.match_info["number"])
     case = load_case_file(snapshot, officer, case_no)
     return case, [
         _AmountWithPlan(

@@ -143,7 +143,8 @@ def _load_claims(
     A customer's later attempts to pay the same payee share one. Payments of a bank's own accounts
     never do, because each is for another customer.
     """
-    account, asset = restriction.accounts[0], require_present(restriction.asset, "no asset")
+    account = restriction.accounts[0]
+    asset = require_present(restriction.asset, "no asset")
     columns = snapshot.tables.controls.restrictions.c
     query = select(columns.reference, columns.position, columns.amount_minor).where(
         columns.subject == account, columns.asset == asset.code

@@ -87,7 +87,9 @@ def export_case(snapshot: ReadSnapshot, officer: Officer, number: int, now_ms: i
             if alert_payment
         }
     payments |= load_payments_at(snapshot, officer.viewer, _find_seizure_positions(snapshot, case))
-    files, payment_documents, builder = {}, [], ReceiptBuilder(snapshot.connection)
+    files = {}
+    payment_documents = []
+    builder = ReceiptBuilder(snapshot.connection)
     for _, payment in sorted(payments.items()):
         if (
             receipt := redact_receipt(snapshot, officer.viewer, builder.at(payment.place))
@@ -120,10 +122,8 @@ def export_case(snapshot: ReadSnapshot, officer: Officer, number: int, now_ms: i
 
 def _find_seizure_positions(snapshot: ReadSnapshot, case: CaseFile) -> set[int]:
     """Return the positions of the seizures of the case's hits and accounts, even after closing."""
-    changes, accounts = (
-        snapshot.tables.controls.restrictions.c,
-        [account.party.account for account in case.accounts],
-    )
+    changes = snapshot.tables.controls.restrictions.c
+    accounts = [account.party.account for account in case.accounts]
     conditions = changes.subject.in_(accounts), changes.kind == NUMBER_BY_KIND[Seize]
     query = select(changes.position).where(*conditions).order_by(changes.position.desc())
     seizures = (event for event in case.ledger_events if event.kind is LedgerEventKind.SEIZED)

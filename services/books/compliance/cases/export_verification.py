@@ -127,7 +127,8 @@ def verify_export(
     files: Mapping[str, bytes], genesis: Genesis, digest: str = ""
 ) -> ExportVerification:
     """Verify the files of an export. `digest` is the expected hash of its manifest, if known."""
-    actual_digest, checks = sha256(files[MANIFEST_FILE]).hexdigest(), []
+    actual_digest = sha256(files[MANIFEST_FILE]).hexdigest()
+    checks = []
     try:
         for check in _iter_checks(files, genesis, actual_digest, digest.strip().lower()):
             checks.append(check)
@@ -166,7 +167,8 @@ def _iter_checks(
         for cited_payment in (alert.payment, alert.ended)
         if cited_payment
     )
-    payments, verifier = dict.fromkeys([*case.payments, *cited_payments]), Verifier(genesis)
+    payments = dict.fromkeys([*case.payments, *cited_payments])
+    verifier = Verifier(genesis)
     errors = (_find_payment_error(files, verifier, payment) for payment in payments)
     success_message = f"{len(payments):,} payments match receipts that the validators signed"
     yield _make_check("receipts", next(filter(None, errors), None), success_message)
@@ -221,7 +223,8 @@ def _differing_fields(proven: _Payment, stated: _Payment) -> list[str]:
 
 def _iter_proven_payments(receipt: Receipt) -> Iterator[_Payment]:
     """Yield each payment that a verified receipt proves. An instruction has one per leg."""
-    outcome, transaction = receipt.outcome, decode(receipt.transaction)
+    outcome = receipt.outcome
+    transaction = decode(receipt.transaction)
     base_payment = _Payment(
         place=f"{outcome.height}-{outcome.index}",
         time_ms=receipt.block.header.time_ms,

@@ -66,7 +66,8 @@ def _build_bands(
 ) -> Iterator[Band]:
     outer, inner = (0, _CUSTOMER_EDGES[0]) if is_received else (WIDTH, _CUSTOMER_EDGES[1])
     bend = (outer + inner) // 2
-    first_row, end = (height - ROW_PX * len(side)) / 2, (height - sum(widths)) / 2
+    first_row = (height - ROW_PX * len(side)) / 2
+    end = (height - sum(widths)) / 2
     for row, (counterparty, width) in enumerate(zip(side, widths, strict=True)):
         start = first_row + ROW_PX * (row + 0.5) - width / 2
         path = (

@@ -78,11 +78,13 @@ def list_ledger_events(
         for row in snapshot.connection.execute(changes.where(table.c.reference.in_(batch)))
     ]
     assets = assets_by_code(snapshot, (row.asset for row in rows))
-    events, previous = [], dict[tuple[bytes, bytes], dict[str, int]]()
+    events = []
+    previous = dict[tuple[bytes, bytes], dict[str, int]]()
     for row in sorted(rows, key=lambda row: (row.position, row.step)):
         blocked = previous.setdefault((row.subject, row.reference), {})
         if (change := _describe_change(snapshot, row, blocked)) is not None:
-            place, (kind, code, amount_minor) = decode_position(row.position), change
+            place = decode_position(row.position)
+            (kind, code, amount_minor) = change
             time_ms = snapshot.connection.scalar(
                 select(blocks.time_ms).where(blocks.height == place.height)
             )

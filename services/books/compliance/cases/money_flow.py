@@ -44,7 +44,8 @@ def compute_money_flow(
         )
     )
     rows = _load_settled_entries(snapshot, own_accounts, period_ms)
-    is_partial, rows = len(rows) > ENTRIES_MAX, rows[:ENTRIES_MAX]
+    is_partial = len(rows) > ENTRIES_MAX
+    rows = rows[:ENTRIES_MAX]
     groups: dict[tuple[int, int], dict[int | None, list[Any]]] = defaultdict(dict)
     internal: dict[int, int] = defaultdict(int)
     for row in rows:
@@ -128,15 +129,11 @@ def _summarize_counterparties(
     # A counterparty with an alert keeps its own row even if its total is small.
     summaries.sort(key=lambda summary: (not summary.has_alert, -summary.total_minor))
     shown_count = len(summaries) if len(summaries) <= COUNTERPARTIES_MAX else COUNTERPARTIES_MAX - 1
-    top, remainder = (
-        sorted(summaries[:shown_count], key=lambda summary: -summary.total_minor),
-        summaries[shown_count:],
-    )
+    top = sorted(summaries[:shown_count], key=lambda summary: -summary.total_minor)
+    remainder = summaries[shown_count:]
     if remainder:
-        total_minor, payments = (
-            sum(summary.total_minor for summary in remainder),
-            sum(summary.payments for summary in remainder),
-        )
+        total_minor = sum(summary.total_minor for summary in remainder)
+        payments = sum(summary.payments for summary in remainder)
         top.append(
             Counterparty(None, total_minor, payments, len(remainder), remainder[0].has_alert)
         )

@@ -60,7 +60,8 @@ async def show_cases_page(page_request: PageRequest) -> web.StreamResponse:
 
 async def create_case(page_request: PageRequest) -> web.StreamResponse:
     """Open a case from the form below the list."""
-    officer, form = _require_officer(page_request), await _read_form(page_request)
+    officer = _require_officer(page_request)
+    form = await _read_form(page_request)
     try:
         account = parse_account_param(form.get("account", "").strip(), "The account")
         number = await open_case(
@@ -82,7 +83,8 @@ async def show_case_page(page_request: PageRequest) -> web.StreamResponse:
 
 async def update_case(page_request: PageRequest) -> web.StreamResponse:
     """Apply one of the case page's forms. On an error, show the page again with what was typed."""
-    officer, form = _require_officer(page_request), await _read_form(page_request)
+    officer = _require_officer(page_request)
+    form = await _read_form(page_request)
     number = parse_case_number(page_request.request.match_info["number"])
     try:
         case_change = _parse_case_change(page_request, officer, form)

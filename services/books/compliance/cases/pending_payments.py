@@ -75,7 +75,8 @@ def load_pending_payments(
 ) -> list[BankPayment]:
     """Return those of these payments that are the bank's and still pending, oldest first."""
     tables, waits = snapshot.tables, snapshot.tables.waits.c
-    payments, payees = tables.payments.c, tables.accounts.alias("payees")
+    payments = tables.payments.c
+    payees = tables.accounts.alias("payees")
     query = (
         _select_pending(snapshot, bank)
         .add_columns(payments.id, payments.kind, tables.assets.c.code)
@@ -150,7 +151,8 @@ def list_payment_hits(
 
 def _select_pending(snapshot: ReadSnapshot, bank: int) -> Select[Any]:
     """Return a query for the legs of the bank's pending payments, with the payer's account."""
-    waits, payers = snapshot.tables.waits, snapshot.tables.accounts.alias("payers")
+    waits = snapshot.tables.waits
+    payers = snapshot.tables.accounts.alias("payers")
     return (
         select(waits, payers.c.account.label("payer_account"))
         .join_from(waits, payers, payers.c.number == waits.c.payer)
@@ -161,7 +163,8 @@ def _select_pending(snapshot: ReadSnapshot, bank: int) -> Select[Any]:
 def _select_hit_accounts(snapshot: ReadSnapshot, bank: int) -> Any:
     """Return a query for (hit, account number): its party's account, and the customer's others."""
     accounts, links = snapshot.tables.accounts, snapshot.tables.controls.customers
-    own_link, other_link = links.alias("own_link"), links.alias("other_link")
+    own_link = links.alias("own_link")
+    other_link = links.alias("other_link")
     hits = select(HITS.c.id.label("hit"), accounts.c.number).select_from(HITS)
     hits = hits.where(HITS.c.bank == bank)
     is_same_customer: ColumnElement[bool] = (other_link.c.bank == bank) & (

@@ -111,7 +111,8 @@ def list_cases(snapshot: ReadSnapshot, officer: Officer, query: CaseQuery, now_m
     """Return one page of the bank's cases. Raises `Refused(BAD_REQUEST)` for an invalid query."""
     if not 1 <= query.limit <= LIMIT_MAX:
         raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {LIMIT_MAX}.")
-    cases, by_deadline = CASES.c, query.state in ("open", "overdue")
+    cases = CASES.c
+    by_deadline = query.state in ("open", "overdue")
     statement = select(CASES).where(
         cases.bank == officer.bank, *_build_filter_conditions(snapshot, query, now_ms)
     )
@@ -146,7 +147,8 @@ def require_case(connection: Connection, key: CaseKey) -> Row[Any]:
 
 def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> CaseFile:
     """Return one of the bank's cases in full, or raise `Refused(NOT_FOUND)`."""
-    key, connection = CaseKey(officer.bank, number), snapshot.connection
+    key = CaseKey(officer.bank, number)
+    connection = snapshot.connection
     case = require_case(connection, key)
     bank_alerts = select(ALERTS).where(ALERTS.c.bank == key.bank).order_by(ALERTS.c.number.desc())
     rows = connection.execute(bank_alerts.where(ALERTS.c.case_number == number)).all()
@@ -154,10 +156,8 @@ def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> Cas
         build_alert_views(snapshot, officer, rows),
         key=lambda alert: (alert.hit_state != "open", -alert.raised_ms),
     )
-    accounts, hits = (
-        _list_case_accounts(snapshot, case, alerts),
-        build_hit_views(snapshot, key.bank, alerts),
-    )
+    accounts = _list_case_accounts(snapshot, case, alerts)
+    hits = build_hit_views(snapshot, key.bank, alerts)
     same_customer = CASES.c.account.in_(accounts) if accounts else CASES.c.person == case.person
     other_cases = connection.execute(
         select(CASES)

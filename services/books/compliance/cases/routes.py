@@ -129,8 +129,10 @@ CASE_ROUTES: Final = (
 
 async def get_cases(request: web.Request) -> web.Response:
     """Return one page of cases, including the alerts that have just been raised."""
-    deps, officer = request.app[BOOKS], _require_officer(request)
-    query, now_ms = read_query_params(request, frozenset(dict(_LIST_QUERY))), deps.now_ms()
+    deps = request.app[BOOKS]
+    officer = _require_officer(request)
+    query = read_query_params(request, frozenset(dict(_LIST_QUERY)))
+    now_ms = deps.now_ms()
     filters = parse_case_query(query, parse_period(request, query))
     await file_alerts(deps.books, now_ms, batches_max=1)
     page = await deps.books.ask(list_cases, officer, filters, now_ms)
@@ -141,7 +143,8 @@ async def get_cases(request: web.Request) -> web.Response:
 
 async def create_case(request: web.Request) -> web.Response:
     """Open a case without an alert."""
-    deps, officer = request.app[BOOKS], _require_officer(request)
+    deps = request.app[BOOKS]
+    officer = _require_officer(request)
     body = await parse_json_body(request, schemas.NewCase)
     account = parse_account_param(body.account.strip())
     number = await open_case(deps.books, officer, account, body.reason, deps.now_ms())
@@ -150,7 +153,8 @@ async def create_case(request: web.Request) -> web.Response:
 
 async def get_case(request: web.Request) -> web.Response:
     """Return a case in full."""
-    deps, officer = request.app[BOOKS], _require_officer(request)
+    deps = request.app[BOOKS]
+    officer = _require_officer(request)
     read_query_params(request, frozenset())
     number = parse_case_number(request.match_info["number"])
     case = await deps.books.ask(load_case_file, officer, number)
@@ -160,7 +164,8 @@ async def get_case(request: web.Request) -> web.Response:
 
 async def create_case_event(request: web.Request) -> web.Response:
     """Append an event to a case's history. It is durable before the response is sent."""
-    deps, officer = request.app[BOOKS], _require_officer(request)
+    deps = request.app[BOOKS]
+    officer = _require_officer(request)
     number = parse_case_number(request.match_info["number"])
     case_change = CaseChange(**dict(await parse_json_body(request, schemas.NewCaseEvent)))
     version = await change_case(deps.books, officer, number, case_change, deps.now_ms())
@@ -174,16 +179,15 @@ async def download_case(request: web.Request) -> web.Response:
 
 async def download_case_table(request: web.Request) -> web.StreamResponse:
     """Stream the bank's alerts or decisions."""
-    officer, query = (
-        _require_officer(request),
-        read_query_params(request, frozenset(dict(_TABLE_QUERY))),
-    )
+    officer = _require_officer(request)
+    query = read_query_params(request, frozenset(dict(_TABLE_QUERY)))
     return await send_case_sheet(request, officer, parse_period(request, query))
 
 
 async def send_case_export(request: web.Request, officer: Officer) -> web.Response:
     """Export the case in the request's path, and log the digest of the export."""
-    deps, number = request.app[BOOKS], parse_case_number(request.match_info["number"])
+    deps = request.app[BOOKS]
+    number = parse_case_number(request.match_info["number"])
     now_ms = deps.now_ms()
     with request.app[EXPORTS].reserve(officer.viewer.name, 1):
         export = await deps.books.ask(export_case, officer, number, now_ms)

@@ -88,7 +88,9 @@ async def plan_seizure(
 ) -> None:
     """Add a seizure to a case's history. Raises `Refused(BAD_FIELD)` if it could not settle."""
     await books.ask(_check_accounts, officer, blocked, accounts)
-    key, restriction, asset = CaseKey(officer.bank, number), blocked.restriction, blocked.asset
+    key = CaseKey(officer.bank, number)
+    restriction = blocked.restriction
+    asset = blocked.asset
     until_ms = now_ms + books.genesis.parameters.max_validity_ms // 2
     plan = _StoredPlan(
         restriction.reference.hex(),

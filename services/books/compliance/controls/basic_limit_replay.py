@@ -20,7 +20,9 @@ class BasicLimitSimulation:
         """Judge a payment, and count it unless it is held or rejected."""
         if not payment.sent:
             return self._rows.apply(payment)
-        payer, asset, hour = payment.sent[0].debtor, payment.sent[0].asset, hour_of(payment.time_ms)
+        payer = payment.sent[0].debtor
+        asset = payment.sent[0].asset
+        hour = hour_of(payment.time_ms)
         limits = self._rules.get((asset, self._rows.accounts[payer].tier), NO_LIMITS)
         window = self._sent_windows.get((payer, asset)) or Window(hour, 0, 0)
         amount_minor = sum(leg.amount_minor for leg in payment.sent)
@@ -31,10 +33,8 @@ class BasicLimitSimulation:
                 self._sent_windows[payer, asset] = window.with_payment(hour, amount_minor)
             return result
         is_held = payment.may_wait and apply_review_rule(limits, findings, amount_minor)[1]
-        action, worst_finding = (
-            HOLD if is_held else REJECT,
-            max(findings, key=lambda finding: finding.outcome),
-        )
+        action = HOLD if is_held else REJECT
+        worst_finding = max(findings, key=lambda finding: finding.outcome)
         measurement = (
             Unit.MINOR,
             DAY_S * (worst_finding.rule == R04),

@@ -75,10 +75,8 @@ def list_incoming_findings(
     filters = {"account": query.account, "bank": query.bank, "asset": query.asset}
     conditions += [table.c[name] == value for name, value in filters.items() if value is not None]
     rows, cursor = fetch_versions_page(snapshot, table, conditions, query)
-    assets, positions = (
-        assets_by_code(snapshot, (row.asset for row in rows)),
-        _find_settled_positions(snapshot, rows),
-    )
+    assets = assets_by_code(snapshot, (row.asset for row in rows))
+    positions = _find_settled_positions(snapshot, rows)
     banks = {int(participant.id): participant.name for participant in snapshot.genesis.participants}
     lines = tuple(
         KnownIncomingFinding(

@@ -159,11 +159,16 @@ def replay_change(
     assessments = PastAssessments(snapshot, rows if is_attested else ())
     ledger = _PastLedger(snapshot, viewer, rows, replayed_assets, bank)
     before, after = _build_simulations(snapshot, ledger, change, current, proposed)
-    counts, sums = Counter[tuple[int, int, int]](), Counter[tuple[int, int, int]]()
-    changed_rows, replayed_count = list[Any](), 0
-    stopped, passed, skipped = Counter[int](), Counter[int](), Counter[str]()
+    counts = Counter[tuple[int, int, int]]()
+    sums = Counter[tuple[int, int, int]]()
+    changed_rows = list[Any]()
+    replayed_count = 0
+    stopped = Counter[int]()
+    passed = Counter[int]()
+    skipped = Counter[str]()
     for row, payment in ledger.payments(assessments):
-        old_result, new_result = before.apply(payment), after.apply(payment)
+        old_result = before.apply(payment)
+        new_result = after.apply(payment)
         replayed_count += 1
         skipped.update(new_result.skipped)
         if old_result.action != new_result.action:
@@ -282,7 +287,8 @@ def _load_past_legs(
     reasons: Sequence[int],
 ) -> tuple[list[Any], int]:
     """Return the visible legs that reached the limit rows, oldest first, and their first block."""
-    payments, end = snapshot.tables.payments.c, last_position(snapshot)
+    payments = snapshot.tables.payments.c
+    end = last_position(snapshot)
     period_query = select(payments.position).where(
         payments.position.between(first_position_in(first_height), end)
     )
@@ -339,12 +345,10 @@ class _PastLedger:
         replayed_assets: Mapping[int, Asset],
         bank: int | None,
     ) -> None:
-        self._snapshot, self._rows, self._assets, self._position = (
-            snapshot,
-            rows,
-            replayed_assets,
-            0,
-        )
+        self._snapshot = snapshot
+        self._rows = rows
+        self._assets = replayed_assets
+        self._position = 0
         self._ids_by_number: dict[int, bytes] = {}
         self.accounts: dict[bytes, _SimulatedAccount] = {}
         self.customers: dict[bytes, bytes] = {}
@@ -388,7 +392,8 @@ class _PastLedger:
             if rows[0].reason in _STOP_REASONS and not any(map(_was_stopped_by_limit_rows, rows)):
                 continue
             for asset, group in groupby(rows, key=lambda row: row.asset):
-                asset_rows, code = list(group), self._assets[asset].code
+                asset_rows = list(group)
+                code = self._assets[asset].code
                 first_leg = asset_rows[0]
                 payer = b"" if first_leg.kind == ISSUE else self._ids_by_number[first_leg.payer]
                 legs = [

@@ -51,7 +51,8 @@ async def show_restrictions_page(page_request: PageRequest) -> web.StreamRespons
         restrictions.list_restriction_history if view else restrictions.list_active_restrictions
     )
     query = _parse_control_query(page_request, ControlDetail.RESTRICTIONS)
-    page, bank = await page_request.ask(fetch_page, query), "" if query.bank is None else query.bank
+    page = await page_request.ask(fetch_page, query)
+    bank = "" if query.bank is None else query.bank
     views = {"": "In force", "history": "Changes and seizures"}
     return page_request.page(
         "restrictions.html", page.as_of, page=page, view=view, views=views, bank=bank
@@ -68,10 +69,8 @@ async def show_reported_payments_page(page_request: PageRequest) -> web.StreamRe
 
 async def show_incoming_findings_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the findings on incoming payments of a bank, of one account or of the network."""
-    query, account = (
-        _parse_control_query(page_request, ControlDetail.INCOMING_FINDINGS),
-        page_request.field("account"),
-    )
+    query = _parse_control_query(page_request, ControlDetail.INCOMING_FINDINGS)
+    account = page_request.field("account")
     query = replace(query, account=parse_account(account) if account else None)
     page = await page_request.ask(list_incoming_findings, query)
     fields = {"account": account, "bank": "" if query.bank is None else query.bank}
@@ -83,7 +82,8 @@ async def show_incoming_findings_page(page_request: PageRequest) -> web.StreamRe
 def _parse_control_query(page_request: PageRequest, detail: ControlDetail) -> ControlQuery:
     if not page_request.viewer.can_see_controls(detail, page_request.viewer.bank):
         raise Refused(RejectReason.FORBIDDEN, "This page is for banks and supervisors.")
-    before, genesis = page_request.field("before"), page_request.pages.books.genesis
+    before = page_request.field("before")
+    genesis = page_request.pages.books.genesis
     bank = {str(participant.id): int(participant.id) for participant in genesis.participants}.get(
         page_request.field("bank")
     )

@@ -117,17 +117,20 @@ async def prepare_restriction(page_request: PageRequest) -> web.StreamResponse:
     add = lift = control_builder.NO_FLAGS
     if form.get("action") in ACTIONS:
         add, title, effect = ACTIONS[form["action"]]
-        whole_customer, reference = form.get("scope") == "customer", bytes(32)
+        whole_customer = form.get("scope") == "customer"
+        reference = bytes(32)
     else:
         restrictions = _find_restrictions_to_lift(controls, form)
         lift = reduce(or_, (entry.flags for entry in restrictions))
-        whole_customer, reference = bool(restrictions[0].customer), restrictions[0].reference
+        whole_customer = bool(restrictions[0].customer)
+        reference = restrictions[0].reference
         freed_amounts = [
             amount_formatter(entry.asset)(entry.amount_minor)
             for entry in restrictions
             if entry.asset
         ]
-        title, effect = "Lift restriction", f"Lifts: {format_restrictions(lift)}."
+        title = "Lift restriction"
+        effect = f"Lifts: {format_restrictions(lift)}."
         effect += f" Frees {' and '.join(freed_amounts)}." if freed_amounts else ""
     if whole_customer and controls.customer is None:
         raise Refused(RejectReason.BAD_FIELD, "This account is not linked to a customer.")

@@ -38,10 +38,8 @@ class PastAssessments:
         self._binding_from = find_binding_orders_position(snapshot.connection, snapshot.tables)
         if not payments:
             return
-        table, digest_ends = (
-            snapshot.tables.controls.attestations,
-            {row.digest_end for row in payments},
-        )
+        table = snapshot.tables.controls.attestations
+        digest_ends = {row.digest_end for row in payments}
         since_ms = payments[0].time_ms - snapshot.genesis.parameters.max_validity_ms
         span = first_position_in(find_height_at(snapshot, since_ms - 1)), payments[-1].position
         query = select(table).where(table.c.position.between(*span)).order_by(table.c.position)

@@ -33,7 +33,8 @@ def list_reported_payments(
     """
     if not viewer.can_see_controls(ControlDetail.HIDDEN_ROWS, viewer.bank):
         return Page((), snapshot.as_of, None)
-    payments, end = snapshot.tables.payments.c, last_position(snapshot)
+    payments = snapshot.tables.payments.c
+    end = last_position(snapshot)
     end = end if query.before is None else min(end, query.before.position - 1)
     bank = query.bank if viewer.everything else viewer.bank
     statement = select(payments.position, payments.findings).where(
@@ -43,7 +44,8 @@ def list_reported_payments(
     )
     if bank is not None:
         statement = statement.where(bank_condition(snapshot, payments.payer, bank))
-    positions, cursor = list[int](), None
+    positions = list[int]()
+    cursor = None
     rows = snapshot.connection.execute(
         statement.order_by(payments.position.desc()).limit(SCANNED_MAX)
     )

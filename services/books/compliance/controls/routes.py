@@ -232,7 +232,8 @@ async def _get_customer(request: web.Request) -> web.Response:
 
 async def _replay_limit_change(request: web.Request) -> web.Response:
     read_query_params(request, frozenset({MIN_HEIGHT}))
-    body, viewer = await parse_json_body(request, schemas.LimitReplayRequest), get_viewer(request)
+    body = await parse_json_body(request, schemas.LimitReplayRequest)
+    viewer = get_viewer(request)
     change = _decode_change(body.change)
     with request.app[EXPORTS].reserve(viewer.name, 1):
         replay, as_of = await run_query(

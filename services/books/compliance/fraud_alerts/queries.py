@@ -96,7 +96,8 @@ def notices(
         raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {LIMIT_MAX}.")
     if not _can_read_fraud_alerts(snapshot, viewer):
         return Page((), snapshot.as_of, None)
-    position, (first, last) = NOTICES.c.position, _find_position_range(snapshot, alert_query)
+    position = NOTICES.c.position
+    (first, last) = _find_position_range(snapshot, alert_query)
     high_scores = select(NOTICES).where(*_high_score_conditions(viewer)).order_by(position.desc())
     positions_in_range = high_scores.with_only_columns(position).where(
         position.between(first, last)
@@ -276,10 +277,8 @@ def _iter_alert_views(
         for start_position, held_payment in payments.items()
         if held_payment.waited is not None and held_payment.waited.ended is not None
     }
-    final_payments, dispositions = (
-        load_payments_at(snapshot, viewer, set(end_positions.values())),
-        _load_dispositions(snapshot, positions),
-    )
+    final_payments = load_payments_at(snapshot, viewer, set(end_positions.values()))
+    dispositions = _load_dispositions(snapshot, positions)
     earlier_dispositions = _load_earlier_dispositions(
         snapshot, {position for position, _ in dispositions}
     )
@@ -288,7 +287,8 @@ def _iter_alert_views(
         if known_payment is None or not _can_see_alert(viewer, known_payment):
             continue
         bank = known_payment.payer.participant
-        own_key, bank_key = (row.position, viewer_institution(viewer)), (row.position, bank)
+        own_key = (row.position, viewer_institution(viewer))
+        bank_key = (row.position, bank)
         yield FraudAlertView(
             payment=known_payment,
             ended=final_payments.get(end_positions.get(row.position, -1)),
@@ -343,7 +343,8 @@ def _load_earlier_dispositions(
     if not positions:
         return {}
     history = VERDICT_HISTORY.c
-    group, newest_first = (history.position, history.house), history.number.desc()
+    group = (history.position, history.house)
+    newest_first = history.number.desc()
     age = func.row_number().over(partition_by=group, order_by=newest_first).label("age")
     ranked = select(VERDICT_HISTORY, age).where(history.position.in_(sorted(positions))).subquery()
     query = select(ranked).where(ranked.c.age <= EARLIER_VERDICTS_MAX).order_by(ranked.c.age)

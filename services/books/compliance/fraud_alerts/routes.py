@@ -174,11 +174,10 @@ _JUDGED_VALUES: Final = {None: None, "true": True, "false": False}
 
 async def list_fraud_alerts(request: web.Request) -> web.Response:
     """Return one page of fraud alerts and the status of the fraud service."""
-    parts, viewer = request.app[BOOKS], get_viewer(request)
-    alert_query, now_ms = (
-        _parse_alert_query(read_query_params(request, _QUERY_PARAMS), parts.zone),
-        parts.now_ms(),
-    )
+    parts = request.app[BOOKS]
+    viewer = get_viewer(request)
+    alert_query = _parse_alert_query(read_query_params(request, _QUERY_PARAMS), parts.zone)
+    now_ms = parts.now_ms()
     page, service_status = await run_query(
         request,
         lambda snapshot: (
@@ -197,7 +196,8 @@ async def list_fraud_alerts(request: web.Request) -> web.Response:
 async def get_fraud_alert(request: web.Request) -> web.Response:
     """Return the fraud alert for the payment at a ledger position."""
     read_query_params(request, frozenset({MIN_HEIGHT}))
-    position, viewer = parse_position(request.match_info["place"]), get_viewer(request)
+    position = parse_position(request.match_info["place"])
+    viewer = get_viewer(request)
     alert, as_of = await run_query(
         request, lambda snapshot: (require_fraud_alert(snapshot, viewer, position), snapshot.as_of)
     )
@@ -206,7 +206,8 @@ async def get_fraud_alert(request: web.Request) -> web.Response:
 
 async def put_disposition(request: web.Request) -> web.Response:
     """Record a fraud alert's disposition. It is durable before the response is sent."""
-    position, parts = parse_position(request.match_info["place"]), request.app[BOOKS]
+    position = parse_position(request.match_info["place"])
+    parts = request.app[BOOKS]
     disposition = await record_disposition(
         parts.books,
         get_viewer(request),

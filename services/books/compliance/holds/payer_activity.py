@@ -59,11 +59,9 @@ def _load_later_payments(
     """Return the payer's settled and still-held payments after a position, by asset, newest
     first.
     """
-    entries, payments, waits = (
-        snapshot.tables.entries.c,
-        snapshot.tables.payments.c,
-        snapshot.tables.waits.c,
-    )
+    entries = snapshot.tables.entries.c
+    payments = snapshot.tables.payments.c
+    waits = snapshot.tables.waits.c
     end = last_position_in(snapshot.as_of.height)
     columns = select(payments.position, payments.payee, payments.amount_minor, payments.status)
     settled_query = columns.join_from(

@@ -114,7 +114,8 @@ def _read_hold_page(
     )
     after_cursor = visible if after is None else visible.where(position > after.position)
     rows = snapshot.connection.execute(after_cursor.order_by(position).limit(limit + 1)).all()
-    has_more, total = len(rows) > limit, len(rows)
+    has_more = len(rows) > limit
+    total = len(rows)
     if has_more or after is not None:
         total = snapshot.connection.scalar(visible.with_only_columns(func.count(position))) or 0
     cursor = decode_position(rows[limit - 1].position) if has_more else None
@@ -193,7 +194,8 @@ def load_legs_at(
     if not positions:
         return {}
     statement = payment_range(snapshot, (), ()).found
-    payments, legs = snapshot.tables.payments.c, dict[int, list[KnownPayment]]()
+    payments = snapshot.tables.payments.c
+    legs = dict[int, list[KnownPayment]]()
     query = statement.where(payments.position.in_(sorted(positions))).order_by(payments.leg)
     for leg in build_payments(snapshot, viewer, snapshot.connection.execute(query).all()):
         legs.setdefault(leg.place.position, []).append(leg)
@@ -212,11 +214,9 @@ def _load_review_decisions(
     }
     if not positions:
         return {}
-    payments, blocks, end = (
-        snapshot.tables.payments.c,
-        snapshot.tables.blocks.c,
-        last_position_in(snapshot.as_of.height),
-    )
+    payments = snapshot.tables.payments.c
+    blocks = snapshot.tables.blocks.c
+    end = last_position_in(snapshot.as_of.height)
     reviewers = {
         row.position: row.payer
         for row in snapshot.connection.execute(

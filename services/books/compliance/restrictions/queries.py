@@ -138,7 +138,8 @@ def _build_restrictions(
     parties = parties_by_account(
         snapshot, (account for row in rows for account in (row.actor, row.creditor))
     )
-    assets, restrictions = assets_by_code(snapshot, (row.asset for row in rows)), []
+    assets = assets_by_code(snapshot, (row.asset for row in rows))
+    restrictions = []
     for row in rows:
         customer = None if len(row.subject) == _ACCOUNT_BYTES else row.subject
         restrictions.append(

@@ -30,7 +30,8 @@ def open_query_cache(
     """
     if not url and not megabytes:
         return None
-    metrics, bytes_max = CacheMetrics(registry), megabytes * 1024 * 1024
+    metrics = CacheMetrics(registry)
+    bytes_max = megabytes * 1024 * 1024
     if not url:
         return QueryCache(metrics, None, bytes_max)
     shared_cache = RedisCache(

@@ -71,7 +71,8 @@ class QueryCache:
         if result is None and self._shared is not None:
             shared_value = _get_without_blocking(self._shared.get, key)
             if shared_value is not None and shared_value != local_value:
-                result, source = decode_if_valid(shared_value), "redis"
+                result = decode_if_valid(shared_value)
+                source = "redis"
                 if result is not None:
                     self._store_locally(key, shared_value)
         self._metrics.answers.labels("database" if result is None else source).inc()

@@ -59,7 +59,8 @@ def add_note(
             RejectReason.BAD_FIELD,
             f"a note must have 1 to {NOTE_MAX:,} characters and no NUL characters",
         )
-    owner, people = _note_owner(viewer), lookup_account_owners(vault, [account])
+    owner = _note_owner(viewer)
+    people = lookup_account_owners(vault, [account])
     author = conceal_principal(vault, viewer.name)
     row = {
         "owner": owner,

@@ -69,10 +69,8 @@ def store_conflicting_range(connection: Connection, block_range: BlockRun) -> No
 
     They are stored under negated heights, which keeps them apart from the chain's own blocks.
     """
-    first_height, last_height = (
-        block_range.blocks[0].header.height,
-        block_range.blocks[-1].header.height,
-    )
+    first_height = block_range.blocks[0].header.height
+    last_height = block_range.blocks[-1].header.height
     data = encode_full_range(BLOCK_RUN.encode(block_range))
     connection.execute(insert(RECORDS).values(last=-last_height, first=-first_height, data=data))
 

@@ -146,7 +146,8 @@ class _ProvableBlock:
 
         `body` is the signed transaction.
         """
-        block, has_body = self._block, index < len(self._block.bodies)
+        block = self._block
+        has_body = index < len(self._block.bodies)
         paths = self._body_path(index) if has_body else (), self._outcome_path(index)
         findings = block.findings[index] if has_body and block.findings else b""
         item = build_bundle_item(block.outcomes[index], *paths, findings)

@@ -56,10 +56,8 @@ class StoredRange(msgspec.Struct, frozen=True):
 
     def build_pruned_trees(self, offset: int) -> tuple[PrunedTree, PrunedTree]:
         """Return the trees of the transactions and outcomes of a pruned range's block."""
-        block, roots = (
-            self.run.blocks[offset],
-            require_present(self.gaps, "the range is whole")[offset],
-        )
+        block = self.run.blocks[offset]
+        roots = require_present(self.gaps, "the range is whole")[offset]
         return (
             PrunedTree(len(block.bodies), _index_stored_leaves(block.bodies), roots[0]),
             PrunedTree(len(block.outcomes), _index_stored_leaves(block.outcomes), roots[1]),

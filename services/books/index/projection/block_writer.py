@@ -127,7 +127,8 @@ def _gc_disabled() -> Iterator[None]:
 
 
 def _write_blocks(connection: Connection, cache: WriterCache, blocks: Sequence[Block]) -> None:
-    tables, batch = cache.tables, build_row_batch(connection, cache, blocks)
+    tables = cache.tables
+    batch = build_row_batch(connection, cache, blocks)
     if cache.shard is not None:
         drop_foreign_rows(batch, cache, cache.shard)
     insert_rows(connection, tables.blocks, batch.blocks)

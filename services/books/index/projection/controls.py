@@ -129,12 +129,10 @@ class _ControlWriter:
     def __init__(
         self, connection: Connection, tables: Tables, position: int, sender: bytes
     ) -> None:
-        self._connection, self._tables, self._position, self._sender = (
-            connection,
-            tables,
-            position,
-            sender,
-        )
+        self._connection = connection
+        self._tables = tables
+        self._position = position
+        self._sender = sender
         self._controls = tables.controls
 
     def apply_policy_change(self, change: ChangePolicy) -> None:
@@ -174,14 +172,16 @@ class _ControlWriter:
         insert_rows(self._connection, self._controls.bank_roles, roles)
 
     def link(self, link: LinkCustomer) -> None:
-        table, bank = self._controls.customers, self._lookup_bank(self._sender)
+        table = self._controls.customers
+        bank = self._lookup_bank(self._sender)
         linked_query = select(table.c.account).where(table.c.account.in_(link.holders))
         new_accounts = set(link.holders).difference(self._connection.scalars(linked_query))
         rows = [(account, bank, link.customer, self._position) for account in sorted(new_accounts)]
         insert_rows(self._connection, table, rows)
 
     def restrict(self, change: Restrict | Seize) -> None:
-        bank, subject = self._lookup_bank(change.holder), bytes(change.holder)
+        bank = self._lookup_bank(change.holder)
+        subject = bytes(change.holder)
         if isinstance(change, Restrict) and change.whole_customer:
             links = self._controls.customers.c
             customer_query = select(links.customer).where(links.account == change.holder)
@@ -205,7 +205,8 @@ class _ControlWriter:
     def block(self, hits: Sequence[ScreeningHit]) -> None:
         bank = self._lookup_bank(self._sender)
         state = self._load_restrictions(bank, self._sender)
-        is_pooled, per_asset = self._is_bank_owned_account(bank), self._supports_per_asset_blocks()
+        is_pooled = self._is_bank_owned_account(bank)
+        per_asset = self._supports_per_asset_blocks()
         for step, hit in enumerate(hits):
             if len(hits) > 1 and not self._is_hit_caused_by_asset(bank, hit):
                 continue
@@ -281,7 +282,8 @@ class _ControlWriter:
 
     def _load_restrictions(self, bank: int, subject: bytes) -> ControlState:
         """Return the restrictions in force on an account or customer, in the ledger's order."""
-        table, state = self._controls.restrictions, ControlState()
+        table = self._controls.restrictions
+        state = ControlState()
         columns = table.c
         rows = self._connection.execute(
             select(table)

@@ -174,7 +174,8 @@ def select_row_legs(transaction: Any, status: int) -> Sequence[LegEffect]:
     A rejected seizure has none, because its row in the holder's history would tip off the holder.
     """
     if isinstance(transaction, RawTransfer):
-        payer, payee = AccountId(transaction.account), AccountId(transaction.creditor)
+        payer = AccountId(transaction.account)
+        payee = AccountId(transaction.creditor)
         return (LegEffect(0, payer, payee, transaction.asset, transaction.amount_minor),)
     if isinstance(transaction, Seize) and status != Status.SETTLED:
         return ()

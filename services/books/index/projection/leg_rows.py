@@ -149,7 +149,10 @@ class BlockRows:
         """Add a payment row and the entries for each leg. Return what counts as interbank flow."""
         if not legs:
             return []
-        batch, cache, kind, reason = self.sheet, self.cache, raw_outcome.kind, raw_outcome.reason
+        batch = self.sheet
+        cache = self.cache
+        kind = raw_outcome.kind
+        reason = raw_outcome.reason
         outcome_fields = (
             raw_outcome.status,
             reason,
@@ -159,7 +162,8 @@ class BlockRows:
         )
         findings = encode_notable_findings(raw_outcome.findings)
         reference = get_payment_reference(transaction) or None
-        is_settled, moves = raw_outcome.status == _SETTLED, list[Move]()
+        is_settled = raw_outcome.status == _SETTLED
+        moves = list[Move]()
         has_deadline = self._has_intraday_deadline(transaction, raw_outcome.digest)
         for leg in legs:
             payer, payer_bank = cache.accounts[leg.payer]
@@ -286,10 +290,8 @@ class BlockRows:
         """Add the rows for a payment that becomes pending."""
         accounts, pending = self.cache.accounts, self.sheet.pending
         waiting_for = self._decode_event(position, transaction).waiting_for
-        state, reference = (
-            require_present(waiting_for, "the outcome is final"),
-            get_payment_reference(transaction) or None,
-        )
+        state = require_present(waiting_for, "the outcome is final")
+        reference = get_payment_reference(transaction) or None
         is_instruction = isinstance(transaction, Instruction)
         until_ms = transaction.settle_by_ms if is_instruction else transaction.valid_until_ms
         pending.begin(

@@ -83,7 +83,8 @@ def load_start_times(
 
 def write_pending_rows(connection: Connection, tables: Tables, rows: PendingRows) -> None:
     """Write one batch. A payment may begin, be decided and end in the same batch."""
-    accounts, banks = tables.accounts.c, dict[bytes, int]()
+    accounts = tables.accounts.c
+    banks = dict[bytes, int]()
     for batch in _iter_batches(sorted({row[1] for row in rows.parties})):
         query = select(accounts.account, accounts.participant).where(accounts.account.in_(batch))
         banks.update(connection.execute(query).all())
@@ -95,7 +96,8 @@ def write_pending_rows(connection: Connection, tables: Tables, rows: PendingRows
     insert_rows(connection, tables.pending.bodies, rows.bodies)
     insert_rows(connection, tables.pending.parties, parties)
     insert_rows(connection, tables.pending.mismatches, rows.mismatches)
-    waits, position_param = tables.waits, bindparam("its_place", type_=Number)
+    waits = tables.waits
+    position_param = bindparam("its_place", type_=Number)
     for table, changes, values in (
         (waits, rows.decisions, {"first_decision": waits.c.decision, "decision": position_param}),
         (waits, rows.ends, {"ended": position_param}),

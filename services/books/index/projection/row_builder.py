@@ -178,10 +178,8 @@ def _assign_numbers(
             parties: Sequence[bytes] = payment.account, payment.creditor
             asset_codes: Sequence[str] = (payment.asset,)
         else:
-            parties, asset_codes = (
-                _list_parties(pair),
-                [code for _, code in _list_account_assets(transaction, outcome.status)],
-            )
+            parties = _list_parties(pair)
+            asset_codes = [code for _, code in _list_account_assets(transaction, outcome.status)]
         for account in parties:
             if account not in accounts:
                 number = cache.assign_account_number(account)
@@ -301,12 +299,14 @@ def _add_transaction_rows(rows: BlockRows, pairs: Sequence[TransactionWithOutcom
             batch.chunk_ends.append((payee, asset, position, number))
 
         if kind == TRANSFER:
-            is_time_critical, reference = transfer.settle_by_ms != 0, transfer.payload_root
+            is_time_critical = transfer.settle_by_ms != 0
+            reference = transfer.payload_root
             if is_time_critical:
                 is_intraday = has_intraday_deadline(transfer.settle_by_ms, block.header.time_ms)
                 is_time_critical = is_intraday and payer_bank != payee_bank
         else:
-            is_time_critical, reference = False, get_payment_reference(transfer) or ZERO
+            is_time_critical = False
+            reference = get_payment_reference(transfer) or ZERO
         add_move((quarter, payer_bank, payee_bank, asset, amount_minor, 0, is_time_critical))
         payment = position, 0, kind, payer, payee, asset, amount_minor, SETTLED, 0, outcome.cause
         findings = encode_notable_findings(outcome.findings)

@@ -64,7 +64,8 @@ def create_generation(connection: Connection, genesis: Genesis, number: int, sta
     """Create a new set of ledger-derived tables (a generation). It starts at height 0, with each
     bank's root account and the assets from the genesis document.
     """
-    tables, network_hash = define_generation_tables(number), genesis_hash(genesis)
+    tables = define_generation_tables(number)
+    network_hash = genesis_hash(genesis)
     tables.metadata.create_all(connection)
     link = Ledger(genesis, MemoryStore()).link
     connection.execute(

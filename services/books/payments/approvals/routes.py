@@ -163,7 +163,8 @@ async def get_approvals(request: web.Request) -> web.Response:
     if query.get("ended", "false") not in ("true", "false"):
         raise Refused(RejectReason.BAD_REQUEST, "ended must be true or false")
     cursor = parse_int_param(query["cursor"], "cursor") if "cursor" in query else None
-    is_open, now_ms = query.get("ended") != "true", request.app[BOOKS].now_ms()
+    is_open = query.get("ended") != "true"
+    now_ms = request.app[BOOKS].now_ms()
     page = await run_query(request, list_approvals, get_viewer(request), is_open, cursor, now_ms)
     document = {
         "approvals": [_serialize_approval(view) for view in page.approvals],

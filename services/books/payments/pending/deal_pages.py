@@ -118,7 +118,8 @@ async def prepare_commitment(page_request: PageRequest) -> web.StreamResponse:
     """Render the signing page for a commitment, or redirect to the one that was already made."""
     form = await read_submit_form(page_request)
     try:
-        deal, account = Deal.read(form.get("text", "")), parse_account(form.get("account", ""))
+        deal = Deal.read(form.get("text", ""))
+        account = parse_account(form.get("account", ""))
         legs = to_wire_legs(deal, await load_network_terms(page_request))
         return await _render_commit_page(page_request, deal, legs, account, "/deals")
     except Refused as error:

@@ -101,7 +101,8 @@ async def prepare_pending_action(page_request: PageRequest) -> web.StreamRespons
     """Render the signing page for the chosen action, or show the outcome if there is one."""
     form = await read_submit_form(page_request)
     details = await _load_pending_details(page_request)
-    payment, action = details.payment, form.get("action", "")
+    payment = details.payment
+    action = form.get("action", "")
     page_url = f"/pending/{payment.digest.hex()}"
     if details.ending is not None:
         return redirect(page_url)
@@ -131,7 +132,8 @@ async def prepare_pending_action(page_request: PageRequest) -> web.StreamRespons
 async def _parse_captured_amount(
     page_request: PageRequest, form: dict[str, str], asset: str
 ) -> int:
-    terms, amount_text = await load_network_terms(page_request), form.get("amount", "").strip()
+    terms = await load_network_terms(page_request)
+    amount_text = form.get("amount", "").strip()
     return terms.minor(normalize_typed_amount(amount_text, asset, terms.decimals(asset)), asset)
 
 

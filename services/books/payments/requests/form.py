@@ -127,7 +127,8 @@ def _build_base_request(
     badge = PayeeCredential.read(form.get("badge", ""))
     check_badge(badge, page_request.pages.books.genesis, page_request.now_ms)
     days = _parse_days(form.get("days", ""), DAYS_MAX, "a validity period")
-    asset, now_s = terms.known_asset(form.get("asset", "")), page_request.now_ms // 1_000
+    asset = terms.known_asset(form.get("asset", ""))
+    now_s = page_request.now_ms // 1_000
     amount = form.get("amount", "").strip()
     opened_text, _, nonce = form.get("occasion", "").partition("-")
     is_recent = (
@@ -152,7 +153,8 @@ def _add_capture_or_split(
     base_request: PaymentRequest, terms: Terms, form: Mapping[str, str]
 ) -> PaymentRequest:
     """Add manual capture or an unsigned split if the form asks for one."""
-    is_manual, split = form.get("capture") == "manual", form.get("split", "").strip()
+    is_manual = form.get("capture") == "manual"
+    split = form.get("split", "").strip()
     if not (is_manual or split):
         return base_request
     if is_manual and split:

@@ -70,13 +70,15 @@ async def prepare_request_payment(page_request: PageRequest) -> web.StreamRespon
     made.
     """
     form = await read_submit_form(page_request)
-    text, payer = form.get("request", ""), form.get("payer", "").strip()
+    text = form.get("request", "")
+    payer = form.get("payer", "").strip()
     try:
         terms = Terms.of(page_request.pages.books.genesis).with_assets(
             await page_request.ask(list_asset_codes)
         )
         displayed = _parse_request(page_request, terms, text)
-        request, account = displayed.request, parse_account(payer)
+        request = displayed.request
+        account = parse_account(payer)
         amount_minor = amount_to_pay(
             request, _parse_amount(terms, form, request.asset), terms.exponents
         )

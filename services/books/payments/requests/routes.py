@@ -77,10 +77,8 @@ REQUESTS_ROUTES: Final = (
 
 async def list_request_payments(request: web.Request) -> web.Response:
     """Return the settled and pending payments for one of an account's payment requests."""
-    account, commitment = (
-        parse_path_bytes(request, "account", 20),
-        parse_path_bytes(request, "commitment", 32),
-    )
+    account = parse_path_bytes(request, "account", 20)
+    commitment = parse_path_bytes(request, "commitment", 32)
     query = read_query_params(request, frozenset({"after", MIN_HEIGHT}))
     after = parse_position(query["after"]) if "after" in query else None
     viewer = get_viewer(request)

@@ -50,10 +50,8 @@ RETURNS_ROUTES: Final = (
 
 async def get_returned_amounts(request: web.Request) -> web.Response:
     """Return the settled and pending amounts that were returned for an incoming payment."""
-    account, position = (
-        parse_path_bytes(request, "account", 20),
-        parse_position(request.match_info["place"]),
-    )
+    account = parse_path_bytes(request, "account", 20)
+    position = parse_position(request.match_info["place"])
     read_query_params(request, frozenset({MIN_HEIGHT}))
     settled_minor, pending_minor, as_of = await run_query(
         request, returns.fetch_return_totals, get_viewer(request), account, position

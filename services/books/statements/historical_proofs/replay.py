@@ -111,7 +111,10 @@ async def _replay_and_prove(
     on_progress: ReplayProgressCallback,
     block_ranges: AsyncIterator[BlockRun],
 ) -> int:
-    last_height, proof_count, height, reported_s = max(accounts_by_height), 0, 1, 0.0
+    last_height = max(accounts_by_height)
+    proof_count = 0
+    height = 1
+    reported_s = 0.0
     with TemporaryDirectory(prefix="tallystick-") as folder:
         replay = await asyncio.to_thread(Replay, genesis, Path(folder))
         try:
@@ -193,9 +196,11 @@ class Replay:
 
         `accounts_by_height` maps each block height to the accounts to prove at that height.
         """
-        ledger, states = self._ledger, list[ReplayedAccount]()
+        ledger = self._ledger
+        states = list[ReplayedAccount]()
         for block in block_range.blocks:
-            header, bodies = block.header, [self._checker.check(raw) for raw in block.bodies]
+            header = block.header
+            bodies = [self._checker.check(raw) for raw in block.bodies]
             valid_bodies = [body for body in bodies if isinstance(body, CheckedBody)]
             layer = ledger.execute(
                 ledger.link, header.time_ms, NodeId(header.proposer), valid_bodies

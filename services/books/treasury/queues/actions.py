@@ -106,7 +106,8 @@ async def prepare_queue_action(page_request: PageRequest) -> web.StreamResponse:
 def _build_queue_transaction(
     page_request: PageRequest, payment: QueuedPayment, action: _QueueActionOption, signer: AccountId
 ) -> ManageQueue | Resolve:
-    terms, payment_id = Terms.of(page_request.pages.books.genesis), PaymentId(token_bytes(32))
+    terms = Terms.of(page_request.pages.books.genesis)
+    payment_id = PaymentId(token_bytes(32))
     envelope = build_envelope(terms, signer, payment_id, page_request.now_ms, VALID_MS)
     payment_key = AccountId(payment.payer.account), PaymentId(payment.id), TxDigest(payment.digest)
     if action.move is not None:

@@ -148,7 +148,8 @@ def get_bank_liquidity(
     Raises:
         Refused: As `require_readable_bank` does; BAD_REQUEST for an unknown asset or a future date.
     """
-    bank, asset_info = require_readable_bank(snapshot, viewer, bank), require_asset(snapshot, asset)
+    bank = require_readable_bank(snapshot, viewer, bank)
+    asset_info = require_asset(snapshot, asset)
     today = get_current_business_date(snapshot, asset, zone)
     if (day := day or today) > today:
         raise Refused(
@@ -165,7 +166,8 @@ def get_bank_liquidity(
     ]
     accounts = list(dict.fromkeys([*root_accounts, *other_accounts]))
     funds = load_funds(snapshot, asset, {*accounts, *(row.payer for row in rows)})
-    parties, positions = parties_by_account(snapshot, accounts), []
+    parties = parties_by_account(snapshot, accounts)
+    positions = []
     heights = period.first_height, period.last_height
     for account in accounts:
         empty_totals = Totals(asset_info, 0, 0, 0, 0, 0, 0, None)

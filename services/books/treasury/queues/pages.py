@@ -76,7 +76,8 @@ async def show_queue_page(page_request: PageRequest) -> web.StreamResponse:
     bank = (
         parse_int_param(page_request.field("bank"), "bank") if page_request.field("bank") else None
     )
-    asset, zone = page_request.field("asset").upper(), page_request.pages.zone.info
+    asset = page_request.field("asset").upper()
+    zone = page_request.pages.zone.info
     data = await page_request.ask(_load_page_data, bank, asset, zone)
     last_page = max(0, len(data.payments) - 1) // PAGE_SIZE + 1
     page = min(max(1, parse_int_param(page_request.field("page") or "1", "page")), last_page)
@@ -96,7 +97,8 @@ async def show_queue_page(page_request: PageRequest) -> web.StreamResponse:
 
 def get_day_status(snapshot: ReadSnapshot, asset: str) -> DayStatus | None:
     """Return an asset's business day, or None if it settles around the clock."""
-    calendar, time_ms = load_current_calendar(snapshot, asset), snapshot.as_of.time_ms
+    calendar = load_current_calendar(snapshot, asset)
+    time_ms = snapshot.as_of.time_ms
     day = calendar.day_at(time_ms)
     if day is None:
         return None
@@ -126,7 +128,8 @@ def _load_page_data(
     if bank is None and viewer.everything:
         bank = snapshot.genesis.participants[0].id
     bank = require_readable_bank(snapshot, viewer, bank)
-    codes, queued_codes = list_asset_codes(snapshot), list_queued_assets(snapshot, bank)
+    codes = list_asset_codes(snapshot)
+    queued_codes = list_queued_assets(snapshot, bank)
     if not codes:
         raise Refused(RejectReason.NOT_FOUND, "This network has no assets yet.")
     if not asset:

@@ -134,7 +134,8 @@ def load_queue_rows(snapshot: ReadSnapshot, asset: str, bank: int | None = None)
 
 def load_funds(snapshot: ReadSnapshot, asset: str, accounts: Iterable[bytes]) -> dict[bytes, Funds]:
     """Return each account's balance and the effect of its restrictions. Checks no access."""
-    asset_id, end = lookup_asset_number(snapshot, asset), last_position_in(snapshot.as_of.height)
+    asset_id = lookup_asset_number(snapshot, asset)
+    end = last_position_in(snapshot.as_of.height)
     table, customers = snapshot.tables.controls.restrictions, snapshot.tables.controls.customers.c
     funds_by_account = {}
     for account in accounts:
@@ -173,7 +174,8 @@ def get_bank_queue(
     """Return a bank's whole queue in one asset, front first. Raises as `require_readable_bank`
     does.
     """
-    bank, asset_info = require_readable_bank(snapshot, viewer, bank), require_asset(snapshot, asset)
+    bank = require_readable_bank(snapshot, viewer, bank)
+    asset_info = require_asset(snapshot, asset)
     rows = load_queue_rows(snapshot, asset, bank)
     parties = parties_by_account(
         snapshot, (account for row in rows for account in (row.payer, row.payee))
@@ -185,7 +187,8 @@ def get_bank_queue(
         if reference_keys and snapshot.vault
         else {}
     )
-    payments, blocked_payers = [], set[bytes]()
+    payments = []
+    blocked_payers = set[bytes]()
     for number, row in enumerate(rows, start=1):
         if row.earliest_ms > snapshot.as_of.time_ms:
             waiting_for = WaitingFor.EARLIEST_TIME

@@ -93,10 +93,8 @@ QUEUE_ROUTES: Final = (
 
 async def get_queue(request: web.Request) -> web.Response:
     """Return a bank's whole queue, which the ledger limits to 1,000 payments."""
-    query, viewer = (
-        read_query_params(request, frozenset({"asset", "bank", MIN_HEIGHT})),
-        get_viewer(request),
-    )
+    query = read_query_params(request, frozenset({"asset", "bank", MIN_HEIGHT}))
+    viewer = get_viewer(request)
 
     def read_queue(snapshot: ReadSnapshot) -> schemas.PaymentQueue:
         queued_payments = queues.get_bank_queue(
@@ -115,7 +113,8 @@ async def get_queue(request: web.Request) -> web.Response:
 async def get_liquidity(request: web.Request) -> web.Response:
     """Return the positions of a bank's settlement accounts on a business date."""
     query = read_query_params(request, frozenset({"asset", "bank", "date", MIN_HEIGHT}))
-    viewer, zone = get_viewer(request), request.app[BOOKS].zone
+    viewer = get_viewer(request)
+    zone = request.app[BOOKS].zone
 
     def read_liquidity(snapshot: ReadSnapshot) -> schemas.Liquidity:
         day = _parse_date(query["date"]) if "date" in query else None
@@ -159,10 +158,8 @@ async def get_calendar(request: web.Request) -> web.Response:
 
     def read_calendar(snapshot: ReadSnapshot) -> schemas.BusinessCalendar:
         code = queues.require_asset(snapshot, _require_asset_param(query)).code
-        record, today = (
-            load_current_calendar(snapshot, code),
-            get_current_business_date(snapshot, code, zone),
-        )
+        record = load_current_calendar(snapshot, code)
+        today = get_current_business_date(snapshot, code, zone)
         span = parse_period(query["period"]) if "period" in query else (today, date.max)
         return schemas.BusinessCalendar(
             asset=code,
