@@ -22,7 +22,7 @@ from msgspec.structs import astuple
 from tallystick.contracts.aml.active_limits import active_rules
 from tallystick.contracts.aml.controls import Controls
 from tallystick.contracts.aml.evaluation import AML_EVALUATORS
-from tallystick.contracts.aml.rolling_window import Window, hour_of
+from tallystick.contracts.aml.rolling_window import Window, hours_since_epoch
 from tallystick.contracts.deadlines import id_reservation_ms, id_reuse_cutoff_ms
 from tallystick.contracts.protocol_levels import LEVEL_KEY, Level, decode_level
 from tallystick.contracts.queue_book import QueueBook
@@ -526,7 +526,7 @@ class WorkingSet:
         self.founding_assets = block.founding_assets
         self.window_ms = block.parameters.window_ms
         self.id_reserved_ms = id_reservation_ms(block.parameters)
-        self.hour = hour_of(block.time_ms)
+        self.hour = hours_since_epoch(block.time_ms)
         self.rules = active_rules(state.record(RULES_KEY), block.height)
         self.accounts = WorkingAccounts(state, self.meter)
         self.changed_accounts: dict[bytes, Account] = {}

@@ -10,8 +10,8 @@ import typer
 
 from tallystick.cli.operator_support.books_session import (
     CommandError,
+    exit_on_expected_errors,
     read_erased_key_ids,
-    reporting_errors,
 )
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.install_hint import pip_install_command
@@ -161,7 +161,7 @@ def backup(
     from tallystick.services.books.config import database_url, load_config
     from tallystick.services.personal_data.vault import open_vault
 
-    with reporting_errors(as_json):
+    with exit_on_expected_errors(as_json):
         settings = load_config(config)
         store = open_backup_store(database_url(settings, config.parent.resolve()))
         with closing(open_vault(settings, config)) as vault:
@@ -217,7 +217,7 @@ def restore(
     from tallystick.services.personal_data.vault import open_vault
     from tallystick.wallet.transport.network_file import NetworkFile
 
-    with reporting_errors(as_json):
+    with exit_on_expected_errors(as_json):
         settings, created_at = load_config(config), read_manifest(folder).created_at
         source = restoration.RestoreSource(
             folder, keys, read_erased_key_ids(certificates or ()), keys_only

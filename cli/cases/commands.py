@@ -14,7 +14,7 @@ import typer
 from tallystick.cli.books.commands import Config, Json, require_books
 from tallystick.cli.operator_support.books_session import (
     CommandError,
-    reporting_errors,
+    exit_on_expected_errors,
     run_with_books,
 )
 from tallystick.cli.operator_support.output import print_result
@@ -59,7 +59,7 @@ def verify(
     )
     from tallystick.wallet.transport.network_file import load_genesis
 
-    with reporting_errors(as_json):
+    with exit_on_expected_errors(as_json):
         result = verify_export(read_export(export), load_genesis(genesis), digest)
     if not result.ok:
         verdict = "NOT VERIFIED"

@@ -26,7 +26,7 @@ class CommandError(OperationalError):
 
 
 @contextmanager
-def reporting_errors(as_json: bool) -> Iterator[None]:
+def exit_on_expected_errors(as_json: bool) -> Iterator[None]:
     """Turn an expected error into a message and exit code 1."""
     from tallystick.wallet.errors import BadFile
 
@@ -86,7 +86,7 @@ def run_with_books(
             await database.close()
             vault.close()
 
-    with reporting_errors(as_json):
+    with exit_on_expected_errors(as_json):
         return asyncio.run(run())
 
 

@@ -48,7 +48,7 @@ def ignore_interrupts() -> None:
 
 
 @contextmanager
-def like_ctrl_c() -> Iterator[None]:
+def treat_termination_as_interrupt() -> Iterator[None]:
     """Treat SIGTERM and SIGHUP as Ctrl-C within the context.
 
     Signals that are already ignored stay ignored, as `nohup` and background jobs require.

@@ -18,7 +18,11 @@ from unicodedata import category
 import msgspec
 import typer
 
-from tallystick.cli.wallet_support.interrupts import ignore_interrupts, like_ctrl_c, suppress_sigint
+from tallystick.cli.wallet_support.interrupts import (
+    ignore_interrupts,
+    suppress_sigint,
+    treat_termination_as_interrupt,
+)
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.common.terminal_output import SafeStream, safe_output
 from tallystick.network.wire.errors import Refused
@@ -99,7 +103,7 @@ def report_errors(json: bool) -> Iterator[None]:
     SENT_RECORD.clear()
     with safe_output() as output:
         try:
-            with like_ctrl_c():
+            with treat_termination_as_interrupt():
                 yield
         except (typer.Exit, typer.Abort, typer.BadParameter):
             _warn_output_lost(output)

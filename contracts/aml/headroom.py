@@ -6,7 +6,7 @@ The result is informational and has no effect on payment outcomes.
 from dataclasses import dataclass
 
 from tallystick.contracts.aml.active_limits import NO_LIMITS, ActiveRules
-from tallystick.contracts.aml.rolling_window import Window, hour_of
+from tallystick.contracts.aml.rolling_window import Window, hours_since_epoch
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,7 @@ def compute_headroom(
     of its reserved and queued payments in the last 24 hours, which the window leaves out.
     """
     limits = rules.get((asset, tier), NO_LIMITS)
-    sent_minor = 0 if window is None else window.sent_minor(hour_of(time_ms))
+    sent_minor = 0 if window is None else window.sent_minor(hours_since_epoch(time_ms))
     sent_minor += deferred_minor
     cap = None if limits.cap is None else limits.cap.limit_minor
     limit = None if limits.rolling is None else limits.rolling.limit_minor

@@ -26,7 +26,7 @@ Hour = Annotated[int, Meta(ge=0, le=2**53 - 1)]
 Sum = Annotated[int, Meta(ge=0, le=AMOUNT_MINOR_MAX)]
 
 
-def hour_of(time_ms: int) -> int:
+def hours_since_epoch(time_ms: int) -> int:
     """Return the number of whole hours between the Unix epoch and `time_ms`."""
     return time_ms // BUCKET_MS
 

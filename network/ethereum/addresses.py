@@ -34,11 +34,11 @@ class Holder:
 class Directory(Protocol):
     """The interface for looking up accounts by Ethereum address."""
 
-    def holder_at(self, address: bytes) -> Holder | None:
+    def find_address_holder(self, address: bytes) -> Holder | None:
         """Return the account whose permanent address or id is `address`, or None."""
         ...
 
-    def spent_by(self, address: bytes) -> Sequence[Holder]:
+    def list_spendable_accounts(self, address: bytes) -> Sequence[Holder]:
         """Return the accounts that the key with this Ethereum address can pay from without a
         co-signer.
 
@@ -49,10 +49,10 @@ class Directory(Protocol):
 
 def resolve_address(directory: Directory, address: bytes) -> Holder | None:
     """Return the account for an Ethereum address, or None. Raises `RpcError` if it is ambiguous."""
-    holder = directory.holder_at(address)
+    holder = directory.find_address_holder(address)
     if holder is not None:
         return holder
-    spendable = directory.spent_by(address)
+    spendable = directory.list_spendable_accounts(address)
     if len(spendable) > 1:
         raise ambiguous_address_error(address, spendable)
     return spendable[0] if spendable else None
@@ -73,7 +73,7 @@ def resolve_payee(directory: Directory, address: bytes) -> Holder:
         )
         raise revert_error(message)
     if address == payee.address != payee.account:
-        spendable = directory.spent_by(address)
+        spendable = directory.list_spendable_accounts(address)
         # the key was replaced on this account and now controls others
         if spendable and payee not in spendable:
             raise ambiguous_address_error(address, [payee, *spendable])
@@ -86,7 +86,7 @@ def resolve_payer(directory: Directory, address: bytes) -> Holder:
     If the key controls several accounts, the one whose permanent address matches is used. Raises
     `RpcError` if the key controls no account or the choice is ambiguous.
     """
-    spendable = directory.spent_by(address)
+    spendable = directory.list_spendable_accounts(address)
     if len(spendable) == 1:
         return spendable[0]
     own_accounts = [holder for holder in spendable if holder.address == address]

@@ -82,7 +82,7 @@ def check_order(reader: LedgerReader, order: Order) -> tuple[Holder | None, Hold
     payee = resolve_payee(reader, order.payee)
     payer = None
     if order.payer is not None and any(order.payer):
-        payer = reader.holder_at(order.payer) or resolve_payer(reader, order.payer)
+        payer = reader.find_address_holder(order.payer) or resolve_payer(reader, order.payer)
     reason = reader.fault(payer, payee, order.asset, order.amount_minor)
     if reason is not None:
         raise revert_error(f"{reason.sentence} ({reason.code})")

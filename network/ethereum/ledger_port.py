@@ -89,7 +89,7 @@ class LedgerReader(Directory, Protocol):
         """Return the block with the given height or hash, or None."""
         ...
 
-    def payments_in(self, height: int) -> Sequence[EthereumPayment]:
+    def list_payments_in_block(self, height: int) -> Sequence[EthereumPayment]:
         """Return the payments of a block that the caller may see, in block order."""
         ...
 

@@ -207,7 +207,7 @@ class MethodDispatcher:
         block = reader.block(height)
         if block is None:
             return None
-        payments = reader.payments_in(height)
+        payments = reader.list_payments_in_block(height)
         if _get_param(params, 1) is True:
             return block_to_json(
                 block, [transaction_to_json(payment, self._assets) for payment in payments]
@@ -216,7 +216,10 @@ class MethodDispatcher:
 
     def _get_block_receipts(self, reader: LedgerReader, params: Params) -> object:
         height = resolve_height(reader, _get_param(params, 0))
-        return [receipt_to_json(payment, self._assets) for payment in reader.payments_in(height)]
+        return [
+            receipt_to_json(payment, self._assets)
+            for payment in reader.list_payments_in_block(height)
+        ]
 
     def _get_transaction(self, reader: LedgerReader, params: Params) -> object:
         payment = reader.payment(parse_data(_get_param(params, 0), "The hash", 32))
@@ -300,7 +303,7 @@ def _get_payer(reader: LedgerReader, params: Params) -> object:
         holder = resolve_payer(reader, parse_data(_get_param(params, 0), "The address", 20))
     else:
         account = parse_data(account_param, "The account", 20)
-        match = reader.holder_at(account)
+        match = reader.find_address_holder(account)
         if match is None:
             raise RpcError(REFUSED, f"Account {account.hex()} does not exist.")
         holder = match

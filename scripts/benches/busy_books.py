@@ -35,7 +35,7 @@ from tallystick.services.books.queries import (
     PaymentQuery,
     fetch_statement_totals,
     history,
-    period_of,
+    parse_named_period,
 )
 from vectors.examples import example_genesis
 
@@ -162,7 +162,7 @@ async def _time_queries(path: Path) -> dict[str, float]:
     books = Books(database, example_genesis())
     bank = Viewer("bank A", participant=2)
     account = busy_account()
-    month = await books.ask(period_of, "2023-12", ZoneInfo("Europe/Zurich"))
+    month = await books.ask(parse_named_period, "2023-12", ZoneInfo("Europe/Zurich"))
 
     async def query_first_page() -> None:
         page = await books.ask(history, bank, account, PaymentQuery())

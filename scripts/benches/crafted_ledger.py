@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from tallystick.contracts import Account, BlockResult, work_of
 from tallystick.contracts.aml.control_state import HELD, RECEIVED, SENT, ControlState, start_rings
 from tallystick.contracts.aml.counters import SLOT_MS
-from tallystick.contracts.aml.rolling_window import Window, hour_of
+from tallystick.contracts.aml.rolling_window import Window, hours_since_epoch
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
 from tallystick.contracts.upgrade import build_upgrade_records
@@ -136,7 +136,7 @@ class CraftedLedger:
         if shape.counter_days is not None:
             flows = _fill_counters(shape.counter_days).flows("")
             controls.counters = tuple((code, flows) for code in self.assets)
-        window = Window(hour_of(CREATED_MS) - shape.history_hours, _AMOUNT_MINOR, 0)
+        window = Window(hours_since_epoch(CREATED_MS) - shape.history_hours, _AMOUNT_MINOR, 0)
         for _ in range(shape.history_hours):
             window = window.with_payment(window.hour + 1, _AMOUNT_MINOR)
         balances = tuple((code, _AMOUNT_MINOR) for code in self.assets)

@@ -87,7 +87,7 @@ async def no_op() -> None:
     """Do nothing. Used as the start function of a component that opens on first use."""
 
 
-async def _never_halts() -> str:
+async def _wait_forever_for_halt() -> str:
     """Wait forever. This is the default for services that have no safety halt.
 
     Only a node halts itself, because only a node has votes and a ledger to protect.
@@ -102,7 +102,7 @@ class Supervisor:
     def __init__(
         self,
         components: Sequence[Component] = (),
-        wait_halted: Callable[[], Awaitable[str]] = _never_halts,
+        wait_halted: Callable[[], Awaitable[str]] = _wait_forever_for_halt,
         reload: Callable[[], None] = lambda: None,
     ) -> None:
         """Create a supervisor for the given components of a server process.

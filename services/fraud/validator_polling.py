@@ -26,7 +26,7 @@ from tallystick.services.fraud.score_requests import (
 )
 from tallystick.services.fraud.validator_access import ValidatorAccess
 from tallystick.wallet.transport.endpoints import Endpoint, Silent
-from tallystick.wallet.transport.responses import problem_of
+from tallystick.wallet.transport.responses import error_from_http_response
 
 POLL_MS: Final = 1_000
 """Duration of a long poll. A node that shuts down waits this long for running requests."""
@@ -148,7 +148,7 @@ class ValidatorPolling:
         if response.status == HTTPStatus.NOT_FOUND:
             raise OperationalError("the node needs an upgrade, or `score_service` in its node.toml")
         if response.status != HTTPStatus.OK:
-            raise OperationalError(problem_of(response).message)
+            raise OperationalError(error_from_http_response(response).message)
         try:
             return _decode_question(response.body)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

@@ -122,7 +122,7 @@ def run_gateway(config: IsoConfig, source: Path, on_ready: Callable[[str], None]
 
     `source` is the path of the configuration file. `on_ready` is called with the listening address.
     """
-    _share_one_heap()
+    _limit_malloc_arenas()
 
     async def main() -> None:
         await Supervisor().run_task(lambda _: _serve(config, source, on_ready))
@@ -130,7 +130,7 @@ def run_gateway(config: IsoConfig, source: Path, on_ready: Callable[[str], None]
     return run_service("iso", config.log_level, main)
 
 
-def _share_one_heap() -> None:
+def _limit_malloc_arenas() -> None:
     """Make all threads allocate from one heap if the C library is glibc.
 
     By default each thread gets a separate heap, which eventually grows to the size of the largest

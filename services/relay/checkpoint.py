@@ -101,7 +101,7 @@ class RelayIdentity:
                 "them. Run the relay once with --from HEIGHT, using the block of the last "
                 "event. Consumers can discard duplicates by event id"
             )
-        return self.at(place_before(height or 0), 0)
+        return self.at(position_before_block(height or 0), 0)
 
     def _check_matches(self, position: Position) -> None:
         if position.network != self.network:
@@ -131,7 +131,7 @@ def decode_position(value: bytes | None) -> Position:
         ) from None
 
 
-def place_before(height: int) -> Place:
+def position_before_block(height: int) -> Place:
     """Return the position just before the first event of the block at `height`."""
     return Place(height - 1, INDEX_MAX) if height > 0 else Place(0, 0)
 

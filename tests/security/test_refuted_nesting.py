@@ -24,7 +24,7 @@ from tallystick.wallet.transport.responses import (
 _RAISED_LIMIT_SCRIPT = """
 import sys
 from pathlib import Path
-from tallystick.wallet.transport.responses import SubmitAnswer, problem_of, read_bulk, read_json
+from tallystick.wallet.transport.responses import SubmitAnswer, error_from_http_response, read_bulk, read_json
 from tallystick.wallet.transport.endpoints import HttpAnswer
 from tallystick.wallet.errors import BadKeystore, Untrusted
 from tallystick.wallet.keys.keystore import load
@@ -38,7 +38,7 @@ for read in (lambda: read_json(receipt, SubmitAnswer), lambda: read_json(receipt
     except Untrusted:
         continue
     raise SystemExit("believed")
-problem_of(HttpAnswer("n", 500, "application/json", b'{"x":' + b"[" * deep))
+error_from_http_response(HttpAnswer("n", 500, "application/json", b'{"x":' + b"[" * deep))
 try:
     load(Path(sys.argv[1]))
 except BadKeystore:

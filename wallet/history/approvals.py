@@ -31,7 +31,7 @@ from tallystick.wallet.errors import (
 from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT
 from tallystick.wallet.transaction_ref import Reference
 from tallystick.wallet.transport.endpoints import Endpoints, HttpAnswer, Silent
-from tallystick.wallet.transport.responses import problem_of, read_json
+from tallystick.wallet.transport.responses import error_from_http_response, read_json
 
 T = TypeVar("T")
 
@@ -201,7 +201,7 @@ def _require_id(approval: ListedApproval, prefix: str) -> ListedApproval:
 
 def _error_from_response(response: HttpAnswer, is_write: bool) -> WalletError:
     """Return the error in a response, replacing the default hints that concern payments."""
-    error = problem_of(response)
+    error = error_from_http_response(response)
     if is_write and response.status >= 500:
         return DecisionUnknown(f"the step may have been recorded: {error}", hint=_UNKNOWN_HINT)
     if isinstance(error, NotFound):

@@ -53,14 +53,14 @@ from tallystick.wallet.history.line_decoder import decode_line
 from tallystick.wallet.history.pending_instructions import PendingAnswer, PendingPageAnswer
 from tallystick.wallet.history.receipt_checks import (
     check_period,
+    log_unverifiable_entry,
     verify_history_line,
-    warn_of_unknown,
 )
 from tallystick.wallet.history.request_payments import RequestPayments, RequestPaymentsAnswer
 from tallystick.wallet.history.returns import ReturnedAnswer
 from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.transport.endpoints import Endpoint, HttpAnswer, Silent
-from tallystick.wallet.transport.responses import problem_of, read_json
+from tallystick.wallet.transport.responses import error_from_http_response, read_json
 
 if TYPE_CHECKING:
     from tallystick.network.wire.ids import AccountId, PaymentId
@@ -202,7 +202,7 @@ class BooksQueries:
                     raise Untrusted("the books service returned duplicate or out-of-order payments")
                 last_position = (*parse_position(entry.place), entry.leg)
                 if entry.status not in STATUSES:
-                    warn_of_unknown(entry)
+                    log_unverifiable_entry(entry)
                     continue
                 if not entry.received or entry.request != commitment:
                     raise Untrusted(
@@ -343,7 +343,7 @@ class BooksQueries:
 
         def verify_response(endpoint: Endpoint, response: HttpAnswer) -> ProvenStatement:
             if response.status != 200:
-                raise problem_of(response)
+                raise error_from_http_response(response)
             statement = self._checker.statement(endpoint.name, response.body, account)
             if "period" in filters:
                 check_period(statement, period, zone, ledger_height, closes_ms)
@@ -369,7 +369,7 @@ class BooksQueries:
                         endpoint, "PUT", "/v1/references", body=body, timeout_s=REQUEST_TIMEOUT_S
                     )
                     if response.status != 200:
-                        raise problem_of(response)
+                        raise error_from_http_response(response)
                     break
             else:
                 raise Unreachable("the books service did not respond")
@@ -394,7 +394,7 @@ class BooksQueries:
                 error = Unreachable(str(cause))
                 continue
             if response.status != 200:
-                raise problem_of(response)
+                raise error_from_http_response(response)
             proof_result = read_json(response, ProofsAnswer).made
             if proof_result is not None and proof_result.why:
                 raise NotFound(proof_result.why, hint="Contact the operator of the books service.")

@@ -359,7 +359,7 @@ class BooksClient:
     async def _find_instances(self, account: "AccountId") -> tuple[EndpointEntry, ...]:
         """Return the instances that have an account's history."""
         if isinstance(self._endpoints, ShardedEndpoints):
-            return await self._endpoints.instances_for(account)
+            return await self._endpoints.list_account_instances(account)
         return self._books
 
     def forget_connections(self) -> None:

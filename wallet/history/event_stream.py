@@ -17,7 +17,7 @@ from tallystick.wallet.history.line_decoder import decode_line
 from tallystick.wallet.history.streaming_response import open_stream
 from tallystick.wallet.transport.endpoints import HttpAnswer, Timeouts
 from tallystick.wallet.transport.network_file import EndpointEntry
-from tallystick.wallet.transport.responses import problem_of, read_json
+from tallystick.wallet.transport.responses import error_from_http_response, read_json
 from tallystick.wallet.transport.tls import Credentials
 
 if TYPE_CHECKING:
@@ -94,7 +94,7 @@ class BooksEventStream:
         ) as content:
             async for name, data, event_id in _parse_sse_events(content, endpoint.name):
                 if name == "end":
-                    self._close_reason = problem_of(
+                    self._close_reason = error_from_http_response(
                         HttpAnswer(endpoint.name, 503, "", data)
                     ).message
                     return

@@ -20,8 +20,8 @@ from tallystick.wallet.history.cursors import Cursor, parse_cursor, stream_start
 from tallystick.wallet.history.entries import STATUSES, Entry, entry_sort_key, line_to_entry
 from tallystick.wallet.history.receipt_checks import (
     as_unknown,
+    log_unverifiable_entry,
     verify_history_line,
-    warn_of_unknown,
 )
 
 if TYPE_CHECKING:
@@ -140,7 +140,7 @@ async def stream_incoming(
             elif entry.status not in STATUSES and position != reported:
                 # `last` stays, or a false position could hide the real payments before it.
                 reported = position
-                warn_of_unknown(entry)
+                log_unverifiable_entry(entry)
                 if include_unknown:
                     yield as_unknown(entry)
 

@@ -15,7 +15,7 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.wallet.errors import BadFile, Unreachable
 from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT
 from tallystick.wallet.transport.endpoints import Endpoints, Silent
-from tallystick.wallet.transport.responses import HexText, Text, problem_of, read_json
+from tallystick.wallet.transport.responses import HexText, Text, error_from_http_response, read_json
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -216,7 +216,7 @@ class Payees:
                     endpoint, method, path, body=body, timeout_s=REQUEST_TIMEOUT_S
                 )
                 if response.status != 200:
-                    raise problem_of(response)
+                    raise error_from_http_response(response)
                 return read_json(response, response_type)
         raise Unreachable("the books service did not respond")
 

@@ -183,7 +183,7 @@ def as_unknown(entry: Entry) -> Entry:
     )
 
 
-def warn_of_unknown(entry: Entry) -> None:
+def log_unverifiable_entry(entry: Entry) -> None:
     """Log that an entry is not counted as a payment because it cannot be verified."""
     log.warning(
         "entry %s cannot be verified and is not counted as a payment; upgrade tallystick to read "

@@ -22,7 +22,7 @@ from tallystick.wallet.errors import (
 )
 from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT
 from tallystick.wallet.transport.endpoints import Endpoints, HttpAnswer, Silent
-from tallystick.wallet.transport.responses import HexText, problem_of
+from tallystick.wallet.transport.responses import HexText, error_from_http_response
 
 T = TypeVar("T")
 HitState = Literal["open", "cleared", "confirmed"]
@@ -260,7 +260,7 @@ class ScreeningHits:
 
 def _error_from_response(response: HttpAnswer) -> WalletError:
     """Return the error in a response, replacing the default hints that concern payments."""
-    error = problem_of(response)
+    error = error_from_http_response(response)
     if isinstance(error, NotFound):
         return NotFound(error.message, hint="Check the case's number.")
     if isinstance(error, NotAccepted) and error.reason is RejectReason.BAD_FIELD:

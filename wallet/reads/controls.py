@@ -17,7 +17,7 @@ from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotFound
 from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.transport.endpoints import Endpoint, HttpAnswer
-from tallystick.wallet.transport.responses import problem_of, read_json
+from tallystick.wallet.transport.responses import error_from_http_response, read_json
 from tallystick.wallet.verification.response_checks import Checker
 
 _Identifier = Annotated[str, Meta(pattern=r"\A[a-z_]{1,32}\Z")]
@@ -83,7 +83,7 @@ async def read_controls(reader: Reader, checker: Checker, account: AccountId) ->
 
     def parse_response(endpoint: Endpoint, response: HttpAnswer) -> AccountControls:
         if response.status != 200:
-            raise problem_of(response)
+            raise error_from_http_response(response)
         proof, own_controls, customer = checker.verify_controls(
             endpoint.name, response.body, account
         )

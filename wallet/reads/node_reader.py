@@ -34,7 +34,7 @@ from tallystick.wallet.transport.responses import (
     AccountAnswer,
     StatusAnswer,
     TransactionResponse,
-    problem_of,
+    error_from_http_response,
     read_json,
 )
 from tallystick.wallet.verification.response_checks import Checker
@@ -326,7 +326,7 @@ class Reader:
 
         def parse_response(endpoint: Endpoint, response: HttpAnswer) -> ProvenRecord:
             if response.status != 200:
-                raise problem_of(response)
+                raise error_from_http_response(response)
             return self._checker.record(endpoint.name, response.body, key)
 
         return await self.fetch_newest(
@@ -425,7 +425,7 @@ class Reader:
         """Return the responding node's TLS key hash and its height. The height is None if it did
         not respond.
         """
-        async with self._endpoints.fresh_connection(endpoint) as connection:
+        async with self._endpoints.open_fresh_connection(endpoint) as connection:
             status = (await self._fetch_node_status(connection)).status
             key = next(iter(connection.keys), endpoint.entry.pin)
         return key, None if status is None else status.height

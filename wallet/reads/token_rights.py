@@ -10,7 +10,7 @@ from contextlib import suppress
 from tallystick.network.proofs.state_records import parse_record_name
 from tallystick.wallet.errors import Denied, NotFound, Unreachable, Untrusted
 from tallystick.wallet.transport.endpoints import Endpoints, Silent
-from tallystick.wallet.transport.responses import problem_of
+from tallystick.wallet.transport.responses import error_from_http_response
 from tallystick.wallet.verification.quorum import ResponseQuorum
 from tallystick.wallet.verification.response_checks import Checker
 
@@ -22,12 +22,12 @@ async def can_read_ledger(endpoints: Endpoints, checker: Checker) -> bool:
     refusing_keys: set[bytes] = set()
     for endpoint in endpoints.ordered():
         with suppress(Silent, Untrusted):
-            async with endpoints.fresh_connection(endpoint) as connection:
+            async with endpoints.open_fresh_connection(endpoint) as connection:
                 response = await endpoints.call(connection, "GET", "/v1/records?name=members")
             if response.status == 200:
                 checker.record(response.node, response.body, parse_record_name("members"))
                 return True
-            if isinstance(problem_of(response), Denied | NotFound):
+            if isinstance(error_from_http_response(response), Denied | NotFound):
                 refusing_keys.add(response.key)
     if ResponseQuorum(checker, endpoints).is_reached(refusing_keys):
         return False

@@ -282,7 +282,7 @@ class RetryingSubmission:
             async with self._endpoints.connection(endpoint, self._attempt_timeout_s(endpoint)):
                 started_s = self._endpoints.asked(endpoint, self._wait)
                 if self._tracker.has_refusals:
-                    async with self._endpoints.fresh_connection(endpoint) as pinned_endpoint:
+                    async with self._endpoints.open_fresh_connection(endpoint) as pinned_endpoint:
                         response = await self._post_transaction(
                             pinned_endpoint, self._attempt_timeout_s(endpoint)
                         )
@@ -456,7 +456,7 @@ async def prove_expired(
     is_held = False
     for endpoint in endpoints.ordered():
         try:
-            async with endpoints.fresh_connection(endpoint) as pinned_endpoint:
+            async with endpoints.open_fresh_connection(endpoint) as pinned_endpoint:
                 response = await endpoints.call(
                     pinned_endpoint, "GET", f"/v1/accounts/{signed.reference.account.hex()}"
                 )

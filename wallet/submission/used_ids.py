@@ -369,7 +369,7 @@ class _ValidatorLookup:
         try:
             if self._endpoints.balanced and endpoint.keys & self._responded_keys:
                 # This may reach a different node.
-                async with self._endpoints.fresh_connection(endpoint) as pinned_endpoint:
+                async with self._endpoints.open_fresh_connection(endpoint) as pinned_endpoint:
                     response = await self._send_request(pinned_endpoint)
             else:
                 response = await self._send_request(endpoint)

@@ -147,5 +147,5 @@ async def _post_id_lookup(
     body = msgspec.json.encode({"ids": [id_.hex() for id_ in ids]})
     if not endpoints.balanced:
         return await endpoints.call(endpoint, "POST", path, body=body)
-    async with endpoints.fresh_connection(endpoint) as pinned_endpoint:
+    async with endpoints.open_fresh_connection(endpoint) as pinned_endpoint:
         return await endpoints.call(pinned_endpoint, "POST", path, body=body)

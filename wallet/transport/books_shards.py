@@ -98,7 +98,7 @@ class ShardedEndpoints(Endpoints):
             return await send_with_failover(self.ordered())
         return response
 
-    async def instances_for(self, account: bytes) -> tuple[EndpointEntry, ...]:
+    async def list_account_instances(self, account: bytes) -> tuple[EndpointEntry, ...]:
         """Return the instances that have an account, for requests that bypass this pool."""
         for endpoint in self.ordered():
             with suppress(Silent):

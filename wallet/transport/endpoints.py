@@ -238,7 +238,7 @@ class Endpoints:
         return any(isinstance(endpoint.entry, Balancer) for endpoint in self._all)
 
     @contextlib.asynccontextmanager
-    async def fresh_connection(self, endpoint: Endpoint) -> AsyncIterator[Endpoint]:
+    async def open_fresh_connection(self, endpoint: Endpoint) -> AsyncIterator[Endpoint]:
         """Open a new connection if the endpoint is a load balancer, so that the request may reach a
         different node. Yield any other endpoint unchanged.
         """
@@ -251,8 +251,8 @@ class Endpoints:
         finally:
             await _close_session(fresh)
 
-    anew = fresh_connection
-    """Earlier name of `fresh_connection`."""
+    anew = open_fresh_connection
+    """Earlier name of `open_fresh_connection`."""
 
     def ordered(self, work: str = READ) -> list[Endpoint]:
         """Return all endpoints in order of preference: healthy ones in file order, then slow ones,

@@ -184,7 +184,7 @@ def read_json(response: HttpAnswer, type_: type[T]) -> T:
         WalletError: The status is not 200. The subclass matches the problem code.
     """
     if response.status != 200:
-        raise problem_of(response)
+        raise error_from_http_response(response)
     if _has_too_many_brackets(response):
         raise Untrusted(
             f"{response.node} returned JSON that is too complex to parse safely: it has more than "
@@ -199,14 +199,14 @@ def read_json(response: HttpAnswer, type_: type[T]) -> T:
 def read_bulk(response: HttpAnswer) -> BulkResponse:
     """Decode the MessagePack body of a bulk submission response."""
     if response.status != 200:
-        raise problem_of(response)
+        raise error_from_http_response(response)
     try:
         return msgspec.msgpack.decode(response.body, type=BulkResponse)
     except (msgspec.DecodeError, RecursionError) as error:
         raise Untrusted(f"{response.node} returned a malformed response: {error}") from None
 
 
-def problem_of(response: HttpAnswer) -> WalletError:
+def error_from_http_response(response: HttpAnswer) -> WalletError:
     """Convert a non-200 HTTP response to the matching `WalletError`."""
     try:
         problem = msgspec.json.decode(

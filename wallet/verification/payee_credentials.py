@@ -182,7 +182,7 @@ class _RootKeyQuery:
 
     async def _query_node(self, endpoint: Endpoint) -> None:
         try:
-            async with self._endpoints.fresh_connection(endpoint) as connection:
+            async with self._endpoints.open_fresh_connection(endpoint) as connection:
                 response = await self._endpoints.call(
                     connection, "GET", f"/v1/banks/{self._bank.id}/keys"
                 )

@@ -80,7 +80,7 @@ async def _query_node(
 ) -> dict[bytes, bool | WalletError]:
     """Return one node's response under its TLS key, or nothing if it does not respond."""
     try:
-        async with endpoints.fresh_connection(endpoint) as connection:
+        async with endpoints.open_fresh_connection(endpoint) as connection:
             response = await endpoints.call(connection, "GET", path)
     except Silent as no_response:
         endpoints.silent(endpoint, no_response)

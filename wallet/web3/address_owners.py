@@ -134,7 +134,7 @@ class AddressVerifier:
         response.
         """
         try:
-            async with self._wallet.endpoints.fresh_connection(endpoint) as connection:
+            async with self._wallet.endpoints.open_fresh_connection(endpoint) as connection:
                 response = await self._wallet.endpoints.call(connection, "GET", path + opened_query)
             if read_json(response, AddressResponse).fits:
                 responses.yes.add(response.key)

@@ -11,7 +11,7 @@ from tallystick.network.ethereum.errors import UNAVAILABLE, RpcError
 from tallystick.wallet.errors import BadFile, Unreachable, Untrusted, WalletError
 from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT, REQUEST_TIMEOUT_S
 from tallystick.wallet.transport.endpoints import HttpAnswer, Silent
-from tallystick.wallet.transport.responses import problem_of, read_json
+from tallystick.wallet.transport.responses import error_from_http_response, read_json
 
 if TYPE_CHECKING:
     from tallystick.wallet.transport.endpoints import Endpoints
@@ -100,7 +100,7 @@ class EthereumBooks:
 
 def _parse_rpc_result(response: HttpAnswer) -> Any:
     if response.status != 200:
-        raise problem_of(response)
+        raise error_from_http_response(response)
     document = read_json(response, dict[str, Any])
     error = document.get("error")
     if error is None:

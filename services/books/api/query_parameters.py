@@ -28,7 +28,7 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries import (
     PaymentQuery,
     find_height_at,
-    period_of,
+    parse_named_period,
     resolve_period,
 )
 
@@ -117,7 +117,7 @@ def resolve_period_heights(
         )
     latest_height = snapshot.as_of.height
     if "period" in query:
-        period = period_of(snapshot, query["period"], zone)
+        period = parse_named_period(snapshot, query["period"], zone)
         return period.first_height, period.last_height
     if used_forms and used_forms[0][0] == "since":
         start_ms = parse_time_parameter(query["since"], "since", zone) if "since" in query else 0

@@ -89,11 +89,11 @@ class LedgerReads:
 
     # Accounts
 
-    def holder_at(self, address: bytes) -> Holder | None:
+    def find_address_holder(self, address: bytes) -> Holder | None:
         cached = self._accounts.find(self._snapshot, address)
         return None if cached is None else cached.holder
 
-    def spent_by(self, address: bytes) -> Sequence[Holder]:
+    def list_spendable_accounts(self, address: bytes) -> Sequence[Holder]:
         rows = self._snapshot.connection.execute(self._select_spendable_accounts([address]))
         return [Holder(row.account, row.address) for row in rows]
 
@@ -113,7 +113,7 @@ class LedgerReads:
         height, link, parent, time_ms = row
         return Block(height, link, parent or bytes(32), time_ms)
 
-    def payments_in(self, height: int) -> Sequence[EthereumPayment]:
+    def list_payments_in_block(self, height: int) -> Sequence[EthereumPayment]:
         position = self._snapshot.tables.payments.c.position
         in_block = position.between(first_position_in(height), last_position_in(height))
         return self._fetch_payments(self._select_legs(in_block))

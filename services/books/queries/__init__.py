@@ -44,7 +44,7 @@ from tallystick.services.books.queries.payments import (
 from tallystick.services.books.queries.periods import (
     Period,
     find_height_at,
-    period_of,
+    parse_named_period,
     resolve_period,
 )
 from tallystick.services.books.queries.point_in_time import snapshot_as_of
@@ -80,8 +80,8 @@ __all__ = [
     "list_open_alerts",
     "list_throughput",
     "list_validator_statuses",
+    "parse_named_period",
     "payments",
-    "period_of",
     "read_balances",
     "resolve_period",
     "snapshot_as_of",

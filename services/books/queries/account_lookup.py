@@ -12,7 +12,7 @@ from sqlalchemy import select
 
 from tallystick.contracts.aml import Window, compute_headroom
 from tallystick.contracts.aml.active_limits import group_limits
-from tallystick.contracts.aml.rolling_window import BUCKET_MS, BUCKETS, hour_of
+from tallystick.contracts.aml.rolling_window import BUCKET_MS, BUCKETS, hours_since_epoch
 from tallystick.contracts.aml.rules.rolling_total import R04
 from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
@@ -215,11 +215,11 @@ def _iter_usages(snapshot: ReadSnapshot, pairs: Iterable[tuple[int, int]]) -> It
         totals = fetch_running_totals(
             snapshot, account, asset, last_position_in(snapshot.as_of.height)
         )
-        sent_minor = totals.sent_since(
+        sent_minor = totals.amount_sent_since(
             fetch_running_totals(snapshot, account, asset, window_start - 1)
         )
         sent_minor -= _sum_uncounted_debits(snapshot, account, asset, window_start)
-        window = Window(hour_of(time_ms), min(sent_minor, AMOUNT_MINOR_MAX), 0)
+        window = Window(hours_since_epoch(time_ms), min(sent_minor, AMOUNT_MINOR_MAX), 0)
         remaining = compute_headroom(rules, tiers[account], window, codes[asset].code, time_ms)
         yield Usage(
             people[account],
@@ -276,7 +276,7 @@ def _load_tiers(snapshot: ReadSnapshot, numbers: Iterable[int]) -> dict[int, int
 
 def _find_window_start(snapshot: ReadSnapshot) -> int:
     """Return the first position in the rolling 24-hour window."""
-    begin_ms = (hour_of(snapshot.as_of.time_ms) - BUCKETS + 1) * BUCKET_MS
+    begin_ms = (hours_since_epoch(snapshot.as_of.time_ms) - BUCKETS + 1) * BUCKET_MS
     return first_position_in(find_height_at(snapshot, begin_ms - 1) + 1)
 
 

@@ -51,7 +51,7 @@ def height_expression(position: ColumnElement[int]) -> ColumnElement[int]:
     return position.op(">>")(literal_column(str(INDEX_BITS)))
 
 
-def period_of(snapshot: ReadSnapshot, text: str, zone: ZoneInfo) -> Period:
+def parse_named_period(snapshot: ReadSnapshot, text: str, zone: ZoneInfo) -> Period:
     """Parse a year, month or day (`2026`, `2026-12`, `2026-12-23`) into a period.
 
     Raises `Refused(BAD_REQUEST)` for any other text.

@@ -28,7 +28,7 @@ class RunningTotals(NamedTuple):
     position: int | None
     """Position of the last entry, or None if there are no entries."""
 
-    def sent_since(self, earlier: "RunningTotals") -> int:
+    def amount_sent_since(self, earlier: "RunningTotals") -> int:
         """Return the amount that left the account between an earlier set of running totals and this
         one, in minor units.
         """

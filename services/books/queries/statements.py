@@ -91,7 +91,7 @@ def _compute_asset_totals(
 ) -> Totals:
     before = fetch_running_totals(snapshot, account, number, span.low - 1)
     after = fetch_running_totals(snapshot, account, number, span.high)
-    out_minor = after.sent_since(before)
+    out_minor = after.amount_sent_since(before)
     lowest = find_lowest_balance(snapshot, account, number, span)
     has_fallen = lowest is not None and lowest.balance_minor < before.balance_minor
     return Totals(

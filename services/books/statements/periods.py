@@ -21,7 +21,7 @@ from tallystick.services.books.queries.business_dates import (
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.index_ranges import list_held_assets
 from tallystick.services.books.queries.name_lookup import assets_by_number, lookup_account_number
-from tallystick.services.books.queries.periods import period_of
+from tallystick.services.books.queries.periods import parse_named_period
 from tallystick.services.books.queries.statements import fetch_statement_totals
 from tallystick.services.books.queries.turnover import Turnover, compute_turnover
 
@@ -73,7 +73,7 @@ def resolve_statement_period(
             }
     periods = by_asset.values()
     if not any(period.follows_calendar for period in periods):
-        days = period_of(snapshot, text, zone)
+        days = parse_named_period(snapshot, text, zone)
         has_ended = days.end_ms <= snapshot.as_of.time_ms
         return StatementPeriod(days.first_height, days.last_height, has_ended)
     return StatementPeriod(

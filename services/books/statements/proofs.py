@@ -25,7 +25,7 @@ from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.queries.account_history import history
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.name_lookup import require_readable_account
-from tallystick.services.books.queries.periods import get_block_time_ms, period_of
+from tallystick.services.books.queries.periods import get_block_time_ms, parse_named_period
 from tallystick.services.books.statements.periods import resolve_statement_period
 
 PAYMENTS_MAX: Final = 10_000
@@ -78,7 +78,7 @@ def resolve_proof_heights(
     One statement proves all of `account`'s assets. If any has a business calendar, the range covers
     each asset's business dates, and also the calendar days once those are over.
     """
-    calendar_period = period_of(snapshot, period, zone)
+    calendar_period = parse_named_period(snapshot, period, zone)
     business_period = resolve_statement_period(snapshot, account, period, zone)
     if not business_period.has_ended:
         raise Refused(RejectReason.BAD_REQUEST, f"The period {period} has not ended yet.")

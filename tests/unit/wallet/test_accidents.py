@@ -253,9 +253,9 @@ def test_ctrl_c_after_outcome_keeps_exit_code(desk):
 def test_background_job_ignores_sigint_but_handles_sigterm() -> None:
     program = """
 import os, signal
-from tallystick.cli.wallet_support.interrupts import like_ctrl_c
+from tallystick.cli.wallet_support.interrupts import treat_termination_as_interrupt
 signal.signal(signal.SIGINT, signal.SIG_IGN)
-with like_ctrl_c():
+with treat_termination_as_interrupt():
     os.kill(os.getpid(), signal.SIGINT)
     print("deaf")
     try:

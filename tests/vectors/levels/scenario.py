@@ -10,7 +10,7 @@ from types import SimpleNamespace
 from typing import Any, TypeAlias, cast
 
 from tallystick.contracts import Account
-from tallystick.contracts.aml.rolling_window import hour_of
+from tallystick.contracts.aml.rolling_window import hours_since_epoch
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.contracts.state import read_level
 from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS, Finding2
@@ -216,7 +216,7 @@ class Scenario(TransactionBuilders):
         for transaction, outcome in self.outcomes:
             for posting in derive_postings(transaction, outcome):
                 postings[posting.account].append(posting)
-        hour = hour_of(self.builder.time_ms)
+        hour = hours_since_epoch(self.builder.time_ms)
         for holder in postings.keys() | self.builder.result.accounts.keys():
             new = self.builder.ledger.accounts[holder]
             old = accounts_before.get(holder) or Account(0, 0, 0, 1, ())

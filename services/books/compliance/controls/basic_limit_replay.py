@@ -2,7 +2,7 @@
 
 from tallystick.contracts.aml.active_limits import NO_LIMITS, ActiveRules
 from tallystick.contracts.aml.evaluation import apply_review_rule, evaluate
-from tallystick.contracts.aml.rolling_window import Window, hour_of
+from tallystick.contracts.aml.rolling_window import Window, hours_since_epoch
 from tallystick.contracts.aml.rule_outcome import HOLD, REJECT
 from tallystick.contracts.aml.rules.rolling_total import R04
 from tallystick.contracts.aml.what_if import PastPayment, RowResult, RowSimulation
@@ -22,7 +22,7 @@ class BasicLimitSimulation:
             return self._rows.apply(payment)
         payer = payment.sent[0].debtor
         asset = payment.sent[0].asset
-        hour = hour_of(payment.time_ms)
+        hour = hours_since_epoch(payment.time_ms)
         limits = self._rules.get((asset, self._rows.accounts[payer].tier), NO_LIMITS)
         window = self._sent_windows.get((payer, asset)) or Window(hour, 0, 0)
         amount_minor = sum(leg.amount_minor for leg in payment.sent)

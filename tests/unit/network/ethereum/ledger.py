@@ -41,11 +41,11 @@ class FakeReads:
         self.payments[self.height] = payment
         return payment
 
-    def holder_at(self, address: bytes) -> Holder | None:
+    def find_address_holder(self, address: bytes) -> Holder | None:
         matches = [holder for holder in self.holders if address in (holder.address, holder.account)]
         return matches[0] if matches else None
 
-    def spent_by(self, address: bytes) -> Sequence[Holder]:
+    def list_spendable_accounts(self, address: bytes) -> Sequence[Holder]:
         return self.keys.get(address, [])
 
     def block(self, height_or_hash: int | bytes) -> Block | None:
@@ -58,7 +58,7 @@ class FakeReads:
             height, fake_block_hash(height), fake_block_hash(max(0, height - 1)), height * 1000
         )
 
-    def payments_in(self, height: int) -> Sequence[EthereumPayment]:
+    def list_payments_in_block(self, height: int) -> Sequence[EthereumPayment]:
         return [self.payments[height]] if height in self.payments else []
 
     def payment(self, digest: bytes) -> EthereumPayment | None:

@@ -181,7 +181,9 @@ async def test_web3_has_no_event_or_receipt_for_unknown_entry(unknown_entry: Sce
     def read_web3_data(snapshot: Any) -> tuple[list[int], Sequence[object]]:
         reads = LedgerReads(snapshot, SUPERVISOR, DigestCache())
         logs = reads.transfers(WantedLogs(1, reads.height, None, None, None))
-        return [log.amount_minor for log in logs], reads.payments_in(unknown_entry.place.height)
+        return [log.amount_minor for log in logs], reads.list_payments_in_block(
+            unknown_entry.place.height
+        )
 
     assert await unknown_entry.books.ask(read_web3_data) == ([100_00, FIRST, THIRD], [])
 

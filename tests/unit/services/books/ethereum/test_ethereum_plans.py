@@ -16,14 +16,14 @@ ALICE = SCENARIO.alice.account
 QUERIES = {
     "block by link": ("block", BLOCK.link),
     "block by height": ("block", 7),
-    "payments of a block": ("payments_in", 7),
+    "payments of a block": ("list_payments_in_block", 7),
     "payment": ("payment", bytes(32)),
     "logs of blocks": ("transfers", LogQuery(2, 9)),
     "logs of a payee": ("transfers", LogQuery(2, 9, payees=frozenset({ALICE}))),
     "logs of a payer": ("transfers", LogQuery(2, 9, frozenset({"USD"}), frozenset({ALICE}))),
     "reach": ("reach", 1, 9),
-    "an address": ("holder_at", ALICE),
-    "a key": ("spent_by", ALICE),
+    "an address": ("find_address_holder", ALICE),
+    "a key": ("list_spendable_accounts", ALICE),
     "supply": ("supply_minor", "USD", 9),
 }
 

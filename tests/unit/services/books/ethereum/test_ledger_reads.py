@@ -74,7 +74,9 @@ async def test_unauthorized_transaction_is_not_a_payment(
     assert await read_ledger(books, EVERYTHING, "payment", digest) is None
     assert digest not in [
         payment.digest
-        for payment in await read_ledger(books, EVERYTHING, "payments_in", day.places[code][0])
+        for payment in await read_ledger(
+            books, EVERYTHING, "list_payments_in_block", day.places[code][0]
+        )
     ]
 
 
@@ -185,7 +187,7 @@ async def test_proofs_are_limited_to_authorized_viewers(
 async def test_balances_and_supply_match_ledger(books: Books, day: EverydayScenario) -> None:
     height = day.town.blocks[-1].header.height
     for holder in (day.alice, day.bob, day.carol):
-        resolved = await read_ledger(books, EVERYTHING, "holder_at", holder.account)
+        resolved = await read_ledger(books, EVERYTHING, "find_address_holder", holder.account)
         assert resolved.address == holder_address(day, holder)
         for asset in ("USD", "EUR", "JPY"):
             balance = await read_ledger(books, EVERYTHING, "balance_minor", resolved, asset, height)

@@ -66,7 +66,9 @@ class RpcHarness:
         )
 
     async def _check_owner(self, account: bytes, address: bytes) -> None:
-        if (await read_ledger(self._books, EVERYTHING, "holder_at", address)).account != account:
+        if (
+            await read_ledger(self._books, EVERYTHING, "find_address_holder", address)
+        ).account != account:
             raise Untrusted("another account's address")
 
     async def fetch_log_amounts(self, name: str) -> list[int] | None:
@@ -89,7 +91,7 @@ async def test_events_sum_to_balances_and_supply(books: Books, monkeypatch: Any)
         assert await read_ledger(books, EVERYTHING, "supply_minor", asset, height) == supply
         assert net[ZERO_ADDRESS, asset] == -supply
         for person in scenario.people:
-            holder = await read_ledger(books, EVERYTHING, "holder_at", person.account)
+            holder = await read_ledger(books, EVERYTHING, "find_address_holder", person.account)
             balance = await read_ledger(books, EVERYTHING, "balance_minor", holder, asset, height)
             assert net[holder.address, asset] == balance + reserved.get((person, asset), 0)
     for side in ("payer", "payee"):
@@ -169,7 +171,7 @@ async def test_netted_payments_each_have_one_gross_event(database: Database) -> 
     height = next(
         get_offsetting_ledger().iter_receipts(get_offsetting_ledger().holders["alder"])
     ).outcome.height
-    payments = await read_ledger(books, EVERYTHING, "payments_in", height)
+    payments = await read_ledger(books, EVERYTHING, "list_payments_in_block", height)
     assert [(payment.index, payment.amount_minor) for payment in payments] == [
         (2, 50_00),
         (3, 50_00),

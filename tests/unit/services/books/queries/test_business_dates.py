@@ -14,7 +14,7 @@ from tallystick.services.books.database.time_zones import UTC
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.index.projection.table_generations import initialize_books
-from tallystick.services.books.queries import PaymentQuery, period_of
+from tallystick.services.books.queries import PaymentQuery, parse_named_period
 from tallystick.services.books.queries.business_dates import (
     business_days,
     get_business_date,
@@ -70,7 +70,7 @@ def test_block_has_business_date_of_parent_time(ask):
 def test_asset_without_calendar_uses_calendar_days(ask):
     period, calendar_period = (
         ask(get_business_period, "EUR", MONDAY, UTC),
-        ask(period_of, "2026-01-05", UTC),
+        ask(parse_named_period, "2026-01-05", UTC),
     )
     assert (period.first_height, period.last_height) == (
         calendar_period.first_height,

@@ -10,7 +10,11 @@ from tallystick.network.wire.date_periods import parse_period
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import fetch_statement_totals, find_height_at, period_of
+from tallystick.services.books.queries import (
+    fetch_statement_totals,
+    find_height_at,
+    parse_named_period,
+)
 from tests.books.ledgers import ALDER, FakeLedger
 from tests.unit.services.books.queries.conftest import RunQuery
 
@@ -49,7 +53,7 @@ def test_day_begins_at_midnight_in_given_zone(ask: RunQuery) -> None:
     ]
     heights = {}
     for day in ("2026-03-28", "2026-03-29", "2026-03-30", "2026-03-31", "2026-04-01"):
-        period = ask(period_of, day, ZURICH)
+        period = ask(parse_named_period, day, ZURICH)
         heights[day] = period.first_height, period.last_height
     assert heights == {
         "2026-03-28": (1, 1),
@@ -58,13 +62,15 @@ def test_day_begins_at_midnight_in_given_zone(ask: RunQuery) -> None:
         "2026-03-31": (5, 4),
         "2026-04-01": (5, 5),
     }
-    short_day = ask(period_of, "2026-03-29", ZURICH)
+    short_day = ask(parse_named_period, "2026-03-29", ZURICH)
     assert short_day.end_ms - short_day.begin_ms == 23 * 3_600_000
-    assert ask(period_of, "2026-03-29", NEPAL).last_height == 2
+    assert ask(parse_named_period, "2026-03-29", NEPAL).last_height == 2
 
 
 def test_months_and_years_join_without_gap(ask: RunQuery) -> None:
-    march, april, year = (ask(period_of, text, ZURICH) for text in ("2026-03", "2026-04", "2026"))
+    march, april, year = (
+        ask(parse_named_period, text, ZURICH) for text in ("2026-03", "2026-04", "2026")
+    )
     assert (march.first_height, march.last_height) == (1, 4)
     assert (april.first_height, april.last_height) == (5, 5)
     assert march.end_ms == april.begin_ms
@@ -72,7 +78,7 @@ def test_months_and_years_join_without_gap(ask: RunQuery) -> None:
 
 
 def test_day_without_blocks_has_statement(ask: RunQuery) -> None:
-    quiet_day = ask(period_of, "2026-03-31", ZURICH)
+    quiet_day = ask(parse_named_period, "2026-03-31", ZURICH)
     (account,) = (
         account_id
         for account_id, account_state in town().changed[-1].items()
@@ -103,5 +109,5 @@ def test_invalid_period_error_shows_expected_format(text: str) -> None:
 
 def test_year_one_is_period_before_every_block(ask: RunQuery) -> None:
     for zone in (ZURICH, NEPAL, ZoneInfo("UTC")):
-        period = ask(period_of, "0001", zone)
+        period = ask(parse_named_period, "0001", zone)
         assert (period.first_height, period.last_height) == (1, 0)

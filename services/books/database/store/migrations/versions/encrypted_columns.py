@@ -58,9 +58,9 @@ def upgrade() -> None:
         sa.Column("held_ms", _NUMBER, nullable=False),
     )
     vault: Vault | None = context.config.attributes.get("vault")
-    _seal_all(vault, "references", ["account", "id"], _references)
-    _seal_all(vault, "notes", ["number"], _notes)
-    _seal_all(vault, "webhooks", ["number"], _webhooks)
+    _encrypt_all_rows(vault, "references", ["account", "id"], _references)
+    _encrypt_all_rows(vault, "notes", ["number"], _notes)
+    _encrypt_all_rows(vault, "webhooks", ["number"], _webhooks)
     op.create_index("references_token", "references", ["token"])
     op.create_index("notes_about", "notes", ["account", "id"])
     for table in ("references", "notes", "webhooks"):
@@ -70,7 +70,7 @@ def upgrade() -> None:
 Rows = Sequence[dict[str, Any]]
 
 
-def _seal_all(
+def _encrypt_all_rows(
     vault: Vault | None, table: str, key: Sequence[str], sealed: Callable[[Vault, Rows], None]
 ) -> None:
     """Copy the rows of a plaintext table into its encrypted replacement, in batches.
