@@ -218,7 +218,7 @@ _LEVEL_7: Final = replace(
         ("pause", 1),
         ("signing-limits", 1),
     ),
-    golden="100f660c55cc2e238d7245ad2ccbe6ebce7d7b401d6e1824589b38ae25f3ac32",
+    golden="6e77ff4398fb0e121075710d212ad136f95b61ca6eef05c9ebe56a626dd2d11c",
     bank_roles=(*_LEVEL_6.bank_roles, "account-opener", "credential-signer", "issuer"),
     independent_approvals=True,
     binding_orders=True,
