@@ -136,7 +136,7 @@ def show(
                 payment["priority"],
                 payment["amount"],
                 payment["payee"],
-                format_timestamp(payment["from_ms"]),
+                "paused" if payment["paused"] else format_timestamp(payment["from_ms"]),
                 format_timestamp(payment["latest_ms"]),
                 payment["uetr"] or payment["id"],
             )
@@ -281,6 +281,7 @@ def _build_queue_document(queue: "PaymentQueue") -> dict[str, Any]:
             "priority": payment.priority.name.lower(),
             "from_ms": payment.from_ms,
             "latest_ms": payment.latest_ms,
+            "paused": payment.is_paused,
         }
         for payment in queue.payments
     ]

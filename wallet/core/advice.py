@@ -6,6 +6,7 @@ from typing import Final
 from tallystick.network.proofs.payment_refs import decode_refund_reference, get_payment_reference
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
+    Decide,
     Instruction,
     Payment,
     Redeem,
@@ -13,7 +14,7 @@ from tallystick.network.wire.transactions import (
     Transaction,
     Transfer,
 )
-from tallystick.network.wire.transactions.instructions import InstructionOption
+from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.wallet.errors import HINTS
 
 _ADVICE_BY_REASON: Final[Mapping[RejectReason, str]] = {
@@ -69,6 +70,11 @@ _DECLINED_CAPTURE: Final = (
     "present. Contact your bank. You can capture again until the authorization expires. If you "
     "passed an id, use a new one."
 )
+_DECLINED_DECISION: Final = (
+    "The payment is still held, and cannot be released or cancelled at present. Do not pay again. "
+    "The payer's bank can look it up in the web interface."
+)
+"""For a paused hold. The payer reads it too, so it must not mention the sanctions hit."""
 _DECLINED_DEAL: Final = (
     "No leg settled, because one of the accounts cannot pay or receive at present. The ledger does "
     "not say which. Contact your bank and the counterparty, then commit again before the deadline."
@@ -104,8 +110,10 @@ def get_advice(reason: RejectReason, signed: Transaction | None) -> str:
     if reason in WITHDRAWN_REASONS and _is_request_payment(signed):
         return _REQUEST_WITHDRAWN
     if reason is RejectReason.DECLINED:
-        if isinstance(signed, Resolve):
+        if isinstance(signed, Resolve) and signed.action == ResolveAction.CAPTURE:
             return _DECLINED_CAPTURE
+        if isinstance(signed, Decide | Resolve):
+            return _DECLINED_DECISION
         if isinstance(signed, Instruction) and len(signed.legs) > 1:
             return _DECLINED_SPLIT if signed.counterparty is None else _DECLINED_DEAL
         if isinstance(signed, Payment) or (

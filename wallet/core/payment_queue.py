@@ -10,7 +10,7 @@ from tallystick.network.proofs.business_calendar import (
     Phase,
 )
 from tallystick.network.proofs.hex_repr import format_repr
-from tallystick.network.proofs.queue_records import QUEUE_RECORD
+from tallystick.network.proofs.queue_records import NEVER_MS, QUEUE_RECORD
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Priority
@@ -29,7 +29,8 @@ class QueuedPayment:
         amount: The amount.
         asset: The asset code.
         priority: The current priority, which can differ from the one that was signed.
-        from_ms: The time at which it was queued, or its earliest time if that is later.
+        from_ms: The time at which it was queued, or its earliest time if that is later. It has
+            no meaning while the payment is paused.
         latest_ms: The time after which it expires. Both times are Unix milliseconds.
     """
 
@@ -43,6 +44,11 @@ class QueuedPayment:
     latest_ms: int
 
     __repr__ = format_repr
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the bank has paused the payment, so that it cannot settle until it is resumed."""
+        return self.from_ms == NEVER_MS
 
 
 @dataclass(frozen=True, slots=True)
