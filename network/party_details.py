@@ -11,6 +11,7 @@ from datetime import date
 from typing import Final
 
 from tallystick.network.country_names import find_country_code
+from tallystick.network.month_names import MONTH_NUMBERS
 
 PERSON: Final = "person"
 ORGANIZATION: Final = "organization"
@@ -25,6 +26,12 @@ _TYPES: Final = {
 }
 _YEAR_FIRST: Final = re.compile(r"(\d{4})([-/.]?)(\d\d?)\2(\d\d?)(?:[ T]00:00(?::00)?)?", re.ASCII)
 _YEAR_LAST: Final = re.compile(r"(\d\d?)([-/.]) ?(\d\d?)\2 ?(\d{4})", re.ASCII)
+_MONTH_NAME: Final = r"(?P<month>[^\W\d_]+)\.?"
+_DAY: Final = r"(?P<day>[0-9]{1,2})\.?"
+_YEAR: Final = r"(?P<year>[0-9]{4})"
+_DAY_BEFORE_NAME: Final = re.compile(rf"{_DAY}(?: de |[-/ ])?{_MONTH_NAME}(?: de |[-/ ])?{_YEAR}")
+_DAY_AFTER_NAME: Final = re.compile(rf"{_MONTH_NAME} {_DAY},? {_YEAR}")
+_SHORT_YEAR: Final = re.compile(r"\d\d?[-/. ]+\w+[-/. ]+\d\d")
 _MONTHS: Final = 12
 
 
@@ -38,8 +45,8 @@ def parse_party_type(text: str) -> str:
 def parse_birth_date(text: str) -> str:
     """Return a date as `1961-03-02`, or a year as `1961`. Raise `ValueError` if it is neither.
 
-    A date with the year last is accepted if it has dots, which put the day first, or if only one
-    order of day and month is possible.
+    A date with the year last is accepted if it names the month, if it has dots, which put the day
+    first, or if only one order of day and month is possible.
     """
     year = month = day = 0
     if re.fullmatch(r"\d{4}", text, re.ASCII) and int(text) in BIRTH_YEARS:
@@ -52,6 +59,11 @@ def parse_birth_date(text: str) -> str:
             raise ValueError("could have the day or the month first; write it as YYYY-MM-DD")
         if parts[2] != "." and month > _MONTHS:
             day, month = month, day
+    elif parts := _DAY_BEFORE_NAME.fullmatch(text) or _DAY_AFTER_NAME.fullmatch(text):
+        year, day = int(parts["year"]), int(parts["day"])
+        month = MONTH_NUMBERS.get(parts["month"].lower(), 0)
+    elif _SHORT_YEAR.fullmatch(text):
+        raise ValueError("has a year of two digits; write it as YYYY-MM-DD")
     with suppress(ValueError):
         if year in BIRTH_YEARS:
             return date(year, month, day).isoformat()

@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 from datetime import date, timedelta
 from typing import Final
 
+from tallystick.network.month_names import MONTH_NUMBERS
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.tabular.clock_times import normalize_typed_text
 from tallystick.wallet.tabular.rows import Row, Table, strip_cell
 from tallystick.wallet.tabular.typed_times import (
     DATE,
-    MONTH_NUMBERS,
     DateOrder,
     infer_date_order,
     parse_date,

@@ -9,6 +9,7 @@ from datetime import date, timedelta
 from decimal import Decimal
 from typing import Final, Literal
 
+from tallystick.network.month_names import MONTH_NUMBERS
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.tabular.clock_times import normalize_typed_text, parse_zoned_time
@@ -17,24 +18,6 @@ from tallystick.wallet.tabular.date_parser import normalize_date
 DateOrder = Literal["", "dmy", "mdy"]
 """Whether 03/04/2027 has the day or the month first. Empty if that is unknown."""
 
-_MONTH_NAMES: Final = (
-    "jan january januar januari jänner janv janvier janeiro",
-    "feb febr february februar februari febrero febbraio févr février fevrier fevereiro",
-    "mar march mär märz maerz mrz mars marts marzo maart março",
-    "apr april aprile avr avril abril",
-    "may mai mayo maggio mei maio",
-    "jun june juni juin junio giugno junho",
-    "jul july juli juil juillet julio luglio julho",
-    "aug august augusti augustus août aout agosto",
-    "sep sept september septembre septiembre settembre setembro",
-    "oct october okt oktober octobre octubre ottobre outubro",
-    "nov november novembre noviembre novembro",
-    "dec december dez dezember déc décembre decembre diciembre dicembre dezembro",
-)
-MONTH_NUMBERS: Final = {
-    name: number for number, names in enumerate(_MONTH_NAMES, 1) for name in names.split()
-}
-"""Months by their lower-case names. A prefix is not enough: the Finnish marraskuu is November."""
 _MONTH: Final = rf"(?=[adefgjlmnos])(?<![a-z])(?:{'|'.join(MONTH_NUMBERS)})\.?"
 _DAY: Final = r"\d{1,2}(?:st|nd|rd|th|er|\.)?"
 
