@@ -8,9 +8,9 @@ import typer
 
 from tallystick.cli.wallet_support.options import Force, Json, PasswordFile
 from tallystick.cli.wallet_support.output import report_errors, show_json, show_pairs, show_table
-from tallystick.cli.wallet_support.wallet_factory import read_password
+from tallystick.cli.wallet_support.wallet_factory import read_key_secret, read_password
 from tallystick.common.atomic_files import check_writable, write_output
-from tallystick.common.key_source import parse_key_argument
+from tallystick.common.key_source import parse_key_argument, parse_key_source
 from tallystick.wallet.errors import BadKeystore, SignerUnavailable
 from tallystick.wallet.keys import keystore
 
@@ -39,8 +39,6 @@ def new(
 
     A key in a token cannot be exported and is never overwritten.
     """
-    from tallystick.common.key_source import parse_key_source
-
     with report_errors(json):
         source = parse_key_source(path)
         signer: LocalSigner | ExternalSigner
@@ -87,7 +85,8 @@ def _create_token_key(source: "ExternalKey", pin_file: Path | None) -> "External
             "its public key.",
         )
     try:
-        key = generate_token_key(TokenUri.parse(source, lambda: read_password(pin_file)), SECP256K1)
+        uri = TokenUri.parse(source, lambda: read_key_secret(source, pin_file))
+        key = generate_token_key(uri, SECP256K1)
     except OperationalError as error:
         raise SignerUnavailable(str(error), hint="Check the URI and the token.") from None
     return ExternalSigner(
@@ -147,7 +146,8 @@ def export(
     from tallystick.wallet.keys.signers import LocalSigner
 
     with report_errors(json):
-        signer = open_signer(path, lambda: read_password(password_file))
+        source = parse_key_source(path)
+        signer = open_signer(source, lambda: read_key_secret(source, password_file))
         document = {"public_key": signer.key.hex(), "address": signer.address}
         if private:
             if not isinstance(signer, LocalSigner):

@@ -57,12 +57,17 @@ def show_approval(approval: "ListedApproval", wallet: "Wallet", json: bool) -> N
     state = (
         "approved; the outcome is not known yet" if approval.state == "approved" else approval.state
     )
-    terms = {label.lower(): value for label, value in description.facts}
+    terms = {_format_label(label): value for label, value in description.facts}
     show_pairs(terms | {"approval": approval.id, "state": state})
     for step in approval.history:
         reason = f": {step.reason}" if step.reason else ""
         line = f"{format_timestamp(step.time_ms)}  {step.action} by {step.user}{reason}"
         typer.echo(escape_controls(line))
+
+
+def _format_label(label: str) -> str:
+    """Convert a label to lower case, except for asset codes and abbreviations."""
+    return " ".join(word if word.isupper() else word.lower() for word in label.split())
 
 
 def report_pending_approval(pending: "ApprovalPending", wallet: "Wallet", json: bool) -> NoReturn:

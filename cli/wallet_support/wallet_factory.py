@@ -68,14 +68,17 @@ class WalletOptions:
         if keystore is None and self.name:
             keystore = self.folder / "wallets" / f"{self.name}.keystore.json"
             if not keystore.exists():
-                raise BadFile(
-                    f"no keystore for {self.name!r} at {keystore}",
-                    hint=self._build_participant_hint(),
-                )
+                hint = self._build_participant_hint()
+                if (self.folder / "tokens" / f"{self.name}.jwt").exists():
+                    hint = (
+                        "Pass the key with --keystore. If it is not the bank's original root key, "
+                        "also pass its account with --account."
+                    )
+                raise BadFile(f"no keystore for {self.name!r} at {keystore}", hint=hint)
             password_file = password_file or self.folder / "wallets" / f"{self.name}.password"
         if keystore is None:
             raise BadFile("no key was specified", hint="Pass --keystore FILE or --as PARTICIPANT.")
-        return open_signer(keystore, lambda: read_password(password_file))
+        return open_signer(keystore, lambda: read_key_secret(keystore, password_file))
 
     def _build_participant_hint(self) -> str:
         """Return a hint that lists the valid values for `--as`."""
@@ -189,7 +192,12 @@ def read_token(path: Path) -> str:
     return token
 
 
-def read_password(path: Path | None, *, confirm: bool = False) -> str:
+def read_key_secret(key: "KeySource", path: Path | None) -> str:
+    """Read a keystore's password or a token's PIN from `path`, or prompt for it by that name."""
+    return read_password(path, prompt="Password" if isinstance(key, Path) else "PIN")
+
+
+def read_password(path: Path | None, *, confirm: bool = False, prompt: str = "Password") -> str:
     """Read the password from `path`, or prompt for it if `path` is None. Raises `BadKeystore` if
     the prompt is aborted.
     """
@@ -200,8 +208,9 @@ def read_password(path: Path | None, *, confirm: bool = False) -> str:
             # without a terminal, there is no echo to hide
             warnings.simplefilter("ignore", GetPassWarning)
             password: str = typer.prompt(
-                "Password", hide_input=True, confirmation_prompt=confirm, err=True
+                prompt, hide_input=True, confirmation_prompt=confirm, err=True
             )
     except typer.Abort:
-        raise BadKeystore("no password was given", hint="Pass --password-file FILE.") from None
+        name = "password" if prompt == "Password" else prompt
+        raise BadKeystore(f"no {name} was given", hint="Pass --password-file FILE.") from None
     return password

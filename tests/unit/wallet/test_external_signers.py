@@ -15,8 +15,9 @@ from typer.testing import CliRunner
 from servers.softhsm import SoftHsm
 from tallystick import ExternalSigner, LocalSigner, open_signer
 from tallystick.cli.keys.commands import app
+from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.key_source import parse_key_source
-from tallystick.errors import BadKeystore, SignerUnavailable
+from tallystick.errors import BadFile, BadKeystore, SignerUnavailable
 from tallystick.network.pkcs11_session import TOKEN_LOCK
 from tallystick.network.wire.keys import SECP256K1_ORDER, verify_spend
 from tallystick.wallet.keys import external
@@ -62,6 +63,24 @@ def test_token_key_is_never_overwritten_or_exported(hsm: SoftHsm) -> None:
     assert "already exists" in CliRunner().invoke(app, ["new", uri, "--force"]).output
     assert "cannot leave" in CliRunner().invoke(app, ["export", uri, "--private"]).output
     assert key.hex() in CliRunner().invoke(app, ["export", uri]).output
+
+
+@pytest.mark.parametrize("command", ["new", "export"])
+def test_prompt_for_token_key_asks_for_pin(command: str) -> None:
+    uri = "pkcs11:token=bank;object=payments?module-path=module.so"
+    output = CliRunner().invoke(app, [command, uri], input="").output
+    assert "PIN:" in output
+    assert "Password" not in output
+
+
+def test_offline_root_key_hint_does_not_suggest_another_bank(tmp_path: Path) -> None:
+    for name in ("wallets/bank-a.keystore.json", "tokens/bank-b.jwt"):
+        (tmp_path / name).parent.mkdir()
+        (tmp_path / name).touch()
+    for bank, hint in {"bank-b": "Pass the key with --keystore", "bank-x": "bank-a"}.items():
+        with pytest.raises(BadFile) as error:
+            WalletOptions(tmp_path, bank).signer()
+        assert hint in error.value.hint
 
 
 def test_password_is_the_pin_of_a_uri_without_pin_source(hsm: SoftHsm) -> None:

@@ -245,8 +245,8 @@ class ApprovalActions:
             else:
                 raise Refused(
                     RejectReason.BAD_FIELD,
-                    f"Approval {earlier.digest.hex()[:16]} has the same reference and other terms. "
-                    "Decline it first, or use another reference.",
+                    f"Approval {earlier.digest.hex()[:16]} has the same id or reference, but "
+                    "other terms. Decline it first, or use another id or reference.",
                 )
         open_query = select(func.count()).where(of_account, columns.open_until_ms > self.now_ms)
         if connection.execute(open_query).scalar_one() >= OPEN_APPROVALS_MAX:

@@ -180,7 +180,7 @@ def test_signature_on_other_terms_is_refused(bank: ApprovingBank) -> None:
     id_ = prepare(bank).document["id"]
     other_terms = build_transfer(bank, 250_001)
     assert approve(bank, id_, BEN, digest=bank.ledger.purse.digest(other_terms)).status == 400
-    assert "has the same reference and other terms" in prepare(bank, other_terms).document["detail"]
+    assert "same id or reference, but other terms" in prepare(bank, other_terms).document["detail"]
     assert bank.state(id_) == "waiting"
 
 
