@@ -20,6 +20,7 @@ from demos import (
     holds,
     iso,
     ledger,
+    monitoring,
     services,
     settlement,
     settlement_day,
@@ -50,8 +51,12 @@ DEMOS: dict[str, tuple[str, Callable[[DemoConsole, argparse.Namespace], int]]] =
         controls.run,
     ),
     "compliance": (
-        "monitor a month of payments, screen names, and work on the cases",
+        "two banks screen a payroll and pending payments while a validator is killed",
         compliance.run,
+    ),
+    "monitoring": (
+        "monitor a month of payments, seize a blocked amount, and export the case",
+        monitoring.run,
     ),
     "dvp": (
         "settle a bond against cash while the leader crashes; run an intraday repo",

@@ -1,394 +1,236 @@
-"""The `compliance` demo: a bank monitors a month of payments, screens names and works on cases.
+"""The `compliance` demo: two banks screen their own payments while a validator is killed.
 
-The ledger starts with a generated month (`demos.compliance_month`). Every name is invented.
+Neither is the first bank in network.json. Each has its own services, list and tokens
+(`demos.screening_bank`). Every name is invented.
 """
 
 import argparse
 import asyncio
-import re
-import shlex
-from collections.abc import Callable
-from pathlib import Path
-from secrets import token_bytes
-from typing import Any
+import csv
+import json
+from collections import Counter
+from contextlib import AsyncExitStack
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from itertools import product
+from typing import Any, Final
 
-from demos.browser import Browser
-from demos.compliance_month import LEDGER_DAYS, NAMES, PATTERNS, generate_month, is_at_first_bank
-from demos.customers import BANK, CustomerDemo, Facts
 from demos.display import DemoConsole
-from demos.network import DemoSetup, format_money, run_demo
-from localnet.backdated_network import ASSET, BlockWriter, create_backdated_network, write_history
-from localnet.bulk_client import (
-    NodeClient,
-    TransactionFactory,
-    load_root_signer,
-    submit_until_final,
-)
-from localnet.fraud_network import FRAUD, ScoredNetwork
-from localnet.network import BOOKS, OBSERVER, LocalNetwork, ScriptError, wait_until
-from tallystick.common.clock import unix_ms
-from tallystick.contracts.protocol_levels import NEWEST
-from tallystick.network.proofs.receipts import Status
-from tallystick.network.wire.bounds import ASSESSMENT_WAIT_MS_MAX
-from tallystick.network.wire.errors import require_present
-from tallystick.network.wire.reason_codes import reason_from_number
+from demos.network import DemoSetup, load_root_wallet, run_demo
+from demos.screening_bank import OFFICER_TOKEN, PASSWORD, ScreeningBank
+from localnet.network import BOOKS, BUSY_S, OBSERVER, LocalNetwork, ScriptError, wait_until
+from tallystick import Deal, Interim, LocalSigner, Outcome, Rejected, Settled, Wallet
+from tallystick.network.wire.ids import AccountId
 
-SECONDS_MAX = 150.0
-OWN_BANK_ARGS = ("--bank", "bank-a")
-SANCTIONS_LIST = """\
-id,schema,name,aliases,birth_date,countries,addresses,identifiers,sanctions,dataset
-NK-1,Person,"VARNIK, Oskel Yurievich",Oskel Varnik,1961-04-09,,,,,Example list
-NK-2,Company,Drovenhal Shipping,,,,,,,Example list
-"""
-POLICY = """\
-[[bank_role]]
-role = "attester"
-holder = "{attester}"
-
-[[bank_rule]]
-asset = "USD"
-tier = 1
-measure = "screening"
-action = "reject"
-if_missing = "hold"
-wait = "{wait_ms} ms"
-
-[[bank_rule]]
-asset = "USD"
-tier = 1
-measure = "monitoring"
-action = "hold"
-if_missing = "allow"
-"""
-SERVICE_CONFIG = """\
-books = "books/books.toml"
-account = "{attester}"
-keystore = "attester.json"
-password_file = "attester.password"
-listen = "127.0.0.1:{port}"
-customers = "customers.csv"
-
-[[monitoring]]
-bank = {bank}
-
-[monitoring.officers]
-anna = "{anna}"
-ben = "{ben}"
-"""
+WAGE: Final = Decimal("25.00")
+STAFF: Final = [
+    f"{first_name} {stem}{ending}"
+    for first_name, stem, ending in product(
+        ("Ada", "Bruno", "Clara", "Dario", "Elin", "Femi", "Greta", "Hugo", "Ines", "Jonas"),
+        ("Ash", "Birch", "Elm", "Fern", "Hazel", "Moss", "Oak", "Reed"),
+        ("brook", "field", "ford", "wick", "worth"),
+    )
+]
+"""400 employees."""
+EMPLOYER, BUYER = "Harbour Lane Foods", "Tindale Boatyard"
+SHIPPER, SMELTER, SUPPLIER = "Drovenhal Shipping", "Quorvane Metals", "Selvarro Marine Supply"
+HOLD_RULE: Final = {
+    "asset": "USD",
+    "tier": 2,
+    "measure": "amount sent",
+    "per": "payment",
+    "threshold": "500.00",
+    "action": "hold",
+}
 
 
 def run(console: DemoConsole, options: argparse.Namespace) -> int:
     """Run the compliance demo. Return 0 if all checks passed."""
-    if options.engine != "pbft":
-        raise ScriptError("the compliance demo requires --engine pbft")
-    demo = ComplianceDemo(console, options.keep)
-    headline = "monitoring, sanctions screening and cases"
-    setup = DemoSetup(headline, books=True, ready_timeout_s=SECONDS_MAX, found=demo.create_network)
-    return run_demo(console, options, setup, demo.tell)
+    setup = DemoSetup("sanctions screening at two banks", ready_timeout_s=BUSY_S)
+    return run_demo(
+        console, options, setup, lambda *args: asyncio.run(ComplianceDemo(*args).run_chapters())
+    )
 
 
 class ComplianceDemo:
-    """The steps of the compliance demo, in which Anna and Ben are officers of bank-a."""
+    """The employer banks at bank-b, and the buyer at bank-c. Their suppliers bank at bank-a."""
 
-    def __init__(self, console: DemoConsole, keep: bool) -> None:
-        self.console, self.keep = console, keep
-        self.summary: Facts = {}
-        self.month = generate_month(unix_ms())
+    def __init__(self, console: DemoConsole, network: LocalNetwork) -> None:
+        self.console, self.network = console, network
+        port = int(network.entry(BOOKS)["url"].rpartition(":")[2])
+        self.bank_b = ScreeningBank(console, network, "bank-b", port + 10)
+        self.bank_c = ScreeningBank(console, network, "bank-c", port + 20)
+        self.victim: str = network.document["endpoints"][0]["name"]
+        self.key = LocalSigner.generate()
+        self.accounts: dict[str, AccountId] = {}
+        self.wallets: dict[str, Wallet] = {}
+        self.summary: dict[str, Any] = {}
 
-    def create_network(self, folder: Path) -> LocalNetwork:
-        """Create the network at the latest protocol level, with the month in its ledger."""
-        create_backdated_network(folder, LEDGER_DAYS)
-        self.network, month = ScoredNetwork(folder, self.keep), self.month
-        self.network.ask_for_scores()
-        levels = iter(range(2, NEWEST + 1))
-        governor = load_root_signer(self.network, "central-bank")
-
-        def upgrade(blocks: BlockWriter, _: object) -> None:
-            for level in levels:
-                blocks.upgrade_protocol(level, governor)
-
-        self.console.print_line(f"history: {len(month.payments):,} payments in the last month")
-        self.customers = write_history(
-            self.network, month.town, month.accounts, month.payments, upgrade
+    async def run_chapters(self) -> tuple[bool, dict[str, Any]]:
+        """Return whether all checks passed, and the summary."""
+        async with AsyncExitStack() as stack:
+            await self.set_up(stack)
+            passed = (
+                await self.pay_listed_parties()
+                and await self.pay_wages()
+                and await self.list_supplier()
+            )
+        self.network.start(self.victim)
+        self.console.print_table(
+            "Summary", [(key, str(text)) for key, text in self.summary.items()]
         )
-        self.cli = CustomerDemo(self.console, self.network)
-        self.factory = TransactionFactory.of(self.network)
-        return self.network
-
-    def tell(self, stage: DemoConsole, network: LocalNetwork) -> tuple[bool, Facts]:
-        """Run chapters 2 to 8. Return whether all checks passed, and the summary."""
-        chapters = (
-            self.set_up,
-            self.monitor,
-            self.hold_large_payment,
-            self.block,
-            self.clear_namesake,
-            self.export_case,
-        )
-        passed = all(chapter() for chapter in (*chapters, self.simulate_outage))
-        stage.print_table("Summary", [(name, str(value)) for name, value in self.summary.items()])
-        roots = network.wait_for_same_state([*network.members, OBSERVER])
+        roots = self.network.wait_for_same_state([*self.network.members, OBSERVER])
         return passed, self.summary | {"state_roots": roots}
 
-    def set_up(self) -> bool:
+    async def set_up(self, stack: AsyncExitStack) -> None:
         self.console.begin_chapter(
-            "Set up screening and monitoring",
-            "The bank imports a sanctions list. Anna proposes the five starter rules, with the "
-            "first changed to hold payments, and Ben activates them.",
+            "Set up two banks", "Each uses only its own key and token. No validator is configured."
         )
-        cli, folder, bank = self.cli, self.network.folder, self.factory.participants["bank-a"]
-        self._write_files(bank)
-        self.run("payees", "import", "payees.csv", *BANK)
-        self.run(
-            "fraud",
-            "screening",
-            "import",
-            "opensanctions",
-            "list.csv",
-            "--name",
-            "eu",
-            *OWN_BANK_ARGS,
-        )
-        scale = "--asset", ASSET, "--legal-threshold", "10000"
-        self.run("fraud", "rules", "init", "rules.toml", "--bank", str(bank), *scale)
-        rules = folder / "rules.toml"
-        rules.write_text(rules.read_text().replace('action = "alert"', 'action = "hold" ', 1))
-        proposed = self.run("fraud", "rules", "propose", "rules.toml", *self._officer_args("anna"))
-        self.run(
-            "fraud",
-            "rules",
-            "activate",
-            re.findall("[0-9a-f]{12}", proposed)[0],
-            *self._officer_args("ben"),
-            last=8,
-        )
-        self.console.print_command("tallystick fraud run")
-        self.network.start(FRAUD)
-        self.run("change", "policy.toml", "--yes", *BANK, last=5)
-        cli.ask("holds", "set-reviewers", cli.accounts["ben"], *BANK)
-        cli.ask("controls", "stop-debits", cli.accounts["blocked"], *BANK)
-        self.network.wait_ready(FRAUD, SECONDS_MAX)
-        self.network.wait_until_scored()
-        self.officer = Browser(self.network, "anna")
-        return self.console.check(True, "the fraud service has processed the month")
+        banks = self.bank_b, self.bank_c
+        await asyncio.gather(*(asyncio.to_thread(bank.start_books) for bank in banks))
+        await self.open_accounts(stack)
+        for bank, names, listed in (
+            (self.bank_b, (EMPLOYER, SHIPPER, SMELTER, *STAFF), SHIPPER),
+            (self.bank_c, (BUYER, SHIPPER, SMELTER, SUPPLIER), SMELTER),
+        ):
+            directory: dict[bytes, str] = {self.accounts[name]: name for name in names}
+            await asyncio.to_thread(bank.set_up, directory, [listed])
+        for bank in banks:
+            await asyncio.to_thread(bank.wait_until_protected)
 
-    def monitor(self) -> bool:
+    async def open_accounts(self, stack: AsyncExitStack) -> None:
+        for name in ("central-bank", "bank-a", "bank-b", "bank-c"):
+            self.wallets[name] = await stack.enter_async_context(
+                load_root_wallet(self.network, name)
+            )
+        customers = {"bank-a": (SHIPPER, SMELTER, SUPPLIER, *STAFF)}
+        for bank, names in (customers | {"bank-b": (EMPLOYER,), "bank-c": (BUYER,)}).items():
+            outcomes = await asyncio.gather(
+                *(self.wallets[bank].open_account([self.key.key], tier=2) for _ in names)
+            )
+            for name, outcome in zip(names, outcomes, strict=True):
+                if not isinstance(outcome, Settled) or outcome.opened is None:
+                    raise ScriptError(f"the account of {name} was not opened: {outcome}")
+                self.accounts[name] = outcome.opened
+        for name, bank, amount in (
+            (EMPLOYER, "bank-b", "12000.00"),
+            (BUYER, "bank-c", "2000.00"),
+            (SUPPLIER, "bank-a", "1.00"),
+        ):
+            account, token = self.accounts[name], self.network.token(bank)
+            wallet = Wallet(self.network.folder, self.key, account, token)
+            self.wallets[name] = await stack.enter_async_context(wallet)
+            await self.wallets["central-bank"].issue(account, amount, "USD")
+
+    async def pay_listed_parties(self) -> bool:
         self.console.begin_chapter(
-            "Monitor the month", "Five patterns are planted in ordinary payments."
+            "Screen against separate lists", f"bank-b lists {SHIPPER}, and bank-c {SMELTER}."
         )
-        detected_count = 0
-        for pattern in PATTERNS:
-            case = self.wait_for_case(pattern, lambda alert, rule=pattern: alert["title"] == rule)
-            self.console.print_line(f"case {case['number']:<3} {NAMES[pattern]:18} {pattern}")
-            detected_count += len(self.list_open_cases(pattern)) == 1
-        cases = self.officer.get_json("/v1/cases?limit=200")["cases"]
-        case_files = (
-            self.officer.get_json(f"/v1/cases/{open_case['number']}") for open_case in cases
+        results = []
+        for payer, payee in product((EMPLOYER, BUYER), (SHIPPER, SMELTER)):
+            outcome = await self.wallets[payer].pay(self.accounts[payee], "10.00", "USD")
+            results.append(describe_outcome(outcome))
+            self.console.print_line(f"{payer} pays {payee}: {results[-1]}")
+        self.summary["separate lists"] = ", ".join(results)
+        passed = results == ["DECLINED", "settled", "settled", "DECLINED"]
+        return self.console.check(passed, "each bank's list stops only that bank's payments")
+
+    async def pay_wages(self) -> bool:
+        self.console.begin_chapter(
+            "Pay 400 wages while a validator is killed",
+            f"Clients send to {self.victim}'s validator first. Every line must be screened.",
         )
-        alerts = sum(
-            case_alert["payment"] is not None
-            for file in case_files
-            for case_alert in file["alerts"]
+        bank, employer = self.bank_b, self.wallets[EMPLOYER]
+        rows = (
+            f"W{line},{self.accounts[name].hex()},{WAGE},USD\n" for line, name in enumerate(STAFF)
         )
-        payments = sum(
-            is_at_first_bank(payment.payer) or is_at_first_bank(payment.payee)
-            for payment in self.month.payments
+        bank.write_file("wages.csv", "id,creditor,amount,asset\n" + "".join(rows))
+        keystore = self.key.to_keystore((bank.folder / "password").read_text(), fast=True)
+        bank.write_file("employer.json", json.dumps(keystore))
+        signing = "--keystore", "employer.json", *PASSWORD, "--account", employer.account.hex()
+        args = "pay", "--file", "wages.csv", *signing, "--token-file", f"tokens/{bank.name}.jwt"
+        height = self.network.status(self.victim, BUSY_S)["height"]
+        payroll = asyncio.create_task(asyncio.to_thread(bank.run, *args, last=6))
+        await asyncio.to_thread(
+            wait_until,
+            lambda: payroll.done() or self.network.status(self.victim, BUSY_S)["height"] > height,
+            "the payroll did not start",
         )
-        self.summary |= {
-            "patterns with one case": detected_count,
-            "alerts": alerts,
-            "payments": payments,
+        self.network.kill(self.victim)
+        self.console.print_injected_fault(f"{self.victim}'s validator was killed")
+        await payroll
+        results = (bank.folder / "wages.csv.results.csv").read_text("utf-8-sig").splitlines()
+        outcomes = Counter(row["outcome"] for row in csv.DictReader(results))
+        balances = [await self.fetch_balance(name) for name in STAFF]
+        self.summary["wages paid once"] = paid_count = balances.count(WAGE)
+        passed = outcomes == {"settled": len(STAFF)} and paid_count == len(STAFF)
+        return self.console.check(passed, f"{paid_count} of {len(STAFF)} employees were paid once")
+
+    async def list_supplier(self) -> bool:
+        self.console.begin_chapter(
+            "List a party while payments are pending",
+            f"Four payments from bank-c to {SUPPLIER} are pending when it is listed.",
+        )
+        bank, buyer, supplier = self.bank_c, self.wallets[BUYER], self.wallets[SUPPLIER]
+        root, opening_balance = self.wallets[bank.name], await self.fetch_balance(SUPPLIER)
+        legs = [
+            (buyer.account, supplier.account, "200.00", "USD"),
+            (supplier.account, buyer.account, "1.00", "USD"),
+        ]
+        deal = Deal("trade-1", legs, datetime.now(UTC) + timedelta(days=1))
+        pending = await self.create_pending_payments(deal)
+        await asyncio.to_thread(bank.publish_list, [SMELTER, SUPPLIER])
+        await asyncio.to_thread(
+            wait_until, lambda: bank.count_paused() >= len(pending), "nothing was paused", BUSY_S
+        )
+        self.console.print_line("The hit has paused the payments. Everyone tries to complete them:")
+        attempts = {
+            "the bank releases the held payment": await root.release(pending["held payment"][1]),
+            "the supplier captures": await supplier.capture(pending["authorization"][1]),
+            "the supplier commits to the deal": await supplier.commit(deal),
+            "the central bank issues funds to bank-c": await self.wallets["central-bank"].issue(
+                root.account, "5000.00", "USD"
+            ),
         }
-        return self.console.check(
-            detected_count == len(PATTERNS) and alerts * 100 <= payments,
-            f"{detected_count} patterns have one case each; rules and model raised {alerts} alerts on the "
-            f"bank's {payments:,} payments ({alerts / payments:.2%})",
-        )
+        for attempt, outcome in attempts.items():
+            self.console.print_line(f"  {attempt}: {describe_outcome(outcome)}")
+        await asyncio.to_thread(wait_until, lambda: SUPPLIER in bank.list_hits(), "no hit", BUSY_S)
+        reason = "--reason", "The registration number matches the entry."
+        hit = (await asyncio.to_thread(bank.list_hits))[SUPPLIER]
+        await asyncio.to_thread(bank.run, "hits", "confirm", *hit, *reason, *OFFICER_TOKEN)
+        ended_count = 0
+        for kind, (wallet, payment) in pending.items():
+            final = await wallet.wait_for_outcome(payment, timeout_s=BUSY_S)
+            self.console.print_line(f"{kind}: {describe_outcome(final)}")
+            ended_count += isinstance(final, Rejected)
+        received = await self.fetch_balance(SUPPLIER) - opening_balance
+        self.summary |= {"pending payments ended": ended_count, "listed party got": str(received)}
+        passed = ended_count == len(pending) and not received
+        return self.console.check(passed, f"{SUPPLIER} received {received} USD")
 
-    def hold_large_payment(self) -> bool:
-        self.console.begin_chapter("Hold a payment", "A rule holds a large payment to a new payee.")
-        usual_status = self.pay("payer", self.month.town.shops[0], 31_50)
-        self.summary["large payment"] = large_status = self.pay(
-            "payer", self.month.town.shops[1], 3_000_00
-        )
-        return self.console.check(
-            (usual_status, large_status) == ("settled", "held"), "only the large one is held"
-        )
-
-    def block(self) -> bool:
-        self.console.begin_chapter(
-            "Block a listed payee",
-            "The ledger declines the payment and blocks its amount. Anna confirms the hit, and "
-            "the bank seizes the amount with Ben's endorsement.",
-        )
-        self.summary["listed payee"] = status = self.pay(
-            "payer", self.month.parts["listed"], 750_00
-        )
-        accounts = self.cli.accounts
-        command = self.decide_sanctions_hit(
-            "payer", "confirm_hit", "The date of birth matches the entry."
-        )
-        substitutions = {"BLOCKED_ACCOUNT": accounts["blocked"], "REVIEWER": accounts["ben"]}
-        self.cli.terminal.run(*(substitutions.get(arg, arg) for arg in command), *BANK, last=2)
-        self.run("approval", "endorse", "seizure.json", *self.cli.signing_options("ben"), last=1)
-        self.run("approval", "sign", "seizure.json", *BANK, last=1)
-        self.run("approval", "send", "seizure.json", *BANK, last=2)
-        self.officer.wait_for_books()
-        balances = self.officer.get_json(f"/v1/accounts/{accounts['blocked']}/balances")["balances"]
-        seized = [int(balance["balance_minor"]) for balance in balances]
-        return self.console.check(
-            (status, seized) == ("DECLINED", [750_00]),
-            "750.00 USD is in the bank's blocked account",
-        )
-
-    def clear_namesake(self) -> bool:
-        self.console.begin_chapter(
-            "Clear a namesake",
-            f"{NAMES['namesake']} only resembles the listed person. Anna clears the hit.",
-        )
-        first_status = self.pay("namesake", self.month.town.shops[0], 42_00)
-        self.run(
-            *self.decide_sanctions_hit("namesake", "clear_hit", "Born in 1994, not 1961."),
-            *BANK,
-            last=1,
-        )
-        self.summary["cleared namesake"] = second_status = self.pay(
-            "namesake", self.month.town.shops[0], 42_00
-        )
-        self.officer.wait_for_books()
-        blocked_payments = self.cli.ask("fraud", "screening", "payments", *OWN_BANK_ARGS)[
-            "payments"
-        ]
-        passed = (first_status, second_status, blocked_payments) == ("DECLINED", "settled", [])
-        return self.console.check(passed, "the amount is released, and the next payment settles")
-
-    def export_case(self) -> bool:
-        self.console.begin_chapter(
-            "Export a case", "The export verifies offline, including the seizure."
-        )
-        number = self.list_open_cases("payer")[0]["number"]
-        name = f"case-{number}.zip"
-        (self.network.folder / name).write_bytes(self.officer.download(f"/cases/{number}/export"))
-        code, _ = self.cli.terminal.run("cases", "verify", name, "--genesis", "genesis.json")
-        return self.console.check(code == 0, f"{name} verifies")
-
-    def simulate_outage(self) -> bool:
-        self.console.begin_chapter(
-            "Stop the fraud service",
-            "The screening row holds payments that have no result. Other tiers and banks continue.",
-        )
-        self.network.kill(FRAUD)
-        shop = self.month.town.shops[0]
-        statuses = [self.pay(role, shop, 12_00) for role in ("namesake", "structuring", "listed")]
-        self.summary["without the service"] = ", ".join(statuses)
-        if self.keep:
-            self.network.start(FRAUD)
-        passed = statuses == ["held", "settled", "settled"]
-        return self.console.check(passed, "only the payment that needs screening is held")
-
-    # -- helpers --
-
-    def run(self, *args: str, last: int = 0) -> str:
-        """Print and run a command, and return its output. Raise `ScriptError` if it fails."""
-        code, output = self.cli.terminal.run(*args, last=last)
-        if code:
-            raise ScriptError(output)
-        return output
-
-    def pay(self, role: str, payee: bytes, amount_minor: int) -> str:
-        """Submit a payment that may be held, and return its status or its reason."""
-        payer, creditor = self.customers[self.month.parts[role]], self.customers[payee].account
-        raw = self.factory.payment(
-            payer.signer, payer.account, creditor, ASSET, amount_minor, token_bytes(32)
-        )
-
-        async def submit() -> str:
-            async with NodeClient.for_node(self.network, payer.bank, payer.bank) as client:
-                (outcome,) = await submit_until_final(client, [raw])
-            if outcome.status == Status.REJECTED:
-                return require_present(
-                    reason_from_number(outcome.reason), "a rejection has no reason"
-                ).code
-            return Status(outcome.status).name.lower()
-
-        status = asyncio.run(submit())
-        self.console.print_line(
-            f"{NAMES[role]} pays {format_money(amount_minor)} {ASSET} at {payer.bank}: {status}"
-        )
-        return status
-
-    def list_open_cases(self, role: str) -> list[Facts]:
-        """Return the open cases of the customer who plays a part."""
-        account = self.customers[self.month.parts[role]].account.hex()
-        return list(self.officer.get_json(f"/v1/cases?account={account}")["cases"])
-
-    def wait_for_case(self, role: str, predicate: Callable[..., Any]) -> Facts:
-        """Wait until a customer's case has a wanted alert. Return its number and that alert."""
-        match: Facts = {}
-
-        def find_alert() -> Facts:
-            for case in self.list_open_cases(role):
-                alerts = self.officer.get_json(f"/v1/cases/{case['number']}")["alerts"]
-                for alert in filter(predicate, alerts):
-                    match.update(number=case["number"], alert=alert)
-            return match
-
-        wait_until(
-            find_alert, f"{NAMES[role]} has no case with the expected alert", SECONDS_MAX / 3
-        )
-        return match
-
-    def decide_sanctions_hit(self, role: str, action: str, reason: str) -> list[str]:
-        """Decide the hit on a customer's payment. Return the command for the blocked amount."""
-        case = self.wait_for_case(
-            role, lambda alert: alert["source"] == "sanctions" and alert["payment"]
-        )
-        path = f"/cases/{case['number']}"
-        self.console.print_line(f"{self.network.get_endpoint(BOOKS)[0]}{path}: {reason}")
-        self.officer.send(path, path, action=action, alert=case["alert"]["id"], text=reason)
-        self.console.print_command(
-            f"tallystick fraud screening payments {shlex.join(OWN_BANK_ARGS)}"
-        )
-        (blocked_payment,) = self.cli.ask("fraud", "screening", "payments", *OWN_BANK_ARGS)[
-            "payments"
-        ]
-        self.console.print_output(
-            "{step} {amount} {asset} on account {account}".format_map(blocked_payment)
-        )
-        return shlex.split(blocked_payment["command"])[1:]
-
-    def _officer_args(self, name: str) -> tuple[str, ...]:
-        return "--as", name, "--keystore", f"{name}.json", "--password-file", f"{name}.password"
-
-    def _write_files(self, bank: int) -> None:
-        """Create the bank's keys and accounts, and write its input files."""
-        cli, month, keys = self.cli, self.month, {}
-        for name in ("anna", "ben", "attester"):
-            password_args = "--password-file", cli.password(name)
-            keys[name] = cli.ask("keys", "new", f"{name}.json", "--fast", *password_args)[
-                "public_key"
-            ]
-        for name, key in (("ben", "ben"), ("attester", "attester"), ("blocked", "anna")):
-            cli.accounts[name] = cli.ask("account", "open", "--key", keys[key], *BANK)["opened"]
-        scopes = "--scope", "compliance", "--scope", "read:own", "--scope", "submit"
-        token = cli.ask(
-            "network", "token", ".", "--subject", "anna", "--participant", "bank-a", *scopes
-        )
-        ids = {name: customer.account.hex() for name, customer in self.customers.items()}
-        payees = [f"{NAMES[role]},{ids[name]}" for role, name in month.parts.items()]
-        kinds = [
-            f"{ids[account]},{kind.name.lower()}"
-            for account, kind in month.town.kinds.items()
-            if account in ids
-        ]
-        values = keys | {"attester": cli.accounts["attester"], "bank": bank}
-        files = {
-            "tokens/anna.jwt": token["token"],
-            "list.csv": SANCTIONS_LIST,
-            "payees.csv": "\n".join(["name,account", *payees, ""]),
-            "customers.csv": "\n".join(["account,kind", *kinds, ""]),
-            "policy.toml": POLICY.format(wait_ms=ASSESSMENT_WAIT_MS_MAX, **values),
-            "fraud.toml": SERVICE_CONFIG.format(port=self.network.port, **values),
+    async def create_pending_payments(self, deal: Deal) -> dict[str, tuple[Wallet, Interim]]:
+        """Return one pending payment of each kind to the supplier, with its payer's wallet."""
+        root, buyer, payee = self.wallets["bank-c"], self.wallets[BUYER], self.accounts[SUPPLIER]
+        await root.apply_change({"bank_rule": [HOLD_RULE]})
+        payments = {
+            "held payment": (buyer, await buyer.pay(payee, "600.00", "USD", allow_hold=True)),
+            "authorization": (buyer, await buyer.authorize(payee, "100.00", "USD")),
+            "deal": (buyer, await buyer.commit(deal)),
+            "queued payment": (root, await root.queue_payment(payee, "5000.00", "USD")),
         }
-        for name, text in files.items():
-            (self.network.folder / name).write_text(text)
+        pending = {}
+        for kind, (wallet, outcome) in payments.items():
+            if not isinstance(outcome, Interim):
+                raise ScriptError(f"the {kind} is not pending: {outcome}")
+            pending[kind] = wallet, outcome
+        return pending
+
+    async def fetch_balance(self, name: str) -> Decimal:
+        """Return the proven USD balance of a customer of bank-a."""
+        balance = await self.wallets["bank-a"].balance(self.accounts[name])
+        return Decimal(balance.minor.get("USD", 0)).scaleb(-2)
+
+
+def describe_outcome(outcome: Outcome) -> str:
+    """Return the reason code of a rejection, and otherwise the kind of outcome."""
+    return outcome.reason.code if isinstance(outcome, Rejected) else type(outcome).__name__.lower()

@@ -21,7 +21,7 @@ def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path:
         pytest.skip(reason)
     if (name, engine) == ("upgrade", "raft"):
         pytest.skip("test_releases tells the same story under Raft")
-    if name in ("fraud", "compliance") and engine == "raft":
+    if name in ("fraud", "monitoring") and engine == "raft":
         pytest.skip("its past is certified as under PBFT")
     if (name, engine) == ("services", "pbft"):
         pytest.skip("tests/services/test_back_end.py plays it")
@@ -47,6 +47,11 @@ def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path:
     roots = json.loads(facts.read_text())["state_roots"]
     assert (len(roots), len(set(roots.values()))) == (5, 1)
     if name == "compliance":
+        summary = json.loads(facts.read_text())
+        assert summary["separate lists"] == "DECLINED, settled, settled, DECLINED"
+        assert summary["wages paid once"] == 400
+        assert (summary["pending payments ended"], summary["listed party got"]) == (4, "0.00")
+    if name == "monitoring":
         # Without the fraud service, only the payment under a screening row is held.
         assert json.loads(facts.read_text())["without the service"] == "held, settled, settled"
     assert (folder / "pids").read_text() == ""

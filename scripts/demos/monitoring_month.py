@@ -1,4 +1,4 @@
-"""The generated month of the `compliance` demo, with one planted pattern for each starter rule."""
+"""The generated month of the `monitoring` demo, with one planted pattern for each starter rule."""
 
 from dataclasses import dataclass, replace
 from itertools import count
