@@ -15,6 +15,7 @@ from demos import (
     audit,
     compliance,
     controls,
+    custody,
     dvp,
     fraud,
     holds,
@@ -57,6 +58,10 @@ DEMOS: dict[str, tuple[str, Callable[[DemoConsole, argparse.Namespace], int]]] =
     "monitoring": (
         "monitor a month of payments, seize a blocked amount, and export the case",
         monitoring.run,
+    ),
+    "custody": (
+        "keep keys in an HSM and the root key offline; approve a large payment",
+        custody.run,
     ),
     "dvp": (
         "settle a bond against cash while the leader crashes; run an intraday repo",

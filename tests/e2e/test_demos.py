@@ -54,4 +54,10 @@ def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path:
     if name == "monitoring":
         # Without the fraud service, only the payment under a screening row is held.
         assert json.loads(facts.read_text())["without the service"] == "held, settled, settled"
+    if name == "custody":
+        summary = json.loads(facts.read_text())
+        assert (summary["root key"], summary["customer"]) == ("offline", "Corner Shop, paid")
+        assert summary["gateway"] == "ACSC, ACSC, RJCT"
+        assert summary["paid after approval"] == "250,000.00 EUR"
+        assert not list((folder / "wallets").glob("bank-b.*"))
     assert (folder / "pids").read_text() == ""
