@@ -22,6 +22,7 @@ from tallystick.cli.compliance.setup_options import KEYSTORE, PASSWORD_FILE, Set
 from tallystick.cli.wallet_support.wallet_factory import read_secret
 from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
+from tallystick.common.key_source import ExternalKey
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.compliance.screening.hits import set_dual_clearing
 from tallystick.services.books.compliance.screening.lists import list_versions
@@ -47,6 +48,7 @@ from tallystick.services.fraud.screening.list_import import READERS, check_list_
 from tallystick.wallet._api.governance import CONTROLS_LEVEL
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Denied, NotFound
+from tallystick.wallet.keys.external import open_signer
 from tallystick.wallet.keys.signers import LocalSigner
 
 MODEL_SIZE: Final = model_builder.DatasetSize()
@@ -85,6 +87,7 @@ class BankSetup:
         else:
             config = load_config(options.config)
             setup_options.check_options_match(options, config)
+        external_key = self._fetch_external_key(config) if is_new else None
         books = open_books_database(config)
         try:
             async with self._wallet as wallet:
@@ -101,7 +104,7 @@ class BankSetup:
                     )
                     self._report("Clearing a hit now requires two officers.")
                 if is_new:
-                    config = await self._create_config(ledger)
+                    config = await self._create_config(ledger, external_key)
                 await ledger.assign_attester(bytes.fromhex(config.account))
                 await ledger.open_blocked_account(self._signer.key)
                 await ledger.appoint_reviewers(
@@ -178,9 +181,22 @@ class BankSetup:
             if is_new:
                 self._report(f"Set the embargoed countries: {', '.join(countries)}.")
 
-    async def _create_config(self, ledger: LedgerSetup) -> FraudConfig:
+    def _fetch_external_key(self, config: FraudConfig) -> bytes | None:
+        """Return the public key that `--attester-key` names, opened as the service will open it."""
+        if not isinstance(config.keystore, ExternalKey):
+            return None
+        key = open_signer(config.keystore).key
+        if key in config.keys.values():
+            raise OperationalError(
+                "--attester-key is the bank's root key or an officer's key; create a separate key "
+                "for the service with `tallystick keys new`"
+            )
+        return key
+
+    async def _create_config(self, ledger: LedgerSetup, external_key: bytes | None) -> FraudConfig:
         path = self._options.config
-        account = await ledger.open_account("attester", _load_or_create_key(path.parent))
+        key = external_key or _load_or_create_key(path.parent)
+        account = await ledger.open_account("attester", key)
         write_output(path, self._render_config(account).encode(), replace=False)
         self._report(f"Wrote {path}.")
         return load_config(path)

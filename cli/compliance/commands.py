@@ -68,6 +68,14 @@ ServiceToken = Annotated[
     Path | None,
     typer.Option(help="File with the fraud service's token. The default is this command's token."),
 ]
+AttesterKey = Annotated[
+    str,
+    typer.Option(
+        metavar="KEY",
+        help="The attester's existing key: a pkcs11: URI with a pin-source, or a command:. Paths "
+        "in it are relative to fraud.toml. The default is a new keystore.",
+    ),
+]
 Missing = Annotated[
     IfMissing | None,
     typer.Option(
@@ -87,6 +95,7 @@ def init(
     thresholds: Thresholds = None,
     books: BooksFile = None,
     service_token: ServiceToken = None,
+    attester_key: AttesterKey = "",
     listen: Annotated[str, typer.Option(help="HOST:PORT of the service's health checks.")] = "",
     if_missing: Missing = None,
     no_model: Annotated[bool, typer.Option("--no-model", help="Train no fraud model.")] = False,
@@ -119,6 +128,7 @@ def init(
             thresholds=parse_pairs("--threshold", thresholds),
             books=books,
             service_token=service_token,
+            attester_key=attester_key,
             listen=listen,
             if_missing=if_missing.value if if_missing else "",
             train_model=not no_model,

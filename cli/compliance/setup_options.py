@@ -12,6 +12,7 @@ from typing import Final
 
 from tallystick.cli.fraud.support import DEFAULT_CONFIG
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.common.key_source import ExternalKey, parse_key_source
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.fraud.config import FraudConfig, load_config
 
@@ -29,8 +30,7 @@ listen = {listen}
 
 # The account that has the bank's attester role.
 account = "{account}"
-keystore = "{keystore}"
-password_file = "{password_file}"
+{key_settings}
 
 # A payment whose payer is not in the payee directory has no screening result.
 require_payer_name = true
@@ -61,6 +61,7 @@ class SetupOptions:
     thresholds: dict[str, str]
     books: Path | None
     service_token: Path | None
+    attester_key: str
     listen: str
     if_missing: str
     train_model: bool
@@ -138,8 +139,7 @@ def render_config(
         bank_name=_quote(bank_name),
         listen=_quote(options.listen or FraudConfig().listen),
         account=account.hex(),
-        keystore=KEYSTORE,
-        password_file=PASSWORD_FILE,
+        key_settings=_render_key_settings(options.attester_key),
         thresholds=_render_table({code.upper(): text for code, text in options.thresholds.items()}),
         people=_render_table({bank_name: root_key.hex()} | options.officers),
     )
@@ -175,6 +175,11 @@ def check_options_match(options: SetupOptions, config: FraudConfig) -> None:
         ),
         "--books": is_other_file(options.books, config.books),
         "--service-token": is_other_file(options.service_token, config.token),
+        "--attester-key": bool(options.attester_key)
+        and not (
+            isinstance(config.keystore, ExternalKey)
+            and config.keystore.uri == _parse_attester_key(options.attester_key).uri
+        ),
         "--listen": options.listen not in ("", config.listen),
     }
     if names := [name for name, differs in conflicts.items() if differs]:
@@ -186,6 +191,21 @@ def check_options_match(options: SetupOptions, config: FraudConfig) -> None:
         raise OperationalError(
             f"{options.config} exists, but has no `account`; pass a new file with --config"
         )
+
+
+def _parse_attester_key(text: str) -> ExternalKey:
+    key = parse_key_source(text)
+    if not isinstance(key, ExternalKey):
+        raise OperationalError(
+            "--attester-key must be a pkcs11: URI or a command:; omit it to create a keystore"
+        )
+    return key
+
+
+def _render_key_settings(attester_key: str) -> str:
+    if attester_key:
+        return f"keystore = {_quote(_parse_attester_key(attester_key).uri)}"
+    return f"keystore = {_quote(KEYSTORE)}\npassword_file = {_quote(PASSWORD_FILE)}"
 
 
 def _render_table(values: dict[str, str]) -> str:

@@ -13,9 +13,10 @@ import pytest
 from typer.testing import CliRunner
 
 from localnet.network import ChildProcess, find_free_ports, tallystick_command
-from tallystick import LocalSigner
+from tallystick import LocalSigner, open_signer
 from tallystick import __main__ as main
 from tallystick.cli.compliance import bank_setup
+from tallystick.services.fraud.config import load_config
 from tallystick.services.fraud.model_builder import DatasetSize
 from tallystick.testing import RunningNetwork, running_network
 
@@ -147,6 +148,8 @@ def test_guide_leads_to_first_case(net, tmp_path, monkeypatch, request):
         (f"{OFFICER} --list eu=example.csv --embargo UK --yes", "country code: UK"),
         (f"{OFFICER} --list eu=example.csv --threshold USD=lots --yes", "lots"),
         (f"{OFFICER} --list eu=example.csv", "--yes"),
+        (f"{OFFICER} --list eu=example.csv --attester-key a.json --yes", "must be a pkcs11: URI"),
+        (f"{OFFICER} --list eu=example.csv --attester-key command:./absent --yes", "cannot run"),
     ],
 )
 def test_invalid_input_changes_nothing(net, tmp_path, monkeypatch, options, message):
@@ -178,3 +181,19 @@ def test_later_runs_keep_choices_and_cover_new_assets(net, tmp_path, monkeypatch
     assert gap in run("fraud screening status --bank bank-c")[1]
     assert run(init)[1].count("rules for NOK.") == 1
     run_until("compliance check", ["ok      ledger"])
+
+
+def test_attester_key_can_stay_in_token(net, hsm, tmp_path, monkeypatch):
+    enter_bank_folder(net, "bank-d", tmp_path, monkeypatch)
+    uri = hsm.uri("bank", "attester")
+    key = json.loads(run(f"keys new '{uri}' --json")[1])["public_key"]
+    init = "compliance init --as bank-d --no-model --yes --list eu=example.csv"
+    assert "separate key" in run(f"{init} --officer anna={key} --attester-key '{uri}'")[1]
+    for _ in range(2):
+        code, output = run(f"{init} {OFFICER} --attester-key '{uri}'")
+        assert code == 0, output
+    config = load_config(Path("fraud.toml"))
+    assert open_signer(config.keystore).key.hex() == key
+    assert key in run(f"account show {config.account} --as bank-d --json")[1]
+    assert not list(tmp_path.glob("attester.*"))
+    assert "differs from --attester-key" in run(f"{init} --attester-key command:./other")[1]
