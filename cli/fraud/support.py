@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
-from tallystick.common.key_source import parse_key_argument
+from tallystick.common.key_source import parse_key_argument, parse_key_source
 from tallystick.network.wire.errors import OperationalError, Refused
 
 if TYPE_CHECKING:
@@ -73,7 +73,8 @@ def load_signer(
 
     def read_password() -> str:
         if password_file is None:
-            return str(typer.prompt("Password", hide_input=True, err=True))
+            prompt = "Password" if isinstance(parse_key_source(keystore), Path) else "PIN"
+            return str(typer.prompt(prompt, hide_input=True, err=True))
         return read_secret_text(password_file)
 
     try:
