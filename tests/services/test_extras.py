@@ -153,7 +153,7 @@ def cache(installation: Installation, _: RunningNetwork) -> None:
     installation.run_python(
         "from pathlib import Path\n"
         "from tallystick.server.ratelimit.redis_address import redis_address\n"
-        "redis_address('redis://127.0.0.1:1', Path()).client()\n"
+        "redis_address('redis://127.0.0.1:1', Path()).create_client()\n"
     )
 
 
