@@ -249,7 +249,7 @@ export const RECORD = struct("ProvenRecord", {
 
 /** The schema of a non-inclusion proof. `document.js` supplies the transaction's schema. */
 export const buildAbsenceSchema = (transaction) =>
-  struct("Absence", {
+  struct("NonInclusionProof", {
     version: VERSION,
     transaction,
     digest: HASH,

@@ -98,7 +98,8 @@ def test_unusual_parameters_never_cause_server_error(
         commitment="cd" * 32,
         table="alerts",
     )
-    token = harness.bank(scenario.bob) if path == "/v1/payees" else harness.supervisor
+    is_for_banks = path in ("/v1/payees", "/v1/approvals")
+    token = harness.bank(scenario.bob) if is_for_banks else harness.supervisor
     if for_officers:
         token = harness.token("read:own compliance", scenario.bob.bank)
     for value in UNUSUAL_VALUES:

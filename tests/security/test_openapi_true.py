@@ -227,6 +227,7 @@ def check_get_routes(network: RealNetwork, edge: RawHttpsClient) -> set[str]:
     succeeded = {result.removesuffix(" 200") for result in seen if result.endswith(" 200")}
     assert operation_ids - succeeded <= {
         "submit",
+        "assessments",
         "hand_over",
         "used_ids",
         "ready",

@@ -168,7 +168,7 @@ async def _render_payees_page(
         payees=found,
         next=found[-1].entry.id.hex() if has_more else "",
         ended=ended,
-        typed=dict.fromkeys(FIELDS, "") | (typed or {}),
+        typed=dict.fromkeys((*FIELDS, *DETAIL_PARSERS), "") | (typed or {}),
         faults=faults[:ERRORS_SHOWN_MAX],
         faults_more=max(0, len(faults) - ERRORS_SHOWN_MAX),
         done=done,
