@@ -351,6 +351,7 @@ def cli_answers(scene: LifecycleHarness, payment: Payment) -> PaymentFlags:
         CliRunner().invoke(app, verify),
     ):
         lines = dict(re.findall(r"(?m)^(paid|reserved) +(yes|no)$", result.stdout))
+        assert set(lines) == {"paid", "reserved"}, (result.output, result.exception)
         answers.add(PaymentFlags(lines["paid"] == "yes", lines["reserved"] == "yes"))
     (agreed,) = answers
     return agreed

@@ -180,7 +180,7 @@ async def test_unnamed_partial_refund_is_not_taken_as_full(
             NotSent, match=r"1\.00 USD was already refunded without a key"
         ) as exc_info:
             await checkout.shop.refund(payment)
-        assert "name=" in exc_info.value.hint
+        assert "idempotency_key=" in exc_info.value.hint
         remainder = await checkout.shop.refund(payment, name="rest")
         assert isinstance(remainder, Settled)
         assert str(remainder.amount) == "2.00"

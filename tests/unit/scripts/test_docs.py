@@ -16,9 +16,12 @@ import pytest
 import tallystick
 from reference.docstrings import to_markdown
 from reference.formatting import render_table, wrap
+from tests.unit.public_api.test_earlier_names import read_renames
 
 ROOT = Path(__file__).resolve().parents[3]
 REFERENCE = ROOT / "docs/reference"
+EARLIER_NAMES = {earlier.removeprefix("Wallet.") for earlier, _ in read_renames("Python")}
+"""The public names that only the glossary lists."""
 
 needs_mkdocs = pytest.mark.skipif(
     find_spec("mkdocs") is None, reason="MkDocs is not installed (./scripts/setup --docs)"
@@ -53,13 +56,15 @@ def test_sdk_reference_lists_every_public_name() -> None:
         names = [
             export
             for export in module.__all__
-            if not isinstance(getattr(module, export), ModuleType)
+            if not isinstance(getattr(module, export), ModuleType) and export not in EARLIER_NAMES
         ]
         assert [name for name in names if f"| [`{name}`]" not in page] == []
     methods = [
         name
         for name in dir(tallystick.Wallet)
-        if not name.startswith("_") and callable(getattr(tallystick.Wallet, name))
+        if not name.startswith("_")
+        and callable(getattr(tallystick.Wallet, name))
+        and name not in EARLIER_NAMES
     ]
     assert [name for name in methods if not re.search(rf"`(Wallet\.)?{name}`", page)] == []
 

@@ -31,9 +31,9 @@ def plain_folder(tmp_path: Path) -> Path:
     return tmp_path / "data"
 
 
-def test_plain_database_with_key_error_suggests_seal(plain_folder: Path) -> None:
+def test_plain_database_with_key_error_suggests_encrypting(plain_folder: Path) -> None:
     with pytest.raises(
-        OperationalError, match=r"is not encrypted or its keyring is missing.*node seal"
+        OperationalError, match=r"is not encrypted or its keyring is missing.*node encrypt"
     ):
         open_store(plain_folder, [OLD], HINT)
     assert not has_keyring(plain_folder)
@@ -158,7 +158,7 @@ def test_sealing_recovers_from_crash_at_any_step(
     if not finished and not has_keyring(plain_folder):
         if (plain_folder / store_factory.DONE_FOLDER).exists():
             with pytest.raises(
-                OperationalError, match=r"has not finished: run .*node seal.* again"
+                OperationalError, match=r"has not finished: run .*node encrypt.* again"
             ):
                 open_store(plain_folder, [OLD], HINT)
         else:
