@@ -92,7 +92,7 @@ _log = structlog.get_logger("node")
 
 
 @dataclass(frozen=True, slots=True)
-class ComposedNode:
+class Composed:
     """An assembled node that has not been started. Start `parts` in order and stop them in
     reverse.
     """
@@ -131,7 +131,7 @@ class _Listener:
         self.port = await self.server.start(self.host, self.configured_port)
 
 
-def compose_node(config: NodeConfig, clock: Clock | None = None) -> ComposedNode:
+def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
     """Assemble a validator node. Call this on the event loop thread. Raises `OperationalError` if
     the configuration, keys or data are unusable.
     """
@@ -195,7 +195,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> ComposedNode
         )
 
 
-def compose_observer(config: NodeConfig, clock: Clock | None = None) -> ComposedNode:
+def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed:
     """Assemble an observer node, which connects to peers, re-executes blocks and serves reads. It
     has no vote key.
     """
@@ -387,7 +387,7 @@ class _SharedComponents:
         cleanup: ExitStack,
         extra_components: tuple[Component, ...],
         wait_halted: Callable[[], Awaitable[str]],
-    ) -> ComposedNode:
+    ) -> Composed:
         """Return the assembled node, with its components in startup order: storage, the main loop,
         peer connections and the API.
 
@@ -413,7 +413,7 @@ class _SharedComponents:
             Component("api", listener.start, listener.server.stop),
         )
         request_reload = self._reloader.ask
-        return ComposedNode(
+        return Composed(
             self.config, driver, self.links, listener, parts, wait_halted, request_reload
         )
 

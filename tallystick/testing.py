@@ -26,12 +26,15 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from tallystick.cli.bootstrap import network_runner
 from tallystick.cli.bootstrap.network_init import DEFAULT_PARAMETERS, NetworkPlan, create_network
 from tallystick.cli.bootstrap.network_runner import NetworkRunner, limit_logging_to_errors
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.genesis import EngineName, Parameters
 
 MEMBERS = 4
+START_S_MAX = network_runner.START_S_MAX
+"""Timeout in seconds for a node to start."""
 PORTS = range(20_000, 32_000)
 """The ports to use. They are below the operating system's ephemeral port range."""
 _PORT_COUNTER = itertools.count(time.time_ns() // 1_000)

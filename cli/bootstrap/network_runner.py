@@ -14,7 +14,7 @@ from tallystick.cli.bootstrap import tokens
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.ids import AccountId
-from tallystick.node.composition import ComposedNode, compose_node, compose_observer
+from tallystick.node.composition import Composed, compose_node, compose_observer
 from tallystick.node.config import NodeConfig, load_config
 from tallystick.server.auth.tokens import Scope
 from tallystick.wallet.argument_checks import parse_account_id
@@ -44,7 +44,7 @@ class NetworkRunner:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.file = NetworkFile.load(folder)
-        self._nodes: dict[str, ComposedNode] = {}
+        self._nodes: dict[str, Composed] = {}
         self._books: RunningBooks | None = None
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="nodes", daemon=True)
@@ -249,7 +249,7 @@ class NetworkRunner:
         entry = next(bank for bank in self.file.genesis.participants if bank.name == participant)
         return Terms.of(self.file.genesis).root_account(entry.id)
 
-    def node(self, name: str) -> ComposedNode:
+    def node(self, name: str) -> Composed:
         """Return a running node, for inspection.
 
         Args:
@@ -339,10 +339,8 @@ class NetworkRunner:
         self._thread.join(START_S_MAX)
         self._loop.close()
 
-    def _start(
-        self, name: str, compose: Callable[[NodeConfig], ComposedNode], config: Path
-    ) -> None:
-        async def begin() -> ComposedNode:
+    def _start(self, name: str, compose: Callable[[NodeConfig], Composed], config: Path) -> None:
+        async def begin() -> Composed:
             # Worker processes would import the caller's main module again.
             composed = compose(replace(load_config(config), verifiers="inline"))
             for part in composed.parts:

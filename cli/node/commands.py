@@ -23,7 +23,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
 
 if TYPE_CHECKING:
-    from tallystick.node.composition import ComposedNode
+    from tallystick.node.composition import Composed
 
 node_app = typer.Typer(no_args_is_help=True, help="Run and manage a validator node.")
 observer_app = typer.Typer(no_args_is_help=True)
@@ -175,7 +175,7 @@ def run_observer(config: Config, join: Join = False, as_json: Json = False) -> N
 
 
 def _run_node(
-    compose: Callable[[NodeConfig], "ComposedNode"], path: Path, join: bool, as_json: bool
+    compose: Callable[[NodeConfig], "Composed"], path: Path, join: bool, as_json: bool
 ) -> None:
     from tallystick.server.process.log_setup import LOG, configure_logging
     from tallystick.server.process.log_writer import LogOutput, detach_output
@@ -188,7 +188,7 @@ def _run_node(
 
         join_from_snapshot(settings, as_json)
 
-    async def build_node() -> "ComposedNode":
+    async def build_node() -> "Composed":
         return compose(settings)
 
     address = f"https://{HostPort(settings.api_host, settings.api_port)}"

@@ -21,7 +21,7 @@ from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.transactions import Issue
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.node.api.dependencies import Network
-from tallystick.node.composition import ComposedNode, compose_node, compose_observer
+from tallystick.node.composition import Composed, compose_node, compose_observer
 from tallystick.node.config import NodeConfig, load_config
 from tallystick.wallet.keys import keystore
 from tests.security.bad_inputs import Target, sign_digest
@@ -42,7 +42,7 @@ class RealNetwork:
         self.network = Network(founded.genesis)
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever)
-        self._running: list[ComposedNode] = []
+        self._running: list[Composed] = []
 
     def __enter__(self) -> Self:
         self._thread.start()
@@ -58,10 +58,8 @@ class RealNetwork:
         self._thread.join()
         self._loop.close()
 
-    def start(
-        self, compose: Callable[[NodeConfig], ComposedNode], config: NodeConfig
-    ) -> ComposedNode:
-        async def start_parts() -> ComposedNode:
+    def start(self, compose: Callable[[NodeConfig], Composed], config: NodeConfig) -> Composed:
+        async def start_parts() -> Composed:
             composed = compose(config)
             for part in composed.parts:
                 await part.start()
@@ -71,7 +69,7 @@ class RealNetwork:
         self._running.append(composed)
         return composed
 
-    def stop(self, composed: ComposedNode) -> None:
+    def stop(self, composed: Composed) -> None:
         async def stop_parts() -> None:
             for part in reversed(composed.parts):
                 await part.stop()
@@ -87,7 +85,7 @@ class RealNetwork:
             self.start(compose_observer, replace(config, api_port=0, peers=(peer,)))
         )
 
-    def create_client(self, composed: ComposedNode) -> RawHttpsClient:
+    def create_client(self, composed: Composed) -> RawHttpsClient:
         pem = composed.config.tls_certificate.read_text()
         return RawHttpsClient("127.0.0.1", composed.api.port, pem)
 

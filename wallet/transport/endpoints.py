@@ -357,12 +357,12 @@ class Endpoints:
         endpoint.rests_until_s = 0.0
         endpoint.last_failure = ""
 
-    def failed(self, endpoint: Endpoint, reason: str, rest_s: float | None = None) -> None:
+    def failed(self, endpoint: Endpoint, why: str, rest_s: float | None = None) -> None:
         """Record that the node was unresponsive, overloaded or untrustworthy, and try it last for a
         while.
         """
         endpoint.failures += 1
-        endpoint.last_failure = reason
+        endpoint.last_failure = why
         backoff_s = self.patience.rest_s * 2 ** min(endpoint.failures - 1, 16)
         delay_s = min(self.patience.rest_s_max, backoff_s if rest_s is None else rest_s)
         endpoint.rests_until_s = self._clock_s() + delay_s
