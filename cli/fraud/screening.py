@@ -152,15 +152,17 @@ def status(
     from tallystick.services.fraud.screening.administration import BankStatus, read_bank_status
     from tallystick.services.fraud.screening.bank_parties import count_unnamed_accounts
     from tallystick.services.fraud.screening.composition import open_screener
-    from tallystick.services.fraud.screening.coverage import read_coverage
+    from tallystick.services.fraud.screening.coverage import describe_coverage_gaps
 
     async def read_status(
         books: "Books", bank_id: int, settings: "FraudConfig"
     ) -> "tuple[BankStatus, list[ListVersion], int, list[str]]":
         async with open_screener(settings, books) as screener:
-            unnamed_count = await books.ask(count_unnamed_accounts, screener.vault, bank_id)
+            unnamed_count = await books.run_query_any_format(
+                lambda snapshot: count_unnamed_accounts(snapshot, screener.vault, bank_id)
+            )
         versions = await books.database.read(list_versions, bank_id, ended=history)
-        gaps = (await books.ask(read_coverage, bank_id)).describe_gaps()
+        gaps = await describe_coverage_gaps(books, bank_id)
         return await books.database.read(read_bank_status, bank_id), versions, unnamed_count, gaps
 
     screening_status, versions, unnamed_count, gaps = _run_for_bank(

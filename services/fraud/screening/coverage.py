@@ -7,8 +7,10 @@ from typing import Final, NamedTuple
 from tallystick.contracts.aml.measures.assessments import SCREENING
 from tallystick.contracts.aml.rule_outcome import HOLD, REJECT
 from tallystick.network.proofs.governance_records import ATTESTER
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.controls import LimitRow
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.queries.limit_rows import (
@@ -76,6 +78,17 @@ def read_coverage(snapshot: ReadSnapshot, bank: int) -> Coverage:
         )
     attester = get_bank_role_holders(snapshot, viewer, bank).get(ATTESTER)
     return Coverage(attester.account if attester else None, without_rule, fail_open)
+
+
+async def describe_coverage_gaps(books: Books, bank: int) -> list[str]:
+    """Return `Coverage.describe_gaps`, or why the rules cannot be read yet, as after an upgrade."""
+    try:
+        coverage = await books.ask(read_coverage, bank)
+    except Refused as error:
+        if error.reason is not RejectReason.NOT_READY:
+            raise
+        return [f"The ledger's rules were not checked. {error.detail}"]
+    return coverage.describe_gaps()
 
 
 def _label_tiers(asset: str, tiers: Iterable[int]) -> list[str]:
