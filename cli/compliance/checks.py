@@ -171,6 +171,11 @@ class _BankChecks:
 
     def check_names(self, unnamed_count: int) -> Finding:
         remedy = f"tallystick payees import FILE --as {self._name}"
+        if not self._config.require_payee_name:
+            message = "A payee without a name can be paid without being screened."
+            return error_finding(
+                "customers", message, f"{remedy}, and set require_payee_name = true"
+            )
         if not unnamed_count:
             return ok_finding("customers", "Every account has a name in the payee directory.")
         message = f"Accounts without a name in the payee directory: {unnamed_count:,}."

@@ -34,6 +34,7 @@ account = "{account}"
 
 # A payment whose payer is not in the payee directory has no screening result.
 require_payer_name = true
+require_payee_name = true
 
 # The legal reporting threshold of each asset.
 [thresholds]

@@ -21,6 +21,9 @@ if TYPE_CHECKING:
     from tallystick.network.wire.genesis import Genesis
 
 COLUMNS = ("asset", "opening", "came_in", "went_out", "closing")
+"""`came_in` and `went_out` are all changes of the balance, including reservations."""
+TURNOVER_COLUMNS = ("received", "paid", "reserved_change")
+"""Added if there are reservations. `received` and `paid` count only settled payments."""
 
 
 def is_statement(content: bytes) -> bool:
@@ -38,8 +41,8 @@ def verify_saved_statement(content: bytes, genesis: "Genesis", json: bool) -> in
     verdict = verify_statement(statement, genesis)
     terms = Terms.of(genesis)
     assets = compute_asset_totals(statement) if verdict.ok else ()
-    has_reservations = any(asset.reserved_change_minor for asset in assets)
-    columns = (*COLUMNS, "reserved_change") if has_reservations else COLUMNS
+    has_reservations = any(asset.reserved_change_minor or asset.returned_minor for asset in assets)
+    columns = (*COLUMNS, *TURNOVER_COLUMNS) if has_reservations else COLUMNS
     rows = [_format_totals(asset, terms)[: len(columns)] for asset in assets]
     if json:
         totals = [dict(zip(columns, row, strict=True)) for row in rows]
@@ -56,6 +59,9 @@ def verify_saved_statement(content: bytes, genesis: "Genesis", json: bool) -> in
 
 
 def _format_totals(totals: AssetTotals, terms: Terms) -> tuple[str, ...]:
-    amounts = (totals.opening_minor, totals.in_minor, totals.out_minor, totals.closing_minor)
-    texts = (terms.text(minor, totals.asset) for minor in (*amounts, totals.reserved_change_minor))
+    credits_minor = totals.in_minor + totals.returned_minor
+    debits_minor = totals.opening_minor + credits_minor - totals.closing_minor
+    amounts = totals.opening_minor, credits_minor, debits_minor, totals.closing_minor
+    turnover = totals.in_minor, totals.out_minor, totals.reserved_change_minor
+    texts = (terms.text(minor, totals.asset) for minor in (*amounts, *turnover))
     return totals.asset, *texts

@@ -151,6 +151,8 @@ class AssetTotals(Struct, frozen=True):
     out_minor: int
     closing_minor: int
     reserved_change_minor: int = 0
+    returned_minor: int = 0
+    """What came back to the balance from reservations, which is not part of `in_minor`."""
 
 
 def build_statement(
@@ -233,6 +235,7 @@ def compute_asset_totals(statement: ProvenStatement) -> tuple[AssetTotals, ...]:
     incoming: Counter[str] = Counter()
     outgoing: Counter[str] = Counter()
     reserved: Counter[str] = Counter()
+    returned: Counter[str] = Counter()
     for block in statement.blocks:
         for entry in block.entries:
             outcome = OUTCOME.decode_trusted(entry.outcome)
@@ -244,6 +247,7 @@ def compute_asset_totals(statement: ProvenStatement) -> tuple[AssetTotals, ...]:
                     posting.out_minor - returned_minor - posting.reserved_minor
                 )
                 reserved[posting.asset] += posting.reserved_minor
+                returned[posting.asset] += returned_minor
     return tuple(
         AssetTotals(
             code,
@@ -252,6 +256,7 @@ def compute_asset_totals(statement: ProvenStatement) -> tuple[AssetTotals, ...]:
             outgoing[code],
             closing.get(code, 0),
             reserved[code],
+            returned[code],
         )
         for code in sorted(
             opening.keys() | closing.keys() | set(+incoming) | set(+outgoing) | set(-reserved)

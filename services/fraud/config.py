@@ -103,8 +103,10 @@ class FraudConfig:
     Defaults to the token in books.toml.
     """
     require_payer_name: bool = False
-    """Whether a payment has no screening result if its payer is not in the payee directory. A payee
-    always needs a name.
+    """Whether a payment has no screening result if its payer is not in the payee directory."""
+    require_payee_name: bool = False
+    """Whether a payment has no screening result if a payee has no name in the directory, a message
+    or a credential.
     """
 
     @property

@@ -26,4 +26,10 @@ async def open_screener(config: FraudConfig, books: Books) -> AsyncIterator[Scre
             stack.push_async_callback(books.database.close)
         vault = open_vault(settings, config.books)
         stack.callback(vault.close)
-        yield Screener(books, vault, config.screening_threshold, config.require_payer_name)
+        yield Screener(
+            books,
+            vault,
+            config.screening_threshold,
+            config.require_payer_name,
+            config.require_payee_name,
+        )

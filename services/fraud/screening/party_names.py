@@ -56,6 +56,7 @@ def read_named_parties(
     payments: Sequence[PaymentToScreen],
     certified_names: Mapping[bytes, CertifiedName],
     require_payer_name: bool,
+    require_payee_name: bool,
 ) -> list[PaymentParties]:
     """Return the parties of one bank's payments. `certified_names` are by payment digest.
 
@@ -85,18 +86,22 @@ def read_named_parties(
             if party not in parties:
                 parties.append(party)
                 request = _build_request(payment, party, certified.keep_until_ms)
-        required = [*payment.counterparties, *([payment.payer] if require_payer_name else [])]
-        unnamed = (
-            []
-            if has_message
-            else [accounts.get(account) for account in required if account not in named]
-        )
+        unnamed_ids = [
+            account
+            for account in (*payment.counterparties, payment.payer)
+            if account not in named and not has_message
+        ]
+        unnamed = [accounts.get(account) for account in unnamed_ids]
         parties += [
             ScreenedParty(account.bank_name, BANK_ROLE)
             for account in unnamed
             if account and account.is_shared and account.bank != bank
         ]
-        is_complete = all(account and account.is_shared for account in unnamed)
+        is_complete = all(
+            account and account.is_shared
+            for account_id, account in zip(unnamed_ids, unnamed, strict=True)
+            if (require_payer_name if account_id == payment.payer else require_payee_name)
+        )
         results.append(PaymentParties(parties, is_complete, request))
     return results
 

@@ -59,12 +59,18 @@ class Screener:
     """Holds every bank's lists in force, and screens the banks' payments against them."""
 
     def __init__(
-        self, books: Books, vault: Vault, threshold: int, require_payer_name: bool = False
+        self,
+        books: Books,
+        vault: Vault,
+        threshold: int,
+        require_payer_name: bool = False,
+        require_payee_name: bool = True,
     ) -> None:
         self.books, self.vault = books, vault
         self.lists: dict[int, LoadedLists] = {}
         self.status = ScreeningStatus()
-        self._threshold, self._require_payer_name = threshold, require_payer_name
+        self._threshold = threshold
+        self._required_names = require_payer_name, require_payee_name
         self._loading = asyncio.Lock()
         self._unrecorded: list[tuple[Finding, int]] = []
         self._attempted_versions: Sequence[ListVersion] = []
@@ -129,9 +135,9 @@ class Screener:
         """Return the result for each payment by its digest.
 
         A payment has no result if its bank has no list, if the database fails, or if the monotonic
-        clock passes `deadline_s` first. It is reported as clear only if all of its parties have a
-        name and were screened against the lists that are in force now. `certified_names` are those
-        of the payee credentials, by digest.
+        clock passes `deadline_s` first. It is reported as clear only if no required name is
+        missing, and all were screened against the lists that are in force now. `certified_names`
+        are those of the payee credentials, by digest.
         """
         results: dict[bytes, ScreeningResult] = {}
         for bank in {payment.bank for payment in payments} & self.lists.keys():
@@ -202,7 +208,7 @@ class Screener:
             snapshot: ReadSnapshot,
         ) -> tuple[list[PaymentParties], list[ListVersion]]:
             parties = read_named_parties(
-                snapshot, self.vault, payments, certified_names, self._require_payer_name
+                snapshot, self.vault, payments, certified_names, *self._required_names
             )
             return parties, list_versions(snapshot.connection, bank)
 

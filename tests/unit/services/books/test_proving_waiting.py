@@ -75,7 +75,7 @@ async def test_statement_proof_must_include_held_payments(database: Database) ->
             totals, compute_asset_totals(proven_statement), strict=True
         ):
             turnover = turnovers[proven_totals.asset]
-            assert proven_totals == AssetTotals(
+            assert replace(proven_totals, returned_minor=0) == AssetTotals(
                 books_totals.asset.code,
                 books_totals.opening_minor,
                 turnover.received_minor,
