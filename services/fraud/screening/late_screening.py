@@ -56,7 +56,14 @@ async def _screen_positions(screener: Screener, bank: int, positions: Collection
     books, findings = screener.books, []
     legs = await books.ask(_read_legs, positions)
     payments = [_describe_payment(bank, payment_legs) for payment_legs in legs.values()]
-    all_parties = await books.ask(read_named_parties, screener.vault, payments, {}, False)
+    all_parties = await books.ask(
+        read_named_parties,
+        screener.vault,
+        payments,
+        {},
+        require_payer_name=False,
+        require_payee_name=False,
+    )
     for position, payment, named in zip(legs, payments, all_parties, strict=True):
         for party in lists.expand_text(named.parties):
             await lists.prefetch_matches(party)
