@@ -429,7 +429,7 @@ class LocalNetwork:
 def wait_until(
     condition: Callable[[], object], timeout_message: str, seconds: float = START_S
 ) -> None:
-    """Poll until `true()` returns a true value. After `seconds`, raise `ScriptError` with the
+    """Poll until `condition` returns a true value. After `seconds`, raise `ScriptError` with the
     message `timeout_message`.
     """
     deadline = time.monotonic() + seconds

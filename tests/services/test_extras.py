@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from packaging.utils import canonicalize_name
 
+from localnet.network import wait_until
 from tallystick.testing import RunningNetwork, free_base_port, running_network
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.services.extras import Installation, build_wheel, lower_bound, read_declared_requirements
@@ -80,7 +81,10 @@ def books(installation: Installation, network: RunningNetwork) -> None:
         installation.run("pay", network.account("central-bank").hex(), "12.34", "USD", *caller)
         installation.run("payees", "add", "Acme", network.account("central-bank").hex(), *caller)
         assert "Acme" in installation.run("payees", "list", *caller)
-        assert "1000.00" in installation.run("account", "history", *caller).replace(",", "")
+        wait_until(
+            lambda: "1000.00" in installation.run("account", "history", *caller).replace(",", ""),
+            "the books did not index the account's funding",
+        )
     installation.import_all("services.books", "services.personal_data", "services.iso")
 
 
