@@ -51,7 +51,7 @@ def report(
     import asyncio
 
     try:
-        import sqlalchemy  # noqa: F401
+        import sqlalchemy  # noqa: F401  # the import is the check
     except ModuleNotFoundError:
         fail(as_json, books_install_hint())
     from tallystick.network.iso20022.field_formats import FORMATS

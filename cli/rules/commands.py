@@ -164,7 +164,7 @@ def _run_on_books(config: Path, work: Callable[[Any, Any], T], *, any_format: bo
     import asyncio
 
     try:
-        import sqlalchemy  # noqa: F401
+        import sqlalchemy  # noqa: F401  # the import is the check
     except ModuleNotFoundError:
         raise OperationalError(books_install_hint()) from None
     from tallystick.cli.rules.books_history import BooksHistory
