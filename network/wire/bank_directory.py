@@ -1,0 +1,122 @@
+"""The directory of a network's banks: those of the genesis document and those admitted later.
+
+Every reader of the list of banks uses `Banks`. The caller supplies the later banks from a source
+that it trusts, such as the proven `banks` record or the books service's table.
+"""
+
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from typing import Final, Protocol
+
+from msgspec import structs
+
+from tallystick.network.wire.genesis import Genesis, ParticipantEntry
+from tallystick.network.wire.ids import ParticipantId
+
+NAMES_LISTED_MAX: Final = 20
+"""The maximum number of banks that an error message lists."""
+
+
+class BankUpdate(Protocol):
+    """A bank's admission or current status, such as an entry of the `banks` record."""
+
+    @property
+    def id(self) -> int: ...
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def flags(self) -> int: ...
+
+
+class Bank(ParticipantEntry, frozen=True):
+    """A bank of the network.
+
+    `keys`, `threshold` and `seed` are those with which the bank joined, and may have been replaced
+    since. `keys` and `seed` are empty if the source of an admitted bank does not list them.
+
+    Attributes:
+        flags: The restrictions on the whole bank, or 0 if it is active.
+        is_founder: Whether the genesis document lists the bank.
+    """
+
+    flags: int = 0
+    is_founder: bool = False
+
+
+class Banks:
+    """An immutable directory of banks.
+
+    Iteration yields the founding banks in genesis order, and then the admitted banks by id.
+    """
+
+    def __init__(self, banks: Iterable[Bank] = ()) -> None:
+        self._by_id: dict[int, Bank] = {bank.id: bank for bank in banks}
+        self._by_text = {bank.name.casefold(): bank for bank in self}
+        self._by_text |= {bank.name: bank for bank in self}
+        self._by_text |= {str(bank.id): bank for bank in self}
+
+    @staticmethod
+    def of(genesis: Genesis, updates: Iterable[BankUpdate] = ()) -> "Banks":
+        """Return the founding banks, with the admissions and status changes in `updates`."""
+        return _list_founders(genesis.participants).with_updates(updates)
+
+    def with_updates(self, updates: Iterable[BankUpdate]) -> "Banks":
+        """Return a directory that also has these admissions and status changes.
+
+        An update that is itself a `Bank` also supplies an admitted bank's keys. No update changes
+        a known bank's name or keys.
+        """
+        changed: dict[int, Bank] = {}
+        for update in updates:
+            bank = changed.get(update.id) or self.get(update.id)
+            if isinstance(update, Bank) and (bank is None or not bank.keys):
+                bank = update
+            elif bank is None:
+                bank = Bank(ParticipantId(update.id), update.name, (), 1, b"")
+            changed[update.id] = structs.replace(bank, flags=update.flags)
+        if all(bank == self.get(bank.id) for bank in changed.values()):
+            return self
+        banks = (self._by_id | changed).values()
+        return Banks(sorted(banks, key=lambda bank: -1 if bank.is_founder else bank.id))
+
+    def __iter__(self) -> Iterator[Bank]:
+        return iter(self._by_id.values())
+
+    def __len__(self) -> int:
+        return len(self._by_id)
+
+    def __contains__(self, bank_id: object) -> bool:
+        return bank_id in self._by_id
+
+    def get(self, bank_id: int | None) -> Bank | None:
+        """Return the bank with this id, or None."""
+        return None if bank_id is None else self._by_id.get(bank_id)
+
+    def find(self, name_or_id: str | int) -> Bank | None:
+        """Return the bank with this id, or with this name in any letter case, or None."""
+        text = str(name_or_id).strip()
+        return self._by_text.get(text) or self._by_text.get(text.casefold())
+
+    def find_by_key(self, key: bytes) -> Bank | None:
+        """Return the first bank that joined with this root key, or None."""
+        return next((bank for bank in self if key in bank.keys), None)
+
+    def name_of(self, bank_id: int) -> str:
+        """Return a bank's name, or "participant 7" if the directory does not have the bank."""
+        bank = self.get(bank_id)
+        return f"participant {bank_id}" if bank is None else bank.name
+
+    def describe(self) -> str:
+        """Return the first banks for an error message: "central-bank (1), bank-a (2)"."""
+        listed = [f"{bank.name} ({bank.id})" for bank in self][:NAMES_LISTED_MAX]
+        return ", ".join(listed) + (", …" if len(self) > NAMES_LISTED_MAX else "")
+
+
+@lru_cache(maxsize=8)
+def _list_founders(participants: tuple[ParticipantEntry, ...]) -> Banks:
+    return Banks(
+        Bank(entry.id, entry.name, entry.keys, entry.threshold, entry.seed, is_founder=True)
+        for entry in participants
+    )
