@@ -34,6 +34,8 @@ const TYPES = parseTypeFields({
   ExtendDay: `${COMMON_FIELDS},string asset,uint32 date,${CLOSING_FIELDS},address cosigner`,
   ReplaceSeed: `${COMMON_FIELDS},address holder,bytes16 seed`,
   SetSigningLimits: `${COMMON_FIELDS},SigningLimit[] limits`,
+  ChangeBank: `${COMMON_FIELDS},uint32 bank,uint8 action,string name,bytes[] keys,uint8 threshold,bytes16 seed,address endorser,bytes32 replaces`,
+  ChangeAsset: `${COMMON_FIELDS},string asset,uint32 issuer,uint64 supplyCapMinor,bytes32 replaces`,
   Member: "uint16 id,string name,uint32 participant,bytes32 voteKey,bytes32 tlsKeyHash",
   Spare: "uint16 id,uint32 participant",
   CheckpointKey: "uint16 member,bytes key,bytes possession",
@@ -79,6 +81,8 @@ export const KIND_TYPES = {
   EXTEND_DAY: "ExtendDay",
   REPLACE_SEED: "ReplaceSeed",
   SET_SIGNING_LIMITS: "SetSigningLimits",
+  CHANGE_BANK: "ChangeBank",
+  CHANGE_ASSET: "ChangeAsset",
 };
 
 /** Returns the 32-byte domain separator, which binds a signature to one network. */

@@ -1,7 +1,7 @@
 // Checks the constraints between a transaction's fields that their types cannot express
 // (docs/reference/wire-formats.md, section 3).
 
-import { bytesEqual, compareBytes, toHex } from "./bytes.js";
+import { bytesEqual, compareBytes, encodeUtf8, toHex } from "./bytes.js";
 import { findCalendarError, findClosingError } from "./calendar.js";
 import { MAY_HOLD, MAY_QUEUE, isAuthorization, isDeal, isZero } from "./legs.js";
 import { isValidName } from "./text.js";
@@ -11,6 +11,11 @@ const AMOUNT_MAX = 2n ** 63n - 1n;
 const DAY_MS = 86_400_000n;
 const BLOCK_AMOUNT = 16n;
 const SET_PRIORITY = 1n;
+const BANK_NAME_BYTES_MAX = 192;
+const ADMIT = 1n;
+const APPOINT_ENDORSER = 12n;
+const STATUS_ACTIONS = [2n, 3n, 4n, 5n, 6n];
+const KEY_ACTIONS = [ADMIT, 7n, 9n, 13n];
 
 /** Returns a message for the first violated constraint, or null if there is none. */
 export function findFieldError(transaction) {
@@ -28,6 +33,8 @@ export function findFieldError(transaction) {
       return findAppointmentError(transaction);
     case "SET_SIGNING_LIMITS":
       return findSigningLimitsError(transaction.limits);
+    case "CHANGE_BANK":
+      return findBankChangeError(transaction) ?? findKeysError(transaction.keys, transaction.threshold);
     case "CHANGE":
       return findChangeError(transaction);
     case "CHANGE_POLICY":
@@ -54,6 +61,22 @@ export function findFieldError(transaction) {
     default:
       return null;
   }
+}
+
+function findBankChangeError({ action, name, keys, threshold, seed, endorser, replaces }) {
+  const unusedFields = {
+    name: name !== "" && action !== ADMIT,
+    keys: keys.length > 0 && !KEY_ACTIONS.includes(action),
+    seed: !isZero(seed) && action !== ADMIT,
+    endorser: !isZero(endorser) && action !== APPOINT_ENDORSER,
+    replaces: !isZero(replaces) && !STATUS_ACTIONS.includes(action),
+  };
+  const field = Object.keys(unusedFields).find((key) => unusedFields[key]);
+  if (field !== undefined) return `this action does not use the field ${field}`;
+  if (KEY_ACTIONS.includes(action) && !threshold) return "this action requires keys and a threshold of at least 1";
+  if (action !== ADMIT) return null;
+  if (name === "" || !isValidName(name)) return "the bank's name must be printable text with no leading or trailing space";
+  return encodeUtf8(name).length > BANK_NAME_BYTES_MAX ? `the bank's name must be at most ${BANK_NAME_BYTES_MAX} bytes in UTF-8` : null;
 }
 
 function findKeysError(keys, threshold) {

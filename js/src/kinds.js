@@ -163,6 +163,17 @@ export const TRANSACTION_SCHEMAS = {
   }),
   REPLACE_SEED: kind(24, "ReplaceSeed", { holder: bytes(20), seed: bytes(16) }),
   SET_SIGNING_LIMITS: kind(25, "SetSigningLimits", { limits: list(SIGNING_LIMIT, 0, 16) }),
+  CHANGE_BANK: kind(26, "ChangeBank", {
+    bank: U32,
+    action: int(1n, 13n),
+    name: text(0, 64),
+    keys: list(KEY, 0, 10),
+    threshold: int(0n, 10n),
+    seed: bytes(16),
+    endorser: bytes(20),
+    replaces: HASH,
+  }),
+  CHANGE_ASSET: kind(27, "ChangeAsset", { asset: ASSET, issuer: U32, supply_cap_minor: AMOUNT, replaces: HASH }),
 };
 
 /** Returns the name of the kind with this number, or undefined if this release does not know it. */

@@ -28,10 +28,10 @@ _NAME_PATTERN: Final = re.compile(
     r"(?P<of>account/|tier/|signing-limits/)(?P<account>[0-9a-f]{40})"
     r"|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}|assets|rules|members"
     r"|limits/[A-Z][A-Z0-9]{2,11}|controls-from|incoming-findings|calendar/[A-Z][A-Z0-9]{2,11}"
-    r"|authority-keys"
+    r"|authority-keys|banks"
 )
 _BANK_NAME_PATTERN: Final = re.compile(
-    r"(?P<of>[a-z-]+/)(?P<bank>[0-9]{1,9})(/(?P<rest>[A-Za-z0-9-]{1,64}))?"
+    r"(?P<of>[a-z-]+/)(?P<bank>[0-9]{1,10})(/(?P<rest>[A-Za-z0-9-]{1,64}))?"
 )
 
 
@@ -47,9 +47,10 @@ PER_ACCOUNT_PREFIXES: Final = ACCOUNT_KEY_PREFIX, TIER_KEY, SIGNING_LIMITS_KEY
 APPOINTED_KEY: Final = b"appointed/"
 """The key prefix of reviewer appointment records."""
 
+_RECOVERY_KEY: Final = b"recovery/"
 _HEX_SUFFIX_PREFIXES: Final = (b"customer/", b"waiting/")
 _BANK_KEY_PATTERNS: Final = {
-    APPOINTED_KEY: re.compile(""),
+    **dict.fromkeys((APPOINTED_KEY, _RECOVERY_KEY, b"departure/"), re.compile("")),
     b"bank-limits/": re.compile("[A-Z][A-Z0-9]{2,11}"),
     b"queue/": re.compile("[A-Z][A-Z0-9]{2,11}"),
     b"bank-role/": re.compile("[a-z-]{1,24}"),
@@ -87,8 +88,8 @@ def parse_record_name(name: str) -> bytes:
     `waiting/BANK/DIGEST`, `rules` and `members`, where ID is 40 hex digits. From protocol level 4,
     there are also `limits/CODE`, `bank-limits/BANK/CODE`, `bank-role/BANK/NAME`,
     `customer/BANK/PSEUDONYM` (64 hex digits), `controls-from` and `incoming-findings`. Level 6
-    adds `queue/BANK/CODE` and `calendar/CODE`, and level 7 `authority-keys` and
-    `signing-limits/ID`.
+    adds `queue/BANK/CODE` and `calendar/CODE`, and level 7 `authority-keys`,
+    `signing-limits/ID`, `banks`, `recovery/BANK` and `departure/BANK`.
     """
     if (key := _parse_bank_record_name(name)) is not None:
         return key
@@ -105,7 +106,7 @@ def parse_record_name(name: str) -> bytes:
 
 def _parse_bank_record_name(name: str) -> bytes | None:
     match = _BANK_NAME_PATTERN.fullmatch(name)
-    if match is None:
+    if match is None or int(match["bank"]) >= 2**32:
         return None
     prefix = match["of"].encode()
     suffix_text = match["rest"] or ""
@@ -117,6 +118,10 @@ def _parse_bank_record_name(name: str) -> bytes | None:
 
 def find_key_bank(key: bytes) -> int | None:
     """Return the bank that a named record is confidential to, or None if it is not a bank's."""
+    return None if key.startswith(_RECOVERY_KEY) else _parse_key_bank(key)
+
+
+def _parse_key_bank(key: bytes) -> int | None:
     prefix, slash, rest = key.partition(b"/")
     return int.from_bytes(rest[:4], "big") if prefix + slash in _BANK_KEY_PATTERNS else None
 
@@ -126,7 +131,7 @@ def format_record_key(key: bytes) -> str:
     for account_prefix in PER_ACCOUNT_PREFIXES:
         if key.startswith(account_prefix):
             return f"{account_prefix.decode()}{key.removeprefix(account_prefix).hex()}"
-    if (bank := find_key_bank(key)) is not None:
+    if (bank := _parse_key_bank(key)) is not None:
         prefix, _, rest = key.partition(b"/")
         suffix = (
             rest[4:].hex()

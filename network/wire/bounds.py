@@ -161,7 +161,10 @@ SILENCE_MS_MIN = 86_400_000
 """The minimum period of governor inactivity before a successor can take over: one day."""
 
 PARTICIPANTS_MAX = 4_096
-"""The maximum number of banks in a genesis document."""
+"""The maximum number of banks in a network's life, including those that have left."""
+
+BANK_NAME_BYTES_MAX = 192
+"""The longest name of an admitted bank in UTF-8, so that the `banks` record fits in a state row."""
 
 ASSETS_MAX = 64
 """The maximum assets per ledger. An account record holds one balance for each asset it uses."""

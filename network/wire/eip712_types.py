@@ -7,6 +7,8 @@ from tallystick.network.wire.transactions import (
     Appoint,
     Attest,
     Change,
+    ChangeAsset,
+    ChangeBank,
     ChangeMembers,
     ChangePolicy,
     Decide,
@@ -197,6 +199,24 @@ TYPES: Final[dict[type[Transaction], tuple[Field, ...]]] = {
     ),
     ReplaceSeed: (*_COMMON, ("address", "holder"), ("bytes16", "seed")),
     SetSigningLimits: (*_COMMON, ("SigningLimit[]", "limits")),
+    ChangeBank: (
+        *_COMMON,
+        ("uint32", "bank"),
+        ("uint8", "action"),
+        ("string", "name"),
+        ("bytes[]", "keys"),
+        ("uint8", "threshold"),
+        ("bytes16", "seed"),
+        ("address", "endorser"),
+        ("bytes32", "replaces"),
+    ),
+    ChangeAsset: (
+        *_COMMON,
+        ("string", "asset"),
+        ("uint32", "issuer"),
+        ("uint64", "supplyCapMinor"),
+        ("bytes32", "replaces"),
+    ),
 }
 """The signed fields of each transaction type: all but `chain` (in the domain) and the
 signatures.

@@ -370,6 +370,48 @@ class RejectReason(ReasonFields):
         "The accounts have too many running totals for one link. Link fewer accounts at a time.",
     )
 
+    BANK_EXISTS = outcome(300, "A bank has or had this id. Ids cannot be reused.")
+    BANK_NAME_USED = outcome(
+        301, "A bank has or had this name, or one that differs only in case or spacing."
+    )
+    TOO_MANY_BANKS = outcome(302, "The network has had the maximum of 4,096 banks.")
+    BANK_SUSPENDED = outcome(303, "The bank is suspended.")
+    BANK_LEAVING = outcome(304, "The bank is leaving the network.")
+    BANK_LEFT = outcome(305, "The bank has left the network.")
+    BANK_NOT_SUSPENDED = outcome(306, "The bank is not suspended.")
+    BANK_NOT_LEAVING = outcome(307, "The bank has not started to leave the network.")
+    GOVERNORS_BANK = outcome(
+        308, "The governor's bank cannot be suspended or leave. Move the role first."
+    )
+    BANK_HOLDS_FUNDS = outcome(309, "An account of the bank still has funds or a pending payment.")
+    ACCOUNTS_UNCHECKED = outcome(
+        310, "The ledger is still checking the bank's accounts for funds. Try again later."
+    )
+    BANK_HAS_VALIDATOR = outcome(311, "The bank still operates a validator. Remove it first.")
+    BANK_HAS_ROLE = outcome(
+        312, "An account of the bank still holds a network role. Reassign it first."
+    )
+    BANK_ISSUES_ASSET = outcome(
+        313, "The bank is still the issuer of an asset. Change the issuer first."
+    )
+    NO_PROPOSAL = outcome(314, "There is no such proposal of root keys, or it has expired.")
+    RECOVERY_TOO_EARLY = outcome(
+        315, "The seven days in which the bank can object have not passed."
+    )
+    RECOVERY_OBJECTED = outcome(
+        316,
+        "The bank has objected. Only the endorser that it appointed can override that, and only "
+        "while the bank is suspended.",
+    )
+    ENDORSER_NOT_INDEPENDENT = outcome(
+        317,
+        "The endorser must be at another active bank that is not the governor's, and whose root "
+        "keys were not recovered after the appointment.",
+    )
+    CAP_BELOW_SUPPLY = outcome(
+        318, "The supply cap would be lower than the asset's current supply."
+    )
+
 
 BY_NUMBER = {reason.number: reason for reason in RejectReason}
 BY_CODE = {reason.code: reason for reason in RejectReason}

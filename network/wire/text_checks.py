@@ -86,6 +86,15 @@ def plain(text: str) -> str:
     return " ".join(filter(None, normalized.split(" ")))
 
 
+def fold_name(name: str) -> str:
+    """Return the form in which bank names are compared: without case, width or spacing variants.
+
+    A name with characters newer than Unicode 14.0 is returned unchanged, because Python versions
+    would fold it differently.
+    """
+    return name if has_recent_unicode(name) else plain(plain(name).casefold())
+
+
 def strip_whitespace(text: str) -> str:
     """Return `text` without leading and trailing whitespace."""
     return text.strip(_WHITE_SPACE_CHARS)

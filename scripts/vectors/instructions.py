@@ -15,6 +15,8 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import BY_CODE
 from tallystick.network.wire.transactions import (
     NO_ACCOUNT,
+    ChangeAsset,
+    ChangeBank,
     ChangePolicy,
     ExtendDay,
     Instruction,
@@ -104,6 +106,10 @@ class ExampleTransactions:
         )
         limits = (SigningLimit("USD", 100_000, 500_000),)
         self.signing_limits = self._build_signed(SetSigningLimits, 0xBF, limits=limits)
+        admitted = {"name": "bank-e", "keys": (self.split.witnesses[0].key,), "threshold": 1}
+        self.admission = self._build_signed(ChangeBank, 0xC0, bank=5, action=1, **admitted)
+        terms = {"issuer": 2, "supply_cap_minor": 10**12, "replaces": b"\x5d" * 32}
+        self.asset_change = self._build_signed(ChangeAsset, 0xC1, asset="USD", **terms)
 
     def _build_payments(self, bank_a: AccountId, bank_b: AccountId, seller: AccountId) -> None:
         shares = Leg(bank_a, seller, "USD", 9_000), Leg(bank_a, bank_b, "USD", 1_000)
@@ -172,6 +178,8 @@ class ExampleTransactions:
             *queues,
             self.seed_replacement,
             self.signing_limits,
+            self.admission,
+            self.asset_change,
         ]
 
 

@@ -322,6 +322,8 @@ KINDS = {
     23: "ExtendDay",
     24: "ReplaceSeed",
     25: "SetSigningLimits",
+    26: "ChangeBank",
+    27: "ChangeAsset",
 }
 SPEC_TYPES = read_spec_types()
 TYPES_BY_KIND = {number: SPEC_TYPES[name] for number, name in KINDS.items()}

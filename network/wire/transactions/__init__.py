@@ -16,6 +16,7 @@ from msgspec import Meta, Struct
 
 from tallystick.network.wire import bounds
 from tallystick.network.wire.membership import CheckpointKey, MemberEntry, SpareEntry
+from tallystick.network.wire.transactions.banks import ChangeAsset, ChangeBank
 from tallystick.network.wire.transactions.controls import (
     ChangePolicy,
     LinkCustomer,
@@ -67,6 +68,8 @@ __all__ = [
     "Bytes32",
     "Chain",
     "Change",
+    "ChangeAsset",
+    "ChangeBank",
     "ChangeMembers",
     "ChangePolicy",
     "Decide",
@@ -398,6 +401,8 @@ Transaction: TypeAlias = (
     | ExtendDay
     | ReplaceSeed
     | SetSigningLimits
+    | ChangeBank
+    | ChangeAsset
 )
 
 MovesMoney: TypeAlias = Transfer | Issue | Payment
@@ -428,6 +433,8 @@ KINDS: tuple[type[Transaction], ...] = (
     ExtendDay,
     ReplaceSeed,
     SetSigningLimits,
+    ChangeBank,
+    ChangeAsset,
 )
 
 

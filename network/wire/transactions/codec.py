@@ -68,6 +68,8 @@ ALL_KIND_NAMES: Final = KIND_NAMES | {
     23: "EXTEND_DAY",
     24: "REPLACE_SEED",
     25: "SET_SIGNING_LIMITS",
+    26: "CHANGE_BANK",
+    27: "CHANGE_ASSET",
 }
 """The name of every transaction type that this release knows, for display and API responses."""
 

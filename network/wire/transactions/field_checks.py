@@ -17,6 +17,8 @@ from tallystick.network.wire.transactions import (
     Appoint,
     Attest,
     Change,
+    ChangeAsset,
+    ChangeBank,
     ChangeMembers,
     ChangePolicy,
     Decide,
@@ -39,12 +41,13 @@ from tallystick.network.wire.transactions import (
     Transaction,
     Transfer,
 )
+from tallystick.network.wire.transactions.banks import find_bank_change_error
 from tallystick.network.wire.transactions.controls import find_controls_error
 from tallystick.network.wire.transactions.instructions import find_instruction_error
 from tallystick.network.wire.transactions.queues import find_queue_transaction_error
 from tallystick.network.wire.transactions.signing_limits import find_signing_limits_error
 
-_AssetTransaction: TypeAlias = Transfer | Payment | Issue | Decide | Resolve | Redeem
+_AssetTransaction: TypeAlias = Transfer | Payment | Issue | Decide | Resolve | Redeem | ChangeAsset
 """A constant, so that `isinstance` does not rebuild the union for every payment."""
 
 
@@ -166,6 +169,10 @@ def find_field_error(transaction: Transaction) -> str | None:
         return _find_appointment_error(transaction)
     if isinstance(transaction, SetSigningLimits):
         return find_signing_limits_error(transaction)
+    if isinstance(transaction, ChangeBank):
+        return find_bank_change_error(transaction) or find_keys_error(
+            transaction.keys, transaction.threshold
+        )
     if isinstance(transaction, Attest | ReplaceSeed):
         return None
     return find_member_change_error(transaction)

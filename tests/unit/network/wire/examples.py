@@ -22,6 +22,8 @@ from tallystick.network.wire.transactions import (
     Appoint,
     Attest,
     Change,
+    ChangeAsset,
+    ChangeBank,
     ChangeMembers,
     ChangePolicy,
     Decide,
@@ -297,6 +299,14 @@ def set_signing_limits() -> SetSigningLimits:
     return SetSigningLimits(*_COMMON, (SigningLimit("EUR", 100_000, 500_000),))
 
 
+def admit_bank() -> ChangeBank:
+    return ChangeBank(*_COMMON, 5, 1, "Bank É", (b"\x02" * 33,), 1, b"\x5f" * 16)
+
+
+def change_asset() -> ChangeAsset:
+    return ChangeAsset(*_COMMON, "EUR", 5, 10**12, b"\x5d" * 32)
+
+
 def replace_seed() -> ReplaceSeed:
     return ReplaceSeed(*_COMMON, _HOLDER, b"\x5e" * 16)
 
@@ -339,6 +349,8 @@ EVERY_KIND: tuple[Transaction, ...] = (
     extend_day(),
     replace_seed(),
     set_signing_limits(),
+    admit_bank(),
+    change_asset(),
 )
 
 

@@ -11,6 +11,8 @@ from tallystick.network.wire.transactions import (
     Appoint,
     Attest,
     Change,
+    ChangeAsset,
+    ChangeBank,
     ChangeMembers,
     ChangePolicy,
     Decide,
@@ -324,6 +326,26 @@ SIGNING_LIMIT_CHANGES: st.SearchStrategy[SetSigningLimits] = st.builds(
 SEED_REPLACEMENTS: st.SearchStrategy[ReplaceSeed] = st.builds(
     ReplaceSeed, **_COMMON, holder=ACCOUNTS, seed=bytes_of_size(16)
 )
+BANK_CHANGES: st.SearchStrategy[ChangeBank] = st.builds(
+    ChangeBank,
+    **_COMMON,
+    bank=st.integers(0, 2**32 - 1),
+    action=st.integers(1, 13),
+    name=st.text(max_size=64),
+    keys=st.lists(bytes_of_size(33), max_size=3).map(tuple),
+    threshold=st.integers(0, 3),
+    seed=bytes_of_size(16),
+    endorser=ACCOUNTS,
+    replaces=bytes_of_size(32),
+)
+ASSET_CHANGES: st.SearchStrategy[ChangeAsset] = st.builds(
+    ChangeAsset,
+    **_COMMON,
+    asset=ASSETS,
+    issuer=st.integers(0, 2**32 - 1),
+    supply_cap_minor=AMOUNTS,
+    replaces=bytes_of_size(32),
+)
 TRANSACTIONS: st.SearchStrategy[Transaction] = st.one_of(
     OPENINGS,
     ISSUES,
@@ -349,4 +371,6 @@ TRANSACTIONS: st.SearchStrategy[Transaction] = st.one_of(
     EXTENSIONS,
     SEED_REPLACEMENTS,
     SIGNING_LIMIT_CHANGES,
+    BANK_CHANGES,
+    ASSET_CHANGES,
 )
