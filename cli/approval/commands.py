@@ -19,8 +19,9 @@ from tallystick.cli.change.replay import (
     build_replay_document,
     format_replay_lines,
 )
-from tallystick.cli.level.commands import report_next_steps
 from tallystick.cli.level.outdated_clients import warn_of_outdated_clients
+from tallystick.cli.level.upgrade import report_next_steps, send_approved_upgrades
+from tallystick.cli.level.upgrade_approvals import encode_approvals, read_approvals, show_upgrades
 from tallystick.cli.wallet_support.instruction_output import format_leg
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import (
@@ -80,7 +81,7 @@ def show(file: File, network: Network = DEFAULT_NETWORK_FILE, json: Json = False
     """Show the transaction, its signers so far, and how many signatures are missing."""
     with report_errors(json):
         wallet = WalletOptions(network).create_wallet(key=False)
-        _show_approval(_read_approval(file, wallet), wallet, json)
+        _show_approvals(read_approvals(file, wallet.digester), wallet, json)
 
 
 @app.command()
@@ -98,18 +99,19 @@ def sign(
     options = WalletOptions(network, name, keystore, password_file)
     with report_errors(json):
         wallet = options.create_wallet(key=False)
-        approval = _read_approval(file, wallet)
+        series = read_approvals(file, wallet.digester)
         if not json:
-            _show_approval(approval, wallet, json)
+            _show_approvals(series, wallet, json)
         check_writable(file)
-        approval = approvals.sign(approval, options.signer())
-        write_output(file, approvals.to_bytes(approval))
+        signer = options.signer()
+        series = [approvals.sign(approval, signer) for approval in series]
+        write_output(file, encode_approvals(series))
         if json:
-            _show_approval(approval, wallet, json)
-        elif approval.is_complete:
+            _show_approvals(series, wallet, json)
+        elif series[0].is_complete:
             typer.echo(f"all required signatures collected; next: tallystick approval send {file}")
         else:
-            typer.echo(f"signed; {approval.missing} more needed")
+            typer.echo(f"signed; {series[0].missing} more needed")
 
 
 @app.command("send")
@@ -121,7 +123,10 @@ def send_(file: File, reader: Reader, timeout: Timeout = TIMEOUT_S, json: Json =
         from tallystick.wallet.core import approvals
         from tallystick.wallet.core.signed_transaction import encode_signed
 
-        signed = approvals.build_signed_transaction(_read_approval(file, wallet))
+        series = read_approvals(file, wallet.digester)
+        if len(series) > 1:
+            raise typer.Exit(await send_approved_upgrades(wallet, series, timeout, json))
+        signed = approvals.build_signed_transaction(series[0])
         await wallet.check_endorsement(signed)
         # An authorization or the first side of a deal can stay pending for days.
         wait: Wait = "ordered" if isinstance(signed, Instruction) else "final"
@@ -193,10 +198,14 @@ def _has_commitment(payment: Transfer | Payment | Instruction) -> bool:
 
 
 def _read_approval(file: Path, wallet: "Wallet") -> "Approval":
-    from tallystick.wallet.core import approvals
-    from tallystick.wallet.transport.network_file import read_bounded
+    return read_approvals(file, wallet.digester)[0]
 
-    return approvals.from_bytes(read_bounded(file, approvals.FILE_BYTES_MAX + 1), wallet.digester)
+
+def _show_approvals(series: "list[Approval]", wallet: "Wallet", json: bool) -> None:
+    if len(series) > 1:
+        show_upgrades(series, json)
+    else:
+        _show_approval(series[0], wallet, json)
 
 
 def _show_approval(approval: "Approval", wallet: "Wallet", json: bool) -> None:

@@ -5,26 +5,28 @@ The usual exit codes apply. In addition, `ready` and `raise` exit with 1 if too 
 ready, and `raise` then does not send the upgrade.
 """
 
-from collections.abc import Sequence
-from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from tallystick.cli.controls.reports import build_gap_closing_file
 from tallystick.cli.level.outdated_clients import (
     build_clients_document,
     describe_clients,
     warn_of_outdated_clients,
 )
+from tallystick.cli.level.upgrade import (
+    ValidatorsNotReady,
+    collect_latest_readiness,
+    describe_missing,
+    get_validator_names,
+    read_readiness_files,
+    send_upgrade,
+    upgrade_to_latest,
+    write_readiness_file,
+)
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.options import Force, Json, Reader
-from tallystick.cli.wallet_support.outcome_output import (
-    build_outcome_document,
-    exit_code_for_outcome,
-    show_outcome,
-)
 from tallystick.cli.wallet_support.output import (
     EXIT_OK,
     EXIT_REJECTED,
@@ -36,17 +38,13 @@ from tallystick.cli.wallet_support.output import (
     show_json,
     show_table,
 )
-from tallystick.cli.wallet_support.sent_record import SENT_RECORD
-from tallystick.cli.wallet_support.submission import Sender, Sending
-from tallystick.common.atomic_files import check_writable, write_output
-from tallystick.wallet.errors import NotTaken, WalletError
+from tallystick.cli.wallet_support.submission import Sending
+from tallystick.common.atomic_files import check_writable
 
 if TYPE_CHECKING:
-    from tallystick.network.wire.eip712 import Digester
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core.outcomes import Outcome
-    from tallystick.wallet.core.signed_transaction import Signed
-    from tallystick.wallet.core.upgrade_readiness import Readiness, ReadyAnswer
+    from tallystick.wallet.core.upgrade_readiness import Readiness
     from tallystick.wallet.reads.outdated_clients import OutdatedClients
     from tallystick.wallet.reads.protocol_level import NetworkLevel, NodeLevel
 
@@ -59,14 +57,15 @@ FIRST_RELEASE_WITH_VERSION = "0.2.0"
 """The first release whose nodes report their version."""
 
 Level = Annotated[
-    int, typer.Argument(min=2, max=65_535, help="The next protocol level, such as 2.")
+    int | None, typer.Argument(min=2, max=65_535, help="The next protocol level, such as 2.")
 ]
 ReadyFiles = Annotated[
     list[Path] | None,
     typer.Option(
         "--ready",
         metavar="FILE",
-        help="File of readiness signatures collected elsewhere with `ready --out`. May be repeated.",
+        help="File of readiness signatures from `ready --out`, or a folder of such files. May be "
+        "repeated.",
     ),
 ]
 
@@ -97,7 +96,7 @@ def show(reader: Reader, json: Json = False) -> None:
 @app.command()
 @expand_option_groups
 def ready(
-    level: Level,
+    level: Level = None,
     given: ReadyFiles = None,
     out: Annotated[
         Path | None,
@@ -107,35 +106,49 @@ def ready(
     ] = None,
     force: Force = False,
     *,
+    latest: Annotated[
+        bool, typer.Option("--latest", help="Cover every level up to the latest one.")
+    ] = False,
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Check whether the validators are ready for a protocol level.
+    """Check whether the validators are ready for a protocol level, or for all missing levels.
 
     Each validator signs a statement that it supports the level, valid for at most one hour. The
     network is not changed. Exits with 1 if too few validators are ready.
-    """
 
-    async def fetch_readiness(wallet: "Wallet") -> "Readiness":
-        return await wallet.collect_readiness(level, _read_readiness_files(given))
+    If your node accepts only your bank's tokens, run `ready --latest --out FILE` and send the file
+    to the governor. In that form, the command exits with 0 if any validator signed for every level.
+    """
+    if latest == (level is not None):
+        raise typer.BadParameter("specify either LEVEL or --latest")
+
+    async def fetch_readiness(wallet: "Wallet") -> "list[Readiness]":
+        answers = read_readiness_files(given)
+        if level is None:
+            return await collect_latest_readiness(wallet, answers)
+        return [await wallet.collect_readiness(level, answers)]
 
     with report_errors(json):
         if out is not None:
             check_writable(out, replace=force)
-        readiness = reader.run(fetch_readiness, key=False)
+        levels = reader.run(fetch_readiness, key=False)
         if out is not None:
-            from tallystick.wallet.core.upgrade_readiness import (
-                encode_readiness_file,
-                to_ready_answers,
-            )
-
-            write_output(out, encode_readiness_file(to_ready_answers(readiness)), replace=force)
-        names = _get_validator_names(reader.create_wallet(key=False))
+            write_readiness_file(out, levels, replace=force)
+        names = get_validator_names(reader.create_wallet(key=False))
         if json:
-            show_json(_build_readiness_document(readiness, names))
+            documents = [_build_readiness_document(readiness, names) for readiness in levels]
+            show_json({"levels": documents} if latest else documents[0])
+        elif not levels:
+            typer.echo("the network is already at the latest protocol level")
+        elif latest and out is not None:
+            _print_saved_signatures(levels, names, out)
         else:
-            _print_readiness(readiness, names)
-    raise typer.Exit(EXIT_OK if readiness.enough else EXIT_REJECTED)
+            for readiness in levels:
+                _print_readiness(readiness, names)
+    is_for_governor = latest and out is not None
+    is_ready = all(readiness.ready if is_for_governor else readiness.enough for readiness in levels)
+    raise typer.Exit(EXIT_OK if is_ready else EXIT_REJECTED)
 
 
 @app.command()
@@ -175,9 +188,7 @@ def clients(
 @app.command("raise")
 @expand_option_groups
 def raise_(
-    level: Annotated[
-        int | None, typer.Argument(min=2, max=65_535, help="The next protocol level, such as 2.")
-    ] = None,
+    level: Level = None,
     latest: Annotated[
         bool, typer.Option("--latest", help="Perform every missing upgrade, one level at a time.")
     ] = False,
@@ -195,8 +206,8 @@ def raise_(
     not stop for them. Run `network level clients` beforehand to see the same list.
 
     With `--latest`, the command exits with 0 if the network is already at the latest level. If you
-    combine `--latest` with `--approvals`, the command prepares only the upgrade to the next level.
-    Run the command again after that upgrade has settled.
+    combine `--latest` with `--approvals`, the approval file holds the next upgrade, and each later
+    one that the `--ready` files cover.
 
     The command keeps each signed upgrade transaction in a file `raise-….json` in the current
     directory until the transaction's outcome is known. See docs/operations/upgrade.md.
@@ -206,210 +217,15 @@ def raise_(
 
     async def upgrade_network(wallet: "Wallet") -> "Outcome":
         if level is None:
-            raise typer.Exit(await _upgrade_to_latest(wallet, _read_readiness_files(given), sender))
-        answers = _read_readiness_files(given)
+            raise typer.Exit(await upgrade_to_latest(wallet, read_readiness_files(given), sender))
+        answers = read_readiness_files(given)
         await warn_of_outdated_clients(wallet, level)
         try:
-            return await _send_upgrade(wallet, level, answers, sender.id, sender.timeout_s)
+            return await send_upgrade(wallet, level, answers, sender.id, sender.timeout_s)
         except ValidatorsNotReady as error:
             exit_with_error(error, sender.json, EXIT_REJECTED)
 
     sender.send(upgrade_network)
-
-
-class ValidatorsNotReady(WalletError):
-    """Raised when too few validators have confirmed that they support the target protocol level of
-    an upgrade.
-    """
-
-
-async def _send_upgrade(
-    wallet: "Wallet",
-    level: int,
-    answers: "Sequence[ReadyAnswer]",
-    id_: str,
-    timeout_s: float | None,
-) -> "Outcome":
-    """Collect readiness signatures for `level`, send the upgrade and return its outcome."""
-    from tallystick.wallet.core.outcomes import is_final
-
-    readiness = await wallet.collect_readiness(level, answers)
-    if not readiness.enough:
-        raise _not_ready_error(readiness, _get_validator_names(wallet))
-    pending_file = PendingUpgradeFile(level, wallet.digester)
-    try:
-        outcome = await wallet.raise_level(
-            readiness, id=id_, timeout_s=timeout_s, keep=pending_file.write
-        )
-    except NotTaken:
-        pending_file.delete()
-        raise
-    if is_final(outcome):
-        pending_file.delete()
-    if outcome:
-        await report_next_steps(wallet, level)
-    return outcome
-
-
-async def report_next_steps(wallet: "Wallet", level: int) -> None:
-    """Print to stderr what remains to be done after the upgrade to `level` has settled."""
-    from tallystick.wallet._api.governance import CONTROLS_LEVEL
-    from tallystick.wallet.core.upgrade_readiness import REPLACE_SEED_COMMAND, SEEDS_LEVEL
-
-    if level == CONTROLS_LEVEL:
-        await _report_avoidable_rules(wallet)
-    elif level == SEEDS_LEVEL:
-        typer.echo(
-            "Each bank must now replace its root account's seed, which is in the genesis file. "
-            "Until then, other banks can work out that account's balances and daily totals. Ask "
-            f"each bank to run: {REPLACE_SEED_COMMAND.format(bank='BANK')}",
-            err=True,
-        )
-
-
-async def _report_avoidable_rules(wallet: "Wallet") -> None:
-    """Print the change file that closes the gaps of older rules, if there are any."""
-    try:
-        text = await build_gap_closing_file(wallet)
-    except WalletError:  # The upgrade has settled, so this must not fail the command.
-        text = "Run `tallystick controls gaps` to list the rules that a plain transfer avoids.\n"
-    typer.echo(text, nl=False, err=True)
-
-
-async def _upgrade_to_latest(
-    wallet: "Wallet", answers: "Sequence[ReadyAnswer]", sender: Sender
-) -> int:
-    """Upgrade the network one protocol level at a time until it reaches the latest level. Print
-    each outcome and return the exit code.
-
-    Stops at the first upgrade that does not settle.
-    """
-    current, latest = await _fetch_level_range(wallet)
-    upgrades: list[dict[str, Any]] = []
-    report = {"level": current, "latest": latest, "upgrades": upgrades}
-    exit_code = EXIT_OK
-    if current == latest and not sender.json:
-        typer.echo(f"the network is already at the latest protocol level ({latest})")
-    if current < latest:
-        await warn_of_outdated_clients(wallet, latest)
-    if current < latest and sender.who.approvals is not None:
-        # Validators sign readiness only for the next level, so later upgrades cannot be prepared.
-        next_step = "; run this command again after it has settled" if current + 1 < latest else ""
-        typer.echo(f"preparing the upgrade to level {current + 1} of {latest}{next_step}", err=True)
-    for level in range(current + 1, latest + 1):
-        # An id is valid for one transaction. Deriving it keeps reruns with --id idempotent.
-        id_ = sha256(f"{sender.id}/level-{level}".encode()).hexdigest()
-        try:
-            outcome = await _send_upgrade(wallet, level, answers, id_, sender.timeout_s)
-        except WalletError as error:
-            exit_with_error(
-                error,
-                sender.json,
-                EXIT_REJECTED if isinstance(error, ValidatorsNotReady) else None,
-                report,
-            )
-        exit_code = exit_code_for_outcome(outcome)
-        document = build_outcome_document(outcome, wallet.terms)
-        upgrades.append({"level": level} | document)
-        if not sender.json:
-            typer.echo(f"upgrade to level {level}: ", nl=False)
-            show_outcome(outcome, wallet.terms, json=False)
-        if exit_code != EXIT_OK:
-            break
-        report["level"] = level
-    SENT_RECORD.end(exit_code)
-    if sender.json:
-        show_json(report)
-    elif upgrades:
-        typer.echo(f"the network is now at the latest protocol level ({latest})")
-    return exit_code
-
-
-async def _fetch_level_range(wallet: "Wallet") -> tuple[int, int]:
-    """Return the network's current protocol level and the latest one, which is the highest that
-    this release or any node supports.
-    """
-    from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES
-
-    network = await wallet.level()
-    errors = [node.error for node in network.nodes if node.error is not None]
-    if len(errors) == len(network.nodes):
-        raise errors[0]
-    return network.level, max(network.level, network.newest, *LEVEL_FEATURES)
-
-
-class PendingUpgradeFile:
-    """A file that holds the signed upgrade transaction until its outcome is known.
-
-    A validator that is downgraded to an older release may delete the transaction while still being
-    bound to its block. The operator must then resubmit it from this file.
-    """
-
-    def __init__(self, level: int, digester: "Digester") -> None:
-        self._level, self._digester = level, digester
-        self._file: Path | None = None
-
-    def write(self, signed: "Signed") -> None:
-        """Save the signed upgrade under a unique file name. On failure, print a warning and let the
-        upgrade proceed.
-        """
-        from tallystick.network.wire.transactions.codec import decode
-        from tallystick.wallet.core import approvals
-
-        file = Path(f"raise-{self._level}-{signed.reference.body_id.hex()[:8]}.json")
-        content = approvals.to_bytes(
-            approvals.from_signed_transaction(decode(signed.raw), self._digester)
-        )
-        try:
-            write_output(file, content, private=True)
-        except OSError as error:
-            typer.secho(
-                f"warning: could not save the signed upgrade: {error}", fg="yellow", err=True
-            )
-        else:
-            self._file = file
-
-    def delete(self) -> None:
-        """Delete the file. Call this once the outcome is known."""
-        if self._file is not None:
-            self._file.unlink(missing_ok=True)
-
-
-def _read_readiness_files(files: list[Path] | None) -> "tuple[ReadyAnswer, ...]":
-    from tallystick.wallet.core.upgrade_readiness import FILE_BYTES_MAX, decode_readiness_file
-    from tallystick.wallet.transport.network_file import read_bounded
-
-    return tuple(
-        answer
-        for file in files or ()
-        for answer in decode_readiness_file(read_bounded(file, FILE_BYTES_MAX))
-    )
-
-
-def _get_validator_names(wallet: "Wallet") -> dict[int, str]:
-    """Return the validators' names by id, from the genesis document and the network file."""
-    network = wallet.network
-    names = {int(member.id): member.name for member in network.genesis.members}
-    return names | {
-        endpoint.node: endpoint.name for endpoint in network.endpoints if endpoint.node is not None
-    }
-
-
-def _not_ready_error(readiness: "Readiness", names: dict[int, str]) -> ValidatorsNotReady:
-    message = (
-        f"only {len(readiness.ready)} of the required {readiness.wanted} validators are ready for "
-        f"level {readiness.level}, so this upgrade was not sent. Missing: "
-        f"{'; '.join(_describe_missing(readiness, names))}"
-    )
-    hint = "Run `tallystick network level show` to see each node's release."
-    return ValidatorsNotReady(message, hint=hint)
-
-
-def _describe_missing(readiness: "Readiness", names: dict[int, str]) -> list[str]:
-    return [
-        f"{names.get(member, f'member {member}')}: {reason}"
-        for member, reason in readiness.missing.items()
-    ]
 
 
 def _build_readiness_document(readiness: "Readiness", names: dict[int, str]) -> dict[str, Any]:
@@ -427,13 +243,32 @@ def _build_readiness_document(readiness: "Readiness", names: dict[int, str]) -> 
     }
 
 
-def _print_readiness(readiness: "Readiness", names: dict[int, str]) -> None:
-    ready = ", ".join(
+def _print_saved_signatures(levels: "list[Readiness]", names: dict[int, str], file: Path) -> None:
+    """Print which validators' signatures a bank saved for the governor."""
+    for readiness in levels:
+        _print_signers(readiness, names)
+        if not readiness.ready:
+            _print_missing(readiness, names)
+            return
+    deadline = format_timestamp(min(readiness.until_ms for readiness in levels))
+    typer.echo(f"send {file} to the governor, who must use it before {deadline}")
+
+
+def _print_signers(readiness: "Readiness", names: dict[int, str]) -> None:
+    signers = ", ".join(
         names.get(answer.member, f"member {answer.member}") for answer in readiness.ready
     )
-    typer.echo(f"ready for level {readiness.level}: {ready or 'none'}")
-    for line in _describe_missing(readiness, names):
+    typer.echo(f"ready for level {readiness.level}: {signers or 'none'}")
+
+
+def _print_missing(readiness: "Readiness", names: dict[int, str]) -> None:
+    for line in describe_missing(readiness, names):
         typer.echo(escape_controls(f"missing: {line}"))
+
+
+def _print_readiness(readiness: "Readiness", names: dict[int, str]) -> None:
+    _print_signers(readiness, names)
+    _print_missing(readiness, names)
     if readiness.enough:
         typer.echo(
             "enough validators are ready; their signatures are valid until "

@@ -14,6 +14,7 @@ from tallystick.network.wire.transactions import RaiseLevel, Transaction
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.approvals import Approval
 
 
 class ApprovalRequired(Exception):
@@ -40,27 +41,39 @@ class DeferredSigner:
 
 
 async def write_approval_request(wallet: "Wallet", required: ApprovalRequired, json: bool) -> None:
-    """Write the approval file and print a summary.
+    """Write the approval file and print a summary."""
+    from tallystick.wallet.core import approvals
+
+    approval = await build_approval(wallet, required.transaction)
+    write_output(required.file, approvals.to_bytes(approval), private=True, replace=False)
+    report_approval_file(required.file, approval, json)
+
+
+async def build_approval(wallet: "Wallet", transaction: Transaction) -> "Approval":
+    """Return an approval without signatures, with a deadline that leaves time to collect them.
 
     The eligible keys and the threshold come from the verified state record of the sending account.
     """
     from tallystick.wallet.core import approvals
 
-    account_balance = await wallet.balance(required.transaction.account)
-    until_ms = wallet._approval_deadline_ms(required.transaction, wallet.now_ms())
+    account_balance = await wallet.balance(transaction.account)
+    until_ms = wallet._approval_deadline_ms(transaction, wallet.now_ms())
     # the validators' readiness signatures expire sooner
-    if isinstance(required.transaction, RaiseLevel):
-        until_ms = min(until_ms, *(statement.until_ms for statement in required.transaction.ready))
-    transaction = msgspec.structs.replace(required.transaction, valid_until_ms=until_ms)
-    approval = approvals.create_approval(
+    if isinstance(transaction, RaiseLevel):
+        until_ms = min(until_ms, *(statement.until_ms for statement in transaction.ready))
+    transaction = msgspec.structs.replace(transaction, valid_until_ms=until_ms)
+    return approvals.create_approval(
         transaction, wallet.digester, account_balance.keys, account_balance.threshold
     )
-    write_output(required.file, approvals.to_bytes(approval), private=True, replace=False)
+
+
+def report_approval_file(file: Path, approval: "Approval", json: bool) -> None:
+    """Print who must sign a new approval file."""
     if json:
         keys = [key.hex() for key in approval.keys]
-        show_json({"file": str(required.file), "threshold": approval.threshold, "keys": keys})
+        show_json({"file": str(file), "threshold": approval.threshold, "keys": keys})
     else:
         threshold_text = f"{approval.threshold} of {len(approval.keys)}"
         typer.echo(
-            f"{required.file}: not sent. {threshold_text} must sign it: tallystick approval sign FILE"
+            f"{file}: not sent. {threshold_text} must sign it: tallystick approval sign FILE"
         )

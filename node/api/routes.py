@@ -302,7 +302,7 @@ ROUTES: tuple[Route, ...] = (
         "the governor needs for an upgrade. With the `submit` scope, only the governor's "
         "token is accepted.",
         schemas.ReadyForLevelResponse,
-        query=(("level", f"The network's next protocol level. {NEEDED}"),),
+        query=(("level", f"A protocol level above the network's current one. {NEEDED}"),),
         refusals=(RejectReason.BAD_REQUEST, RejectReason.WRONG_LEVEL, RejectReason.NOT_READY),
         served_by_observer=False,
     ),

@@ -7,6 +7,7 @@ from tallystick.node.api.route_terms import (
     ANYBODY_KNOWN,
     LOOKUP,
     NEEDED,
+    OPERATORS,
     OWN_LOOKUP,
     READ,
     READERS,
@@ -116,9 +117,9 @@ STATE_ROUTES: tuple[Route, ...] = (
         "record",
         "GET",
         "/v1/records",
-        ACCOUNT_READERS,
+        ACCOUNT_READERS | OPERATORS,
         "Get a certified state record, or a proof that it does not exist, in the format that "
-        "`tallystick record verify` accepts.",
+        "`tallystick record verify` accepts. The scope `operate` covers only `members`.",
         None,
         query=(
             (

@@ -174,7 +174,7 @@ async def sign_level_readiness(request: web.Request) -> web.Response:
     if not (text.isascii() and text.isdecimal() and len(text) <= 5):
         raise Refused(
             RejectReason.BAD_REQUEST,
-            "The parameter `level` must be the number of the network's next protocol level.",
+            "The parameter `level` must be the number of a protocol level.",
         )
     level = int(text)
     if level not in LEVELS:

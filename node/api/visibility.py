@@ -11,6 +11,7 @@ whether another bank's account has used an id.
 
 from typing import Final
 
+from tallystick.contracts.state import MEMBERS_KEY
 from tallystick.network.proofs.business_calendar import CALENDAR
 from tallystick.network.proofs.governance_records import ASSETS_KEY, RULES_KEY
 from tallystick.network.proofs.incoming_findings import INCOMING_HEAD_KEY
@@ -83,7 +84,10 @@ def check_record_access(reader: Ledger, principal: Principal, key: bytes) -> Non
     """Raise `Refused` unless the principal may read the named state record at `key`."""
     if Scope.READ_ALL in principal.scopes:
         return
-    if principal.is_customer and not key.startswith(_CUSTOMER_RECORDS):
+    if Scope.OPERATE in principal.scopes and key == MEMBERS_KEY:
+        return  # Readiness signatures are verified against the validator set.
+    is_reader = not principal.scopes.isdisjoint((Scope.READ_OWN, Scope.READ_ACCOUNTS))
+    if not is_reader or (principal.is_customer and not key.startswith(_CUSTOMER_RECORDS)):
         raise Refused(
             RejectReason.FORBIDDEN, "This record requires the scope read:own or read:all."
         )

@@ -1,7 +1,7 @@
-"""Signs this validator's statement that it is ready for the next protocol level
+"""Signs this validator's statement that it is ready for a later protocol level
 (`contracts.protocol_levels`).
 
-A validator must not have valid signatures for two definitions of the same level. The latest
+A validator must not have valid signatures for two definitions of the same level. Each
 statement is written to disk before the signature is returned, so a different release that later
 runs here can see it.
 
@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from tallystick.common.atomic_files import write_output
 from tallystick.contracts.deadlines import READY_MS_MAX
@@ -35,37 +36,42 @@ FILE: Final = "ready.json"
 """Name of the readiness file in the data folder. Older releases ignore it."""
 
 
-class ReadinessStatement(msgspec.Struct, frozen=True):
-    """The last readiness statement that this validator signed, as stored on disk."""
+class ReadinessStatement(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A readiness statement that this validator signed, as stored on disk."""
 
     level: int
     meaning: str
     """Hash of the protocol level's definition, in hex."""
     until_ms: int
+    later: tuple["ReadinessStatement", ...] = ()
+    """The statements for higher levels. Releases that sign only for the next level ignore them."""
 
 
 class ReadinessSigner:
     """Signs this validator's readiness statements for protocol upgrades."""
 
     def __init__(self, signer: VoteSigner, ledger: Ledger, folder: Path) -> None:
-        """Create the signer. The latest statement is stored in `folder`."""
+        """Create the signer. Its statements are stored in `folder`."""
         self._signer, self._ledger, self._path = signer, ledger, folder / FILE
 
     def sign_readiness(self, level: int) -> Ready:
         """Sign a statement that this validator supports protocol level `level`. It is valid for one
         hour of block time.
 
-        Raises `Refused` with WRONG_LEVEL if `level` is not the next level or this release does not
-        support it. Raises `Refused` with NOT_READY if this node is not in the validator set, or has
-        an unexpired statement for a different definition of the level.
+        Any level above the current one can be signed, so that an operator can prepare several
+        upgrades at once. The ledger still applies them in order.
+
+        Raises `Refused` with WRONG_LEVEL if the network has reached `level` or this release does
+        not support it. Raises `Refused` with NOT_READY if this node is not in the validator set, or
+        has an unexpired statement for a different definition of the level.
         """
         ledger = self._ledger
-        current_level = decode_level(ledger.state.record(LEVEL_KEY)).number
-        if level != current_level + 1:
+        current_level = self._current_level
+        if level <= current_level:
             raise Refused(
                 RejectReason.WRONG_LEVEL,
                 f"the network is at protocol level {current_level}, so the next level is "
-                f"{current_level + 1}; a validator can declare readiness only for that level",
+                f"{current_level + 1}; a validator can declare readiness only for a higher level",
             )
         if level not in LEVELS:
             raise Refused(
@@ -85,18 +91,17 @@ class ReadinessSigner:
             raise Refused(RejectReason.NOT_READY, str(error)) from None
 
     def _save_statement(self, statement: ReadinessStatement) -> None:
-        """Persist a readiness statement. Raises `Refused` if it conflicts with an unexpired earlier
-        one.
+        """Persist a readiness statement with the unexpired ones for other levels. Raises `Refused`
+        if it conflicts with an unexpired earlier one.
         """
+        now_ms = self._ledger.time_ms
         try:
-            previous = self._load_statement()
-            if (
-                previous is not None
-                and (previous.level, previous.until_ms >= self._ledger.time_ms)
-                == (statement.level, True)
-                and previous.meaning != statement.meaning
-            ):
-                minutes = 1 + (previous.until_ms - self._ledger.time_ms) // 60_000
+            unexpired = {
+                saved.level: saved for saved in self._load_statements() if saved.until_ms >= now_ms
+            }
+            previous = unexpired.get(statement.level)
+            if previous is not None and previous.meaning != statement.meaning:
+                minutes = 1 + (previous.until_ms - now_ms) // 60_000
                 raise Refused(
                     RejectReason.NOT_READY,
                     "this validator already declared itself ready for protocol level "
@@ -104,7 +109,9 @@ class ReadinessSigner:
                     f"differently. Try again in {minutes} minutes, when that declaration has "
                     "expired",
                 )
-            write_output(self._path, msgspec.json.encode(statement))
+            unexpired[statement.level] = statement
+            lowest, *later = (unexpired[level] for level in sorted(unexpired))
+            write_output(self._path, msgspec.json.encode(replace(lowest, later=tuple(later))))
         except OSError as error:
             raise Refused(
                 RejectReason.NOT_READY,
@@ -112,8 +119,15 @@ class ReadinessSigner:
                 f"upgrade: {error}",
             ) from error
 
-    def _load_statement(self) -> ReadinessStatement | None:
+    def _load_statements(self) -> list[ReadinessStatement]:
+        """Return the stored statements for the levels that the ledger has not reached."""
         try:
-            return msgspec.json.decode(self._path.read_bytes(), type=ReadinessStatement)
+            lowest = msgspec.json.decode(self._path.read_bytes(), type=ReadinessStatement)
         except (FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
-            return None
+            return []
+        statements = (replace(lowest, later=()), *lowest.later)
+        return [statement for statement in statements if statement.level > self._current_level]
+
+    @property
+    def _current_level(self) -> int:
+        return decode_level(self._ledger.state.record(LEVEL_KEY)).number

@@ -55,6 +55,7 @@ from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.upgrade_readiness import Readiness
 from tallystick.wallet.errors import Archived, Denied, NotFound, NotSent
 from tallystick.wallet.reads.controls import read_controls
+from tallystick.wallet.reads.protocol_level import wait_for_lagging_nodes
 from tallystick.wallet.submission.retry import Wait
 from tallystick.wallet.transport.network_file import read_bounded
 
@@ -288,6 +289,8 @@ class GovernanceMixin(WalletBase):
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
+        if ready.enough:
+            await wait_for_lagging_nodes(self.endpoints, ready.level - 1)
         with convert_refusals():
             transaction = tx_builder.build_raise_level(
                 self.terms,

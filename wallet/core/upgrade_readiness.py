@@ -91,8 +91,8 @@ LEVEL_FEATURES: Final[Mapping[int, tuple[str, ...]]] = {
 }
 """User-facing descriptions of what each protocol level adds."""
 
-FILE_BYTES_MAX: Final = 64 * 1024
-"""Maximum size of a readiness file. 64 validators take 16 kB."""
+FILE_BYTES_MAX: Final = 512 * 1024
+"""Maximum size of a readiness file. 64 validators take 20 kB per level."""
 
 _Hex = Annotated[str, msgspec.Meta(pattern="^([0-9a-f]{2})*$", max_length=128)]
 
@@ -114,7 +114,7 @@ class ReadyAnswer(msgspec.Struct, frozen=True):
 class _ReadinessFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     format: Literal["tallystick/ready"]
     version: Literal[1]
-    ready: Annotated[tuple[ReadyAnswer, ...], msgspec.Meta(max_length=64)]
+    ready: Annotated[tuple[ReadyAnswer, ...], msgspec.Meta(max_length=1024)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,7 +183,8 @@ def verify_readiness(
         absence_reasons or {}
     )
     verified: dict[int, ReadyAnswer] = {}
-    for answer in answers:
+    # Signatures for `level` come last, so that their errors are the ones reported.
+    for answer in sorted(answers, key=lambda answer: answer.level == level):
         error = _find_signature_error(answer, level, members, chain, lane, now_ms)
         if error is None:
             verified[answer.member] = max(

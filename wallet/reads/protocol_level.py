@@ -113,8 +113,8 @@ async def collect_readiness(
 ) -> tuple[tuple[ReadyAnswer, ...], dict[int, str]]:
     """Request a readiness signature for `level` from every validator.
 
-    Right after an upgrade, a node may be one block behind and still at the previous level. It gets
-    `CATCH_UP_TIMEOUT_S` to catch up.
+    Earlier releases sign only for the next level. Right after an upgrade, such a node may be one
+    block behind and still at the previous level. It gets `CATCH_UP_TIMEOUT_S` to catch up.
 
     Returns:
         The signed responses, and an error message by node id for each node that did not sign.
@@ -136,6 +136,26 @@ async def collect_readiness(
     return tuple(
         response for response in responses if isinstance(response, ReadyAnswer)
     ), failure_reasons
+
+
+async def wait_for_lagging_nodes(endpoints: Endpoints, level: int) -> None:
+    """If some nodes have reached `level`, give the others `CATCH_UP_TIMEOUT_S` to reach it too.
+
+    A node refuses the upgrade to the following level until it has.
+    """
+    deadline_s = time.monotonic() + CATCH_UP_TIMEOUT_S
+    nodes = list(endpoints.nodes)
+    is_reached = False
+    while nodes and time.monotonic() < deadline_s:
+        statuses = await asyncio.gather(*(_fetch_status(endpoints, node) for node in nodes))
+        is_reached = is_reached or any(status and status.level >= level for status in statuses)
+        nodes = [
+            node
+            for node, status in zip(nodes, statuses, strict=True)
+            if is_reached and status and status.level < level <= status.level_newest
+        ]
+        if nodes:
+            await asyncio.sleep(POLL_INTERVAL_S)
 
 
 async def _retry_until_caught_up(
@@ -160,11 +180,15 @@ async def _is_behind(
     """
     if not (isinstance(response, NotAccepted) and response.reason is RejectReason.WRONG_LEVEL):
         return False
+    status = await _fetch_status(endpoints, endpoint)
+    return status is not None and status.level < level <= status.level_newest
+
+
+async def _fetch_status(endpoints: Endpoints, endpoint: Endpoint) -> StatusAnswer | None:
     try:
-        status = read_json(await endpoints.call(endpoint, "GET", "/v1/status"), StatusAnswer)
+        return read_json(await endpoints.call(endpoint, "GET", "/v1/status"), StatusAnswer)
     except (Silent, WalletError):
-        return False
-    return status.level < level <= status.level_newest
+        return None
 
 
 async def _request_readiness(

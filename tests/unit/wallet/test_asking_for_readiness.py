@@ -80,3 +80,22 @@ async def test_nodes_are_not_retried_when_waiting_cannot_help(nodes):
     _, errors = await protocol_level.collect_readiness(nodes, 3)
     assert 3 in errors
     assert nodes.request_counts == [1, 1, 1, 1]
+
+
+@pytest.mark.parametrize(
+    ("levels", "expected_polls"),
+    [(([2], [1, 1, 2]), [1, 3]), (([1], [1]), [1, 1])],
+    ids=["one node lags", "no node has reached the level"],
+)
+async def test_upgrade_waits_only_for_nodes_behind_the_others(levels, expected_polls):
+    nodes = FakeValidators(*levels)
+    respond = nodes.call
+
+    async def respond_and_advance(endpoint, method, path):
+        response = await respond(endpoint, method, path)
+        nodes.request_counts[endpoint.entry.node] += 1
+        return response
+
+    nodes.call = respond_and_advance
+    await protocol_level.wait_for_lagging_nodes(nodes, 2)
+    assert nodes.request_counts == expected_polls

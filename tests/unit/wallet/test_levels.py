@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tallystick.cli.level.commands import PendingUpgradeFile
+from tallystick.cli.level.upgrade import PendingUpgradeFile
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.contracts.upgrade import ready_count_required
 from tallystick.network.proofs.validator_set import MemberSet

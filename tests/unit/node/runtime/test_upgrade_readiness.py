@@ -1,4 +1,4 @@
-"""Tests that a validator signs readiness for the next protocol level, and never signs two
+"""Tests that a validator signs readiness for higher protocol levels, and never signs two
 conflicting statements.
 """
 
@@ -40,7 +40,7 @@ def test_readiness_signature_verifies_for_upgrade(tmp_path: Path) -> None:
     assert verify_vote(lab.keys.public[1], message, statement.signature)
 
 
-def test_readiness_is_only_for_next_supported_level(
+def test_readiness_is_only_for_higher_supported_level(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lab = UpgradeCluster()
@@ -65,3 +65,17 @@ def test_conflicting_readiness_is_refused_until_expiry(tmp_path: Path) -> None:
     assert make_readiness_signer(lab, tmp_path).sign_readiness(2).member == 1
     # repeating the same statement is allowed
     assert make_readiness_signer(lab, tmp_path).sign_readiness(2).member == 1
+
+
+def test_later_level_stays_protected_after_signing_for_others(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    signer = make_readiness_signer(UpgradeCluster(), tmp_path)
+    for level in (3, 4, 2):
+        signer.sign_readiness(level)
+    # Earlier releases read only the outer statement, which must be the next level's.
+    assert msgspec.json.decode((tmp_path / FILE).read_bytes())["level"] == 2
+    monkeypatch.setitem(LEVELS, 3, msgspec.structs.replace(LEVELS[3], golden="00"))
+    with pytest.raises(Refused, match="defines that level differently"):
+        signer.sign_readiness(3)
+    assert signer.sign_readiness(4).member == 1

@@ -1,0 +1,362 @@
+"""Collects readiness signatures and sends protocol upgrades, for any number of levels.
+
+`commands` defines the options, and `upgrade_approvals` the file that a governor with several keys
+signs.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from hashlib import sha256
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import typer
+
+from tallystick.cli.controls.reports import build_gap_closing_file
+from tallystick.cli.level.outdated_clients import (
+    warn_of_outdated_clients,
+)
+from tallystick.cli.level.upgrade_approvals import encode_approvals, get_level
+from tallystick.cli.wallet_support.outcome_output import (
+    build_outcome_document,
+    exit_code_for_outcome,
+    show_outcome,
+)
+from tallystick.cli.wallet_support.output import (
+    EXIT_OK,
+    EXIT_REJECTED,
+    exit_with_error,
+    show_json,
+)
+from tallystick.cli.wallet_support.sent_record import SENT_RECORD
+from tallystick.cli.wallet_support.submission import Sender
+from tallystick.common.atomic_files import write_output
+from tallystick.wallet.errors import BadFile, NotSent, NotTaken, WalletError
+
+if TYPE_CHECKING:
+    from tallystick.network.wire.eip712 import Digester
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.approvals import Approval
+    from tallystick.wallet.core.outcomes import Outcome
+    from tallystick.wallet.core.signed_transaction import Signed
+    from tallystick.wallet.core.upgrade_readiness import Readiness, ReadyAnswer
+
+
+class ValidatorsNotReady(WalletError):
+    """Raised when too few validators have confirmed that they support the target protocol level of
+    an upgrade.
+    """
+
+
+async def send_upgrade(
+    wallet: "Wallet",
+    level: int,
+    answers: "Sequence[ReadyAnswer]",
+    id_: str,
+    timeout_s: float | None,
+) -> "Outcome":
+    """Collect readiness signatures for `level`, send the upgrade and return its outcome."""
+    from tallystick.wallet.core.outcomes import is_final
+
+    readiness = await wallet.collect_readiness(level, answers)
+    if not readiness.enough:
+        raise _not_ready_error(readiness, get_validator_names(wallet))
+    pending_file = PendingUpgradeFile(level, wallet.digester)
+    try:
+        outcome = await wallet.raise_level(
+            readiness, id=id_, timeout_s=timeout_s, keep=pending_file.write
+        )
+    except NotTaken:
+        pending_file.delete()
+        raise
+    if is_final(outcome):
+        pending_file.delete()
+    if outcome:
+        await report_next_steps(wallet, level)
+    return outcome
+
+
+async def report_next_steps(wallet: "Wallet", level: int) -> None:
+    """Print to stderr what remains to be done after the upgrade to `level` has settled."""
+    from tallystick.wallet._api.governance import CONTROLS_LEVEL
+    from tallystick.wallet.core.upgrade_readiness import REPLACE_SEED_COMMAND, SEEDS_LEVEL
+
+    if level == CONTROLS_LEVEL:
+        await _report_avoidable_rules(wallet)
+    elif level == SEEDS_LEVEL:
+        typer.echo(
+            "Each bank must now replace its root account's seed, which is in the genesis file. "
+            "Until then, other banks can work out that account's balances and daily totals. Ask "
+            f"each bank to run: {REPLACE_SEED_COMMAND.format(bank='BANK')}",
+            err=True,
+        )
+
+
+async def _report_avoidable_rules(wallet: "Wallet") -> None:
+    """Print the change file that closes the gaps of older rules, if there are any."""
+    try:
+        text = await build_gap_closing_file(wallet)
+    except WalletError:  # The upgrade has settled, so this must not fail the command.
+        text = "Run `tallystick controls gaps` to list the rules that a plain transfer avoids.\n"
+    typer.echo(text, nl=False, err=True)
+
+
+async def collect_latest_readiness(
+    wallet: "Wallet", given: "Sequence[ReadyAnswer]" = ()
+) -> "list[Readiness]":
+    """Return the validators' readiness for each level that the network has not reached."""
+    current, latest = await _fetch_level_range(wallet)
+    levels = range(current + 1, latest + 1)
+    return await asyncio.gather(*(wallet.collect_readiness(level, given) for level in levels))
+
+
+async def upgrade_to_latest(
+    wallet: "Wallet", answers: "Sequence[ReadyAnswer]", sender: Sender
+) -> int:
+    """Upgrade the network one protocol level at a time until it reaches the latest level. Print
+    each outcome and return the exit code.
+
+    Stops at the first upgrade that does not settle. With `--approvals`, sends nothing.
+    """
+    current, latest = await _fetch_level_range(wallet)
+    if current < latest:
+        await warn_of_outdated_clients(wallet, latest)
+    if current < latest and sender.who.approvals is not None:
+        signed_levels = {answer.level for answer in answers}
+        last = current + 1
+        while last < latest and last + 1 in signed_levels:
+            last += 1
+        next_step = "; run this command again after it has settled" if last < latest else ""
+        typer.echo(f"preparing the upgrade to level {last} of {latest}{next_step}", err=True)
+        if last > current + 1:
+            levels = (await collect_latest_readiness(wallet, answers))[: last - current]
+            await _write_upgrade_approvals(wallet, levels, sender, sender.who.approvals)
+            return EXIT_OK
+
+    async def send_level(level: int) -> "Outcome":
+        id_ = _derive_upgrade_id(sender.id, level)
+        return await send_upgrade(wallet, level, answers, id_, sender.timeout_s)
+
+    if current == latest and not sender.json:
+        typer.echo(f"the network is already at the latest protocol level ({latest})")
+    exit_code = await _send_in_order(wallet, current, latest, send_level, sender.json)
+    if current < latest and not sender.json:
+        typer.echo(f"the network is now at the latest protocol level ({latest})")
+    return exit_code
+
+
+async def send_approved_upgrades(
+    wallet: "Wallet", upgrades: "Sequence[Approval]", timeout_s: float | None, json: bool
+) -> int:
+    """Send the upgrades of an approval file, except those that the network has already performed.
+    Print each outcome and return the exit code.
+    """
+    from tallystick.wallet.core.approvals import build_signed_transaction
+    from tallystick.wallet.reads.protocol_level import wait_for_lagging_nodes
+
+    transactions = {get_level(upgrade): build_signed_transaction(upgrade) for upgrade in upgrades}
+    current, _ = await _fetch_level_range(wallet)
+    last = max(transactions)
+    if current + 1 < min(transactions):
+        raise BadFile(
+            f"the file starts at level {min(transactions)}, but the network is at level {current}"
+        )
+    if current < last:
+        await warn_of_outdated_clients(wallet, last)
+
+    async def send_level(level: int) -> "Outcome":
+        await wait_for_lagging_nodes(wallet.endpoints, level - 1)
+        outcome = await wallet.send(transactions[level], timeout_s=timeout_s)
+        if outcome:
+            await report_next_steps(wallet, level)
+        return outcome
+
+    exit_code = await _send_in_order(wallet, current, last, send_level, json)
+    if not json:
+        typer.echo(f"the network is at protocol level {max(current, last)}")
+    return exit_code
+
+
+async def _send_in_order(
+    wallet: "Wallet",
+    current: int,
+    last: int,
+    send_level: "Callable[[int], Awaitable[Outcome]]",
+    json: bool,
+) -> int:
+    """Send the upgrades from level `current` to `last`, print them and return the exit code.
+
+    Without `json`, exits at the first upgrade that does not settle.
+    """
+    upgrades: list[dict[str, Any]] = []
+    report = {"level": current, "latest": last, "upgrades": upgrades}
+    exit_code = EXIT_OK
+    for level in range(current + 1, last + 1):
+        try:
+            outcome = await send_level(level)
+        except WalletError as error:
+            is_not_ready = isinstance(error, ValidatorsNotReady)
+            exit_with_error(error, json, EXIT_REJECTED if is_not_ready else None, report)
+        exit_code = exit_code_for_outcome(outcome)
+        upgrades.append({"level": level} | build_outcome_document(outcome, wallet.terms))
+        if not json:
+            typer.echo(f"upgrade to level {level}: ", nl=False)
+            show_outcome(outcome, wallet.terms, json=False)
+        if exit_code != EXIT_OK:
+            break
+        report["level"] = level
+    SENT_RECORD.end(exit_code)
+    if json:
+        show_json(report)
+    return exit_code
+
+
+async def build_upgrade_approvals(
+    wallet: "Wallet", levels: "Sequence[Readiness]", id_: str
+) -> "list[Approval]":
+    """Return the unsigned upgrades to `levels` from the wallet's account. Raises
+    `ValidatorsNotReady` if too few validators are ready for one of them.
+    """
+    from tallystick.cli.wallet_support.approval_option import build_approval
+    from tallystick.wallet.argument_checks import convert_refusals, parse_or_generate_id
+    from tallystick.wallet.core.tx_builder import build_raise_level
+
+    upgrades = []
+    for readiness in levels:
+        if not readiness.enough:
+            raise _not_ready_error(readiness, get_validator_names(wallet))
+        with convert_refusals():
+            transaction = build_raise_level(
+                wallet.terms,
+                account=wallet.account,
+                ready=readiness,
+                id=parse_or_generate_id(_derive_upgrade_id(id_, readiness.level)),
+                now_ms=wallet.now_ms(),
+            )
+        upgrades.append(await build_approval(wallet, transaction))
+    return upgrades
+
+
+async def _write_upgrade_approvals(
+    wallet: "Wallet", levels: "Sequence[Readiness]", sender: Sender, file: Path
+) -> None:
+    from tallystick.cli.wallet_support.approval_option import report_approval_file
+
+    try:
+        upgrades = await build_upgrade_approvals(wallet, levels, sender.id)
+    except ValidatorsNotReady as error:
+        exit_with_error(error, sender.json, EXIT_REJECTED)
+    write_output(file, encode_approvals(upgrades), private=True, replace=False)
+    report_approval_file(file, upgrades[0], sender.json)
+
+
+def _derive_upgrade_id(id_: str, level: int) -> str:
+    """Return the id of one level's upgrade. Deriving it keeps reruns with --id idempotent."""
+    return sha256(f"{id_}/level-{level}".encode()).hexdigest()
+
+
+async def _fetch_level_range(wallet: "Wallet") -> tuple[int, int]:
+    """Return the network's current protocol level and the latest one, which is the highest that
+    this release or any node supports.
+    """
+    from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES
+
+    network = await wallet.level()
+    errors = [node.error for node in network.nodes if node.error is not None]
+    if len(errors) == len(network.nodes):
+        raise errors[0]
+    return network.level, max(network.level, network.newest, *LEVEL_FEATURES)
+
+
+class PendingUpgradeFile:
+    """A file that holds the signed upgrade transaction until its outcome is known.
+
+    A validator that is downgraded to an older release may delete the transaction while still being
+    bound to its block. The operator must then resubmit it from this file.
+    """
+
+    def __init__(self, level: int, digester: "Digester") -> None:
+        self._level, self._digester = level, digester
+        self._file: Path | None = None
+
+    def write(self, signed: "Signed") -> None:
+        """Save the signed upgrade under a unique file name. On failure, print a warning and let the
+        upgrade proceed.
+        """
+        from tallystick.network.wire.transactions.codec import decode
+        from tallystick.wallet.core import approvals
+
+        file = Path(f"raise-{self._level}-{signed.reference.body_id.hex()[:8]}.json")
+        content = approvals.to_bytes(
+            approvals.from_signed_transaction(decode(signed.raw), self._digester)
+        )
+        try:
+            write_output(file, content, private=True)
+        except OSError as error:
+            typer.secho(
+                f"warning: could not save the signed upgrade: {error}", fg="yellow", err=True
+            )
+        else:
+            self._file = file
+
+    def delete(self) -> None:
+        """Delete the file. Call this once the outcome is known."""
+        if self._file is not None:
+            self._file.unlink(missing_ok=True)
+
+
+def write_readiness_file(file: Path, levels: "Sequence[Readiness]", *, replace: bool) -> None:
+    """Save the verified signatures for all `levels` in one file. The file holds no secret."""
+    from tallystick.wallet.core.upgrade_readiness import encode_readiness_file, to_ready_answers
+
+    answers = [answer for readiness in levels for answer in to_ready_answers(readiness)]
+    write_output(file, encode_readiness_file(answers), replace=replace)
+
+
+def read_readiness_files(paths: Sequence[Path] | None) -> "tuple[ReadyAnswer, ...]":
+    """Return the unverified signatures in the given files, and in the folders' JSON files."""
+    from tallystick.wallet.core.upgrade_readiness import FILE_BYTES_MAX, decode_readiness_file
+    from tallystick.wallet.tabular.text_encoding import to_utf8
+    from tallystick.wallet.transport.network_file import read_bounded
+
+    answers: list[ReadyAnswer] = []
+    for path in paths or ():
+        files = sorted(path.glob("[!.]*.json")) if path.is_dir() else [path]
+        if not files:
+            raise BadFile(f"{path} contains no readiness file (*.json)")
+        for file in files:
+            try:
+                answers += decode_readiness_file(to_utf8(read_bounded(file, FILE_BYTES_MAX)))
+            except NotSent as error:
+                raise NotSent(error.reason, f"{file}: {error.detail}") from None
+    return tuple(answers)
+
+
+def get_validator_names(wallet: "Wallet") -> dict[int, str]:
+    """Return the validators' names by id, from the genesis document and the network file."""
+    network = wallet.network
+    names = {int(member.id): member.name for member in network.genesis.members}
+    return names | {
+        endpoint.node: endpoint.name for endpoint in network.endpoints if endpoint.node is not None
+    }
+
+
+def _not_ready_error(readiness: "Readiness", names: dict[int, str]) -> ValidatorsNotReady:
+    message = (
+        f"only {len(readiness.ready)} of the required {readiness.wanted} validators are ready for "
+        f"level {readiness.level}, so this upgrade was not sent. Missing: "
+        f"{'; '.join(describe_missing(readiness, names))}"
+    )
+    hint = (
+        "Run `tallystick network level show` to see each node's release. For another bank's node, "
+        "ask its operator for the file from `tallystick network level ready --latest --out FILE`, "
+        "and pass it with --ready."
+    )
+    return ValidatorsNotReady(message, hint=hint)
+
+
+def describe_missing(readiness: "Readiness", names: dict[int, str]) -> list[str]:
+    return [
+        f"{names.get(member, f'member {member}')}: {reason}"
+        for member, reason in readiness.missing.items()
+    ]

@@ -1,0 +1,93 @@
+"""Approval files that hold several protocol upgrades, so that each key holder signs only once.
+
+Such a file is a JSON array of ordinary approvals (`wallet.core.approvals`). It may contain nothing
+but upgrades to consecutive levels, so that no other transaction can be signed unseen.
+"""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from tallystick.cli.wallet_support.output import format_timestamp, show_json, show_pairs
+from tallystick.network.wire.transactions import RaiseLevel
+from tallystick.wallet.errors import BadFile
+
+if TYPE_CHECKING:
+    from tallystick.network.wire.eip712 import Digester
+    from tallystick.wallet.core.approvals import Approval
+
+UPGRADES_MAX: Final = 16
+"""The number of approvals of maximum size that one file has room for."""
+
+
+def encode_approvals(series: "Sequence[Approval]") -> bytes:
+    """Encode one approval of any transaction, or those of several upgrades."""
+    from tallystick.wallet.core import approvals
+
+    lines = [approvals.to_bytes(approval) for approval in series]
+    return lines[0] if len(lines) == 1 else b"[" + b",".join(lines) + b"]\n"
+
+
+def read_approvals(file: Path, digester: "Digester") -> "list[Approval]":
+    """Read a file that `encode_approvals` wrote, and verify its signatures."""
+    from tallystick.wallet.core import approvals
+    from tallystick.wallet.tabular.text_encoding import to_utf8
+    from tallystick.wallet.transport.network_file import read_bounded
+
+    content = read_bounded(file, UPGRADES_MAX * approvals.FILE_BYTES_MAX)
+    try:
+        entries = msgspec.json.decode(to_utf8(content), type=list[msgspec.Raw])
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        entries = []
+    if not entries:
+        return [approvals.from_bytes(content, digester)]
+    series = [approvals.from_bytes(bytes(entry), digester) for entry in entries]
+    first = series[0]
+    for level, approval in enumerate(series, get_level(first)):
+        if get_level(approval) != level:
+            raise BadFile(f"{file}: the upgrades are not for consecutive levels")
+        if _get_signing_state(approval) != _get_signing_state(first):
+            raise BadFile(f"{file}: the upgrades differ in their account, approvers or signers")
+    return series
+
+
+def get_level(approval: "Approval") -> int:
+    """Return the level that an upgrade leads to. Raises `BadFile` for any other transaction."""
+    if not isinstance(approval.transaction, RaiseLevel):
+        raise BadFile("an approval file with several transactions may hold only protocol upgrades")
+    return approval.transaction.level
+
+
+def show_upgrades(series: "Sequence[Approval]", json: bool) -> None:
+    """Print the levels in an approval file, its deadline and its signers."""
+    first = series[0]
+    levels = [get_level(approval) for approval in series]
+    until_ms = min(approval.transaction.valid_until_ms for approval in series)
+    signers = [key.hex() for key, _ in first.signatures]
+    if json:
+        show_json(
+            {
+                "levels": levels,
+                "valid_until_ms": until_ms,
+                "threshold": first.threshold,
+                "keys": [key.hex() for key in first.keys],
+                "signed_by": signers,
+                "missing": first.missing,
+            }
+        )
+        return
+    show_pairs(
+        {
+            "upgrade": f"protocol level {levels[0] - 1} to {levels[-1]}; this cannot be undone",
+            "valid until": format_timestamp(until_ms),
+            "signatures": f"{len(signers)} of {first.threshold}",
+            "signed by": ", ".join(signers),
+        }
+    )
+
+
+def _get_signing_state(approval: "Approval") -> tuple[object, ...]:
+    signers = [key for key, _ in approval.signatures]
+    return approval.transaction.account, approval.keys, approval.threshold, signers
