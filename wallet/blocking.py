@@ -14,6 +14,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Concatenate, Literal, ParamSpec, Self, TypeVar
 
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import Transaction
 from tallystick.wallet._api.authorizations import AUTHORIZATION_LIFETIME
@@ -135,7 +136,7 @@ class BlockingWallet:
         )
         blocking = cls(wallet)
         try:
-            blocking._run(wallet.reader.greet())
+            blocking._run(wallet._greet())
         except BaseException:
             blocking.close()
             raise
@@ -145,6 +146,11 @@ class BlockingWallet:
     @_copy_docstring(Wallet.account)
     def account(self) -> AccountId:
         return self.wallet.account
+
+    @property
+    @_copy_docstring(Wallet.banks)
+    def banks(self) -> Banks:
+        return self.wallet.banks
 
     # Transactions
     pay = _wrap_async_method(Wallet.pay)
@@ -165,6 +171,8 @@ class BlockingWallet:
     proven_statement = _wrap_async_method(Wallet.proven_statement)
     enable_statement_proofs = _wrap_async_method(Wallet.enable_statement_proofs)
     status = _wrap_async_method(Wallet.status)
+    learn_banks = _wrap_async_method(Wallet.learn_banks)
+    find_bank = _wrap_async_method(Wallet.find_bank)
 
     # Payment requests
     register_request = _wrap_sync_method(Wallet.register_request)

@@ -29,6 +29,7 @@ from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet._api.approvals import REQUEST_EXPIRIES_MAX, ApprovalsMixin
 from tallystick.wallet._api.authorizations import AuthorizationsMixin
+from tallystick.wallet._api.bank_queries import BankQueriesMixin
 from tallystick.wallet._api.calendars import CalendarsMixin
 from tallystick.wallet._api.control_queries import ControlQueriesMixin
 from tallystick.wallet._api.controls import ControlsMixin
@@ -65,6 +66,7 @@ from tallystick.wallet.errors import (
     WalletError,
 )
 from tallystick.wallet.history.client import BooksClient
+from tallystick.wallet.reads.bank_lookup import BankLookup
 from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.submission.bulk import BulkSubmission, BulkWait
 from tallystick.wallet.submission.idempotency import IdempotencyCheck
@@ -101,6 +103,7 @@ _OVERRIDABLE_EARLIER_NAMES = (
 class Wallet(
     ApprovalsMixin,
     AuthorizationsMixin,
+    BankQueriesMixin,
     CalendarsMixin,
     ControlQueriesMixin,
     ControlsMixin,
@@ -173,6 +176,7 @@ class Wallet(
         """The client for the books service."""
         archive = self.books.outcome if books_instances else None
         self.reader = Reader(self.endpoints, self.checker, self.terms, now_ms, archive)
+        self._bank_lookup = BankLookup(self.reader, self.checker)
         self.used_ids = UsedIds(self.endpoints, self.reader, self.checker, self.books)
         self.badges = Badges(self.endpoints, self.checker, self.digester, now_ms)
         self._idempotency_check = IdempotencyCheck(self.reader, self.checker, self.used_ids)

@@ -3,6 +3,7 @@
 The words that they print are derived here from the transaction's bytes.
 """
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -25,7 +26,7 @@ from tallystick.cli.wallet_support.output import (
     show_table,
 )
 from tallystick.cli.wallet_support.submission import send_and_report
-from tallystick.wallet.errors import DecisionUnknown
+from tallystick.wallet.errors import DecisionUnknown, WalletError
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -53,6 +54,8 @@ def list_approvals(
         if includes_ended and len(approvals) <= limit:
             approvals += await wallet.list_approvals(ended=True, limit=limit + 1 - len(approvals))
         approvals, has_more = approvals[:limit], len(approvals) > limit
+        with suppress(WalletError):  # without the names, the accounts appear as ids
+            await wallet.learn_banks()
         if json:
             documents = [build_approval_document(approval, wallet) for approval in approvals]
             show_json({"approvals": documents, "more": has_more})

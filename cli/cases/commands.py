@@ -20,6 +20,7 @@ from tallystick.cli.operator_support.books_session import (
 from tallystick.cli.operator_support.output import print_result
 
 if TYPE_CHECKING:
+    from tallystick.network.wire.bank_directory import Banks
     from tallystick.services.books.config import BooksConfig
     from tallystick.services.books.database.read_snapshot import Books
 
@@ -103,7 +104,7 @@ def access_log(
     )
 
     async def show_entries(books: "Books", _: "BooksConfig") -> None:
-        institution_id = _resolve_institution(books, institution)
+        institution_id = _resolve_institution(await books.load_banks(), institution)
         query = AccessQuery(user, before=before, limit=limit)
         page = await books.database.read(list_access_entries, books.keys, institution_id, query)
         view_record = Access(institution_id, unix_ms(), OPERATOR_AUTHOR, "view", "access log")
@@ -138,7 +139,7 @@ def verify_access_log(
     from tallystick.services.books.compliance.cases.access_log_queries import verify_log
 
     async def check_log(books: "Books", _: "BooksConfig") -> None:
-        institution_id = _resolve_institution(books, institution)
+        institution_id = _resolve_institution(await books.load_banks(), institution)
         result = await books.database.read(verify_log, books.keys, institution_id, head)
         if result.error is not None:
             raise CommandError("NOT_VERIFIED", f"the access log is not intact: {result.error}")
@@ -148,11 +149,10 @@ def verify_access_log(
     run_with_books(config, as_json, check_log)
 
 
-def _resolve_institution(books: "Books", text: str) -> int:
+def _resolve_institution(banks: "Banks", text: str) -> int:
     from tallystick.services.books.database.store.case_tables import OPERATOR
     from tallystick.services.books.database.store.fraud_tables import SUPERVISOR
 
-    banks = books.genesis.participants
     ids_by_name: dict[str, int] = {bank.name.casefold(): bank.id for bank in banks}
     ids_by_name |= {str(bank.id): bank.id for bank in banks}
     ids_by_name |= {"supervisor": SUPERVISOR, "operator": OPERATOR}

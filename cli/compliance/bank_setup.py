@@ -9,6 +9,7 @@ import asyncio
 import json
 import secrets
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, cast
 
@@ -47,7 +48,7 @@ from tallystick.services.fraud.screening.entries import SanctionsList
 from tallystick.services.fraud.screening.list_import import READERS, check_list_name, import_list
 from tallystick.wallet._api.governance import CONTROLS_LEVEL
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.errors import Denied, NotFound
+from tallystick.wallet.errors import Denied, NotFound, Unreachable
 from tallystick.wallet.keys.external import open_signer
 from tallystick.wallet.keys.signers import LocalSigner
 
@@ -252,9 +253,18 @@ def _read_list(name: str, path: str) -> SanctionsList:
 
 def _find_own_bank(wallet: Wallet) -> tuple[int, str]:
     """Return the number and name of the bank whose root account the wallet signs for."""
-    for participant in wallet.network.genesis.participants:
-        if wallet.terms.root_account(participant.id) == wallet.account:
-            return int(participant.id), participant.name
+
+    async def learn_banks() -> None:
+        async with wallet:
+            await wallet.learn_banks()
+
+    account = wallet.account
+    if wallet._find_root_bank() is None:
+        with suppress(Denied, Unreachable):
+            asyncio.run(learn_banks())
+    for bank in wallet.banks:
+        if wallet.terms.root_account(bank.id) == account:
+            return int(bank.id), bank.name
     raise OperationalError("only a bank's root account can set up compliance; omit --account")
 
 

@@ -62,7 +62,8 @@ async def check_bank(path: Path, bank_text: str) -> list[Finding]:
     try:
         await books.database.read(check_tables)
         bank = await books.ask(_find_bank, config, bank_text)
-        checks = _BankChecks(config, format_config_option(path), bank, books)
+        name = (await books.load_banks()).name_of(bank)
+        checks = _BankChecks(config, format_config_option(path), bank, name, books)
         return [
             *await books.ask(lambda snapshot: list(checks.check_ledger(snapshot))),
             await checks.check_connection(),
@@ -85,7 +86,7 @@ async def count_unnamed_customers(books: Books, config: FraudConfig, path: Path,
 
 def _find_bank(snapshot: ReadSnapshot, config: FraudConfig, bank_text: str) -> int:
     if bank_text:
-        return resolve_bank(snapshot.genesis, bank_text)
+        return resolve_bank(snapshot.banks, bank_text)
     if (bank := lookup_participant(snapshot, bytes.fromhex(config.account))) is None:
         raise OperationalError(
             "the books service does not know the `account` in fraud.toml; check that the service "
@@ -95,10 +96,12 @@ def _find_bank(snapshot: ReadSnapshot, config: FraudConfig, bank_text: str) -> i
 
 
 class _BankChecks:
-    def __init__(self, config: FraudConfig, config_option: str, bank: int, books: Books) -> None:
+    def __init__(
+        self, config: FraudConfig, config_option: str, bank: int, name: str, books: Books
+    ) -> None:
         self._config, self._bank, self._genesis = config, bank, books.genesis
         self._option = config_option
-        self._name = next(entry.name for entry in books.genesis.participants if entry.id == bank)
+        self._name = name
         self._init = f"tallystick compliance init --as {self._name}{config_option}"
 
     def check_ledger(self, snapshot: ReadSnapshot) -> Iterator[Finding]:

@@ -235,7 +235,7 @@ def rules(*, reader: Reader, json: Json = False) -> None:
     async def fetch_rules(wallet: "Wallet") -> list[dict[str, Any]]:
         await wallet.learn_assets()
         rows = await _fetch_policy_rules(wallet, "network", "limits")
-        for bank in wallet.network.genesis.participants:
+        for bank in await wallet.learn_banks():
             try:
                 rows += await _fetch_policy_rules(wallet, bank.name, f"bank-limits/{bank.id}")
             except Denied:

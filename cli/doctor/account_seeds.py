@@ -32,7 +32,7 @@ def diagnose_seeds(network: Path, token_file: Path) -> list[Finding]:
 async def _check_readable_banks(wallet: Wallet) -> list[Finding]:
     level = (await wallet.level()).level
     findings, refusal = [], ""
-    for bank in wallet.network.genesis.participants:
+    for bank in await wallet.learn_banks():
         try:
             is_public = await wallet.has_public_seed(wallet.terms.root_account(bank.id))
         except Denied as error:

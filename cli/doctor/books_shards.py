@@ -1,16 +1,25 @@
 """Checks that the books instances in a network file cover every bank."""
 
+import asyncio
+from contextlib import suppress
 from pathlib import Path
 
 from tallystick.cli.doctor.findings import Finding, error_finding, ok_finding, warning_finding
-from tallystick.wallet.errors import BadFile
+from tallystick.cli.wallet_support.wallet_factory import load_token_file
+from tallystick.network.proofs.admissions import list_known_banks
+from tallystick.network.wire.bank_directory import Banks
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.errors import BadFile, WalletError
 from tallystick.wallet.transport.network_file import NetworkFile
 
 _SUBJECT = "books shards"
 
 
-def diagnose_shards(path: Path) -> Finding:
-    """Return the finding for the `book_shards` of a network file."""
+def diagnose_shards(path: Path, token_path: Path | None = None) -> Finding:
+    """Return the finding for the `book_shards` of a network file.
+
+    With a token, the check includes the banks that were admitted after genesis.
+    """
     try:
         network = NetworkFile.load(path)
     except BadFile as error:
@@ -21,14 +30,26 @@ def diagnose_shards(path: Path) -> Finding:
             "none are listed" + (", and full books serve every bank" if network.books else ""),
         )
     covered = {bank for shard in network.book_shards for bank in shard.banks}
-    missing = ", ".join(
-        participant.name
-        for participant in network.genesis.participants
-        if participant.id not in covered
-    )
+    banks = _load_banks(network, token_path)
+    missing = ", ".join(bank.name for bank in banks if bank.id not in covered)
+    if not missing and (unknown := [str(bank) for bank in covered if bank not in banks]):
+        message = f"a shard lists bank {', '.join(sorted(unknown))}, which is not known to exist"
+        fix = "correct the number, unless the bank joins later; pass --as to check admitted banks"
+        return warning_finding(_SUBJECT, message, fix)
     if not missing:
         return ok_finding(_SUBJECT, f"all {len(covered)} banks have a shard")
     fix = "add each to a shard's `banks`, in books.toml and under `book_shards`, and rebuild it"
     if network.books:
         return warning_finding(_SUBJECT, f"no shard covers {missing}; full books serve them", fix)
     return error_finding(_SUBJECT, f"no shard covers {missing}, and no full books are listed", fix)
+
+
+def _load_banks(network: NetworkFile, token_path: Path | None) -> Banks:
+    async def fetch_banks(path: Path) -> Banks:
+        async with Wallet(network, token=load_token_file(path)) as wallet:
+            return await wallet.learn_banks()
+
+    if token_path is not None:
+        with suppress(WalletError):  # the check of the seeds reports it
+            return asyncio.run(fetch_banks(token_path))
+    return list_known_banks(network.genesis)

@@ -50,16 +50,18 @@ def doctor(
     errors.
     """
     findings = list(_collect_findings(config, as_json))
+    network_path = network or Path("network.json")
+    if bank and token_file is None:
+        folder = network_path if network_path.is_dir() else network_path.parent
+        token_file = folder / "tokens" / f"{bank}.jwt"
     if network is not None:
         from tallystick.cli.doctor.books_shards import diagnose_shards
 
-        findings.append(diagnose_shards(network))
-    if bank or token_file is not None:
+        findings.append(diagnose_shards(network, token_file))
+    if token_file is not None:
         from tallystick.cli.doctor.account_seeds import diagnose_seeds
 
-        network = network or Path("network.json")
-        folder = network if network.is_dir() else network.parent
-        findings += diagnose_seeds(network, token_file or folder / "tokens" / f"{bank}.jwt")
+        findings += diagnose_seeds(network_path, token_file)
     elif network is not None or config is not None:
         typer.echo("Pass --as or --token-file to also check your root account's seed.", err=True)
     worst = max(finding.verdict for finding in findings)

@@ -379,7 +379,7 @@ def _run_for_bank(
     from tallystick.services.fraud.screening.administration import check_tables, resolve_bank
 
     async def run_checked(books: "Books") -> T:
-        bank_id = resolve_bank(books.genesis, bank)
+        bank_id = resolve_bank(await books.load_banks(), bank)
         await books.database.read(check_tables)
         return await work(books, bank_id, settings)
 

@@ -15,6 +15,7 @@ from tallystick.contracts.protocol_levels import LEVELS, NEWEST
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
 from tallystick.contracts.upgrade import build_upgrade_records
 from tallystick.network.wire import bounds
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import invariant
 from tallystick.network.wire.genesis import (
@@ -73,7 +74,7 @@ class SimulatedLedger:
         self._genesis = genesis = _build_genesis(len(opening_minor))
         self._chain = chain_of(genesis_hash(genesis))
         issuer, *self._roots = (
-            account_id(self._chain, participant.id, 0) for participant in genesis.participants
+            account_id(self._chain, participant.id, 0) for participant in Banks.of(genesis)
         )
         self._accounts: dict[bytes, Account] = {}
         self._records: dict[bytes, bytes] = {}

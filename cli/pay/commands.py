@@ -260,8 +260,7 @@ def _describe_conditions(request: "PaymentRequest", wallet: "Wallet") -> list[st
 
 
 def _find_payee_bank_name(request: "PaymentRequest", wallet: "Wallet") -> str:
-    participants = wallet.network.genesis.participants
-    return next(bank.name for bank in participants if bank.id == request.badge.bank)
+    return wallet.banks.name_of(request.badge.bank)
 
 
 def _confirm_or_exit(question: str) -> None:

@@ -119,12 +119,13 @@ def show(
     """List your bank's queue, front first. A proof shows that the list is complete."""
 
     async def fetch_queue(wallet: "Wallet") -> "PaymentQueue":
-        bank_ids = {
-            participant.name: participant.id for participant in wallet.network.genesis.participants
-        }
-        if bank and bank not in bank_ids and not (bank.isascii() and bank.isdigit()):
-            raise typer.BadParameter(f"--bank must be a number or one of {', '.join(bank_ids)}")
-        return await wallet.queue(asset, bank=int(bank_ids.get(bank, bank)) if bank else None)
+        if not bank or (bank.isascii() and bank.isdigit()):
+            return await wallet.queue(asset, bank=int(bank) if bank else None)
+        named_bank = await wallet.find_bank(bank)
+        if named_bank is None:
+            names = ", ".join(known_bank.name for known_bank in wallet.banks)
+            raise typer.BadParameter(f"--bank must be a number or one of {names}")
+        return await wallet.queue(asset, bank=named_bank.id)
 
     with report_errors(json):
         document = _build_queue_document(holder.run(fetch_queue, key=not (holder.account or bank)))

@@ -115,6 +115,8 @@ def request(
         shares = parse_split(split) if split else None
         await wallet._ensure_asset_known(asset)
         await wallet._check_payable(capture, shares)
+        if badge is None:
+            await wallet._identify_admitted_bank()
         return wallet.request(
             None if amount == ANY_AMOUNT else amount,
             asset,
@@ -319,13 +321,16 @@ async def _find_delegating_bank(wallet: "Wallet") -> int | None:
 
     Raises `NotSent` if payers would refuse its signature. A root account needs no connection.
     """
-    banks, account = wallet.network.genesis.participants, wallet.own_account
+    banks, account = wallet.banks, wallet.own_account
     key = b"" if wallet.signer is None else wallet.signer.key
     if account is None or any(account == wallet.terms.root_account(bank.id) for bank in banks):
         return None
     if any(key in bank.keys for bank in banks):
         return None
     bank_id = (await wallet.balance()).participant
+    await wallet.badges.require_bank(bank_id)
+    if account == wallet.terms.root_account(bank_id):
+        return None
     signer = (await wallet.badges.fetch_keys(bank_id)).credential_signer
     if signer is None or key not in signer.keys:
         raise NotSent(

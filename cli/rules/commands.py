@@ -144,13 +144,14 @@ def _replay_limits(
 ) -> "tuple[dict[str, Any], list[str], LimitsReplayResult]":
     from tallystick.cli.rules.limit_simulation import replay_limits as play
     from tallystick.cli.rules.report import format_replay_result, replay_result_to_json
+    from tallystick.network.proofs.admissions import list_known_banks
     from tallystick.wallet.core.change_description import GovernanceState
     from tallystick.wallet.core.change_plan import ChangePlanner
     from tallystick.wallet.core.tx_builder import Terms
 
     current_limits = history.limits()
     terms = Terms.of(history.genesis).with_assets([limit.asset for limit in current_limits])
-    planner = ChangePlanner(history.genesis, terms, entries)
+    planner = ChangePlanner(list_known_banks(history.genesis), terms, entries)
     limits = planner.parts(GovernanceState(history.height, current_limits)).limits
     replay_result = play(history, limits, first_height)
     references = history.references(

@@ -13,9 +13,9 @@ from tallystick.contracts.aml.what_if import Verdict
 from tallystick.network.proofs.aml_findings import DECISIONS
 from tallystick.network.proofs.control_records import StoredLimitSet
 from tallystick.network.proofs.history_entries import Party
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError
-from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import ParticipantId, PaymentId
 from tallystick.network.wire.transactions import NO_ACCOUNT, ChangePolicy
 from tallystick.services.books.compliance.controls.limit_replay import (
@@ -66,8 +66,8 @@ def replay_rows(
     """
     genesis = history.genesis
     terms = Terms.of(genesis).with_assets([limit.asset for limit in history.limits()])
-    planner = RulePlanner(genesis, terms, entries)
-    bank = _resolve_bank(genesis, bank_name, planner.for_bank)
+    planner = RulePlanner(snapshot.banks, terms, entries)
+    bank = _resolve_bank(snapshot.banks, bank_name, planner.for_bank)
     keys = planner.changed_set_keys()
     for _, _, holder in keys:
         if holder != NO_ACCOUNT and lookup_participant(snapshot, holder) != bank:
@@ -83,10 +83,10 @@ def replay_rows(
     }
     state = GovernanceState(history.height, limit_sets={key: stored_sets.get(key) for key in keys})
     change = _build_unsigned_change(
-        terms, planner, state, genesis.participants[0].id if bank is None else bank
+        terms, planner, state, genesis.governor if bank is None else bank
     )
     replay = replay_change(snapshot, OPERATOR, change, first_height=first_height)
-    descriptions = [*describe_change(change, terms, NameFormatter(genesis), state)]
+    descriptions = [*describe_change(change, terms, NameFormatter(genesis, snapshot.banks), state)]
     fields = build_replay_fields(_to_api_replay(replay), terms)
     start = min(replay.first_height, replay.last_height)
     end = replay.last_height
@@ -99,16 +99,15 @@ def replay_rows(
     return RowReplay(document, [*descriptions, heading, *result_lines(fields)], timeline)
 
 
-def _resolve_bank(genesis: Genesis, name: str | None, for_bank: bool) -> int | None:
+def _resolve_bank(banks: Banks, name: str | None, for_bank: bool) -> int | None:
     """Return the number of the bank whose rules are replayed, or None for the network's."""
     if not for_bank:
         if name is not None:
             raise OperationalError("--bank applies only to a file with [[bank_rule]] tables")
         return None
-    for participant in genesis.participants:
-        if (name or "").strip().lower() in (participant.name.lower(), str(participant.id)):
-            return participant.id
-    bank_names = ", ".join(participant.name for participant in genesis.participants)
+    if bank := banks.find(name or ""):
+        return bank.id
+    bank_names = ", ".join(bank.name for bank in banks)
     raise OperationalError(
         f"a file with [[bank_rule]] tables needs --bank with one of: {bank_names}"
     )

@@ -24,8 +24,7 @@ def describe_approval(approval: "ListedApproval", wallet: "Wallet") -> "Descript
     from tallystick.wallet.core.approval_terms import TransactionDescriber
 
     names: dict[bytes, str] = {
-        wallet.terms.root_account(bank.id): bank.name
-        for bank in wallet.network.genesis.participants
+        wallet.terms.root_account(bank.id): bank.name for bank in wallet.banks
     }
     describer = TransactionDescriber(
         wallet.terms, lambda account: names.get(account, ""), format_timestamp

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from tallystick.wallet.keys.external import ExternalSigner
     from tallystick.wallet.keys.signers import LocalSigner
     from tallystick.wallet.transport.app_token import AppToken
-    from tallystick.wallet.transport.network_file import NetworkFile
 
 T = TypeVar("T")
 
@@ -111,10 +110,13 @@ class WalletOptions:
         return None
 
     def create_wallet(self, *, key: bool) -> "Wallet":
-        """Create a wallet from the command-line options, without connecting it.
+        """Create a wallet from the command-line options, without leaving it connected.
 
-        The wallet gets a signer only if `key` is True.
+        The wallet gets a signer only if `key` is True. If no account is given and the key is not
+        a founding bank's, the nodes are asked for the admitted banks.
         """
+        import asyncio
+
         from tallystick.cli.wallet_support.approval_option import DeferredSigner
         from tallystick.cli.wallet_support.command_wallet import CommandWallet
         from tallystick.wallet.transport.network_file import NetworkFile
@@ -129,20 +131,27 @@ class WalletOptions:
         signer: Signer | None = None
         if key:
             signer = self.signer() if self.approvals is None else DeferredSigner(self.approvals)
-        account = self.account or (self._find_root_account(network) if self.approvals else None)
-        return CommandWallet(network, signer, account, self.token())
+        wallet = CommandWallet(network, signer, self.account or None, self.token())
+        if wallet.own_account is None and self.approvals:
+            wallet.own_account = self._find_root_account(wallet)
+        if wallet.own_account is None and key:
+            asyncio.run(self._find_admitted_bank(wallet))
+        return wallet
 
-    def _find_root_account(self, network: "NetworkFile") -> "AccountId | None":
+    async def _find_admitted_bank(self, wallet: "Wallet") -> None:
+        """Select the root account of a bank that the genesis document does not list."""
+        async with wallet:
+            await wallet._identify_admitted_bank()
+        if self.approvals:
+            wallet.own_account = self._find_root_account(wallet)
+
+    def _find_root_account(self, wallet: "Wallet") -> "AccountId | None":
         """Return the root account of the bank named by `--as`.
 
         With `--approvals`, no key is unlocked, so the account cannot be derived from the key.
         """
-        from tallystick.wallet.core.tx_builder import Terms
-
-        for participant in network.genesis.participants:
-            if participant.name == self.name:
-                return Terms.of(network.genesis).root_account(participant.id)
-        return None
+        bank = next((bank for bank in wallet.banks if bank.name == self.name), None)
+        return None if bank is None else wallet.terms.root_account(bank.id)
 
     def run(self, call: "Callable[[Wallet], Awaitable[T]]", *, key: bool) -> T:
         """Open a wallet, run `call` with it, close it, and return the result."""

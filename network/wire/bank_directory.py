@@ -6,7 +6,7 @@ that it trusts, such as the proven `banks` record or the books service's table.
 
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from msgspec import structs
 
@@ -28,6 +28,14 @@ class BankUpdate(Protocol):
 
     @property
     def flags(self) -> int: ...
+
+
+class BankSummary(NamedTuple):
+    """A `BankUpdate` for sources that have no type of their own."""
+
+    id: int
+    name: str
+    flags: int = 0
 
 
 class Bank(ParticipantEntry, frozen=True):

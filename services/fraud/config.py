@@ -29,7 +29,7 @@ class MonitoredBank:
     """One `[[monitoring]]` table: a bank that has monitoring rules."""
 
     bank: int
-    """The bank's number in the genesis document."""
+    """The bank's number."""
     officers: dict[str, str]
     """The staff who may propose and activate this bank's rules. Maps each name to a public key."""
     trusted_until: str = ""

@@ -126,7 +126,7 @@ async def _resume_service(
     results = ResultBuffer(until, config.notice_from * 100)
     settings = SettingsSource(config, books, results)
     scorer.settings = settings.log
-    monitor = start_monitor(config, books.genesis)
+    monitor = start_monitor(config, books.genesis, await books.load_banks())
     handler = attester = None
     access = ValidatorAccess(config, books.genesis)
     if signer is not None:

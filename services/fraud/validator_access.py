@@ -90,7 +90,7 @@ class ValidatorAccess:
             return None
         try:
             credential = PayeeCredential.read(text)
-            check_badge(credential, self._genesis, now_ms)
+            check_badge(credential, now_ms)
             await self._credential_checker.check(credential, ROOT_KEYS_TIMEOUT_S)
         except WalletError:
             return None

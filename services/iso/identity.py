@@ -49,25 +49,32 @@ async def resolve_identity(
         OperationalError: No source identifies the gateway.
     """
     key = require_present(wallet.signer, "the gateway's wallet has no key").key
-    banks = sorted(wallet.network.genesis.participants, key=lambda bank: key not in bank.keys)
-    roots = {wallet.terms.root_account(bank.id): bank for bank in banks}
+    key_bank = wallet.banks.find_by_key(key)
     reason = "the key is not a current key of any account that the token may read"
     try:
         async with asyncio.timeout(LOOKUP_S):
-            if identity := await _find_key_holder(
-                wallet, key, [configured] if configured else roots
-            ):
+            accounts = [configured] if configured else await _list_root_accounts(wallet, key)
+            if identity := await _find_key_holder(wallet, key, accounts):
                 return identity
     except (WalletError, TimeoutError) as error:
         reason = f"cannot look up the key's account on the ledger ({str(error) or 'timed out'})"
-        if stored is not None and configured is None and key not in banks[0].keys:
+        if stored is not None and configured is None and key_bank is None:
             return stored
     if stored is not None and configured == stored.account:
         return stored
-    if key in banks[0].keys:
-        account = configured or wallet.terms.root_account(banks[0].id)
-        return Identity(int(roots.get(account, banks[0]).id), account)
+    if key_bank is not None:
+        roots = {wallet.terms.root_account(bank.id): bank for bank in wallet.banks}
+        account = configured or wallet.terms.root_account(key_bank.id)
+        return Identity(int(roots.get(account, key_bank).id), account)
     raise OperationalError(f"keystore: {reason}; check `keystore`, `account` and `token`")
+
+
+async def _list_root_accounts(wallet: Wallet, key: bytes) -> list[AccountId]:
+    """Return every bank's root account, starting with the bank that joined with this key."""
+    with suppress(Denied):  # reading the accounts reports an invalid token
+        await wallet.learn_banks()
+    banks = sorted(wallet.banks, key=lambda bank: key not in bank.keys)
+    return [wallet.terms.root_account(bank.id) for bank in banks]
 
 
 async def _find_key_holder(

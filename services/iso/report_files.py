@@ -42,10 +42,7 @@ async def write_reports(
     database, genesis = books.database, books.genesis
     try:
         holder, bank = await books.ask(_resolve_account_and_bank, account)
-        name = next(
-            (participant.name for participant in genesis.participants if participant.id == bank),
-            None,
-        )
+        name = (await books.load_banks()).name_of(bank)
         writer = RespondingBank(bic or None, None, None, name)
         chain = chain_of(genesis_hash(genesis))
         root_account = account_id(chain, ParticipantId(bank), 0)

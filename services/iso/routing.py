@@ -20,8 +20,8 @@ from tallystick.network.iso20022.values import (
     Return,
     Underlying,
 )
-from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
-from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
+from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.queries.name_lookup import bank_name, parties_by_account
 from tallystick.services.iso.bank_codes import BankCodes, is_same_bank
@@ -91,7 +91,9 @@ class DirectoryRouter:
         self._now_ms = now_ms
         self._own_agent = own_agent
         self._bank_codes = BankCodes(bank_codes or {})
-        self._root_accounts = _map_root_accounts(books.genesis)
+        self._root_account = account_id(
+            chain_of(genesis_hash(books.genesis)), ParticipantId(bank), 0
+        )
 
     async def resolve_routes(self, messages: Sequence[Message]) -> list[Route | Verdict]:
         """Return each payment's route, or the status that explains why it has none."""
@@ -117,7 +119,7 @@ class DirectoryRouter:
         return routes
 
     def _is_customer(self, entry: DirectoryMatch) -> bool:
-        return entry.bank == self._bank and entry.account not in self._root_accounts
+        return entry.bank == self._bank and entry.account != self._root_account
 
     def _debtor_identifiers(self, message: Message) -> list[str]:
         """Return the directory's identifiers for the account of the ordering customer."""
@@ -208,13 +210,9 @@ class DirectoryRouter:
         """Return the directory entries for these identifiers whose accounts belong to a bank."""
         entries = find_entries(snapshot.connection, self._vault, self._bank, sorted(identifiers))
         payees = {mark: matches[0].payee for mark, matches in entries.items() if matches}
-        customer_accounts = {
-            payee.account for payee in payees.values()
-        } - self._root_accounts.keys()
-        parties = parties_by_account(snapshot, customer_accounts) if customer_accounts else {}
-        banks = self._root_accounts | {
-            account: party.participant for account, party in parties.items()
-        }
+        accounts = {payee.account for payee in payees.values()}
+        parties = parties_by_account(snapshot, accounts) if accounts else {}
+        banks = {account: party.participant for account, party in parties.items()}
         return {
             mark: DirectoryMatch(
                 payee.account, bank, _build_agent(payee.bic, bank_name(snapshot, bank))
@@ -318,12 +316,3 @@ def _build_agent(code: str, name: str) -> Agent:
     if system:
         return Agent(None, None, system, member, None)
     return Agent(code or None, None, None, None, None if code else name or None)
-
-
-def _map_root_accounts(genesis: Genesis) -> dict[bytes, int | None]:
-    """Map each bank's root account to the bank's participant id."""
-    chain = chain_of(genesis_hash(genesis))
-    return {
-        account_id(chain, participant.id, 0): int(participant.id)
-        for participant in genesis.participants
-    }

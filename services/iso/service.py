@@ -374,11 +374,7 @@ async def _hold_lease(
     wallet.own_account = identity.account
     location = socket.gethostname().encode() + b"\0" + bytes(config.folder.resolve())
     holder = sha256(location).digest()
-    banks = (
-        participant.id
-        for participant in wallet.network.genesis.participants
-        if participant.id != identity.bank
-    )
+    banks = (participant.id for participant in wallet.banks if participant.id != identity.bank)
     other_root_accounts = {wallet.terms.root_account(bank) for bank in banks}
     await database.write_durably(
         store_ownership.acquire, identity, other_root_accounts, holder, unix_ms()

@@ -61,11 +61,9 @@ async def _serve(
     books = load_books(config.books)
     reader = open_reader(books, config.books)
     database, genesis = reader.database, reader.genesis
-    banks = {participant.id: participant.name for participant in genesis.participants}
-    if config.participant is not None and config.participant not in banks:
-        known_banks = ", ".join(
-            f"{number} ({event_source})" for number, event_source in banks.items()
-        )
+    if config.participant is not None and not await reader.find_bank(config.participant):
+        known_banks = ", ".join(f"{bank.id} ({bank.name})" for bank in await reader.load_banks())
+        await database.close()
         raise OperationalError(
             f"participant: there is no bank {config.participant}; the network's banks are {known_banks}"
         )

@@ -13,6 +13,7 @@ from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.proofs.governance_records import ASSETS
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire import bounds
+from tallystick.network.wire.bank_directory import Bank, Banks
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.ids import AccountId, PaymentId
@@ -45,6 +46,7 @@ from tallystick.wallet.errors import (
 )
 from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.history.pending_instructions import PendingInstructions
+from tallystick.wallet.reads.bank_lookup import BankLookup
 from tallystick.wallet.reads.node_reader import Balance, Reader
 from tallystick.wallet.reads.protocol_level import NetworkLevel
 from tallystick.wallet.submission.idempotency import IdempotencyCheck
@@ -78,6 +80,7 @@ class WalletBase:
     checker: Checker
     digester: Digester
     badges: Badges
+    _bank_lookup: BankLookup
     used_ids: UsedIds
     _idempotency_check: IdempotencyCheck
     _merger: SubmissionMerger
@@ -87,6 +90,8 @@ class WalletBase:
     """Whether a transaction that needs more signatures is listed for approval instead of being
     sent. The method that signed it then raises `ApprovalPending`.
     """
+    _account_search_note = " (a bank's key in the genesis file)"
+    """Where the wallet looked for the signer's key, or why it could not."""
     _reported_level = 0
     """A protocol level that a node has reported. The level never decreases."""
 
@@ -100,10 +105,22 @@ class WalletBase:
         if self.own_account is None:
             raise BadFile(
                 "cannot tell which account to use: no account was given, and the signer's key "
-                "is not a participant's root key (a bank's key in the genesis file)",
+                f"is not a participant's root key{self._account_search_note}",
                 hint="Specify the key's account with --account (40 hex digits).",
             )
         return self.own_account
+
+    @property
+    def banks(self) -> Banks:
+        """The banks that the wallet knows so far. `learn_banks` adds those admitted since."""
+        return self.checker.banks
+
+    def _find_root_bank(self) -> Bank | None:
+        """Return the known bank whose root account the wallet pays from, or None."""
+        return next(
+            (bank for bank in self.banks if self.terms.root_account(bank.id) == self.own_account),
+            None,
+        )
 
     def _check_open(self) -> None:
         if self.endpoints.closed:
@@ -230,6 +247,14 @@ class WalletBase:
     @abstractmethod
     async def state_record(self, name: str) -> ProvenRecord:
         """Implemented by `QueriesMixin`."""
+
+    @abstractmethod
+    async def learn_banks(self) -> Banks:
+        """Implemented by `BankQueriesMixin`."""
+
+    @abstractmethod
+    async def find_bank(self, name_or_id: str | int) -> Bank | None:
+        """Implemented by `BankQueriesMixin`."""
 
     @abstractmethod
     async def level(self) -> NetworkLevel:

@@ -56,7 +56,7 @@ class ControlQueriesMixin(WalletBase):
             Unreachable: No node responded.
         """
         key = (await self.controls(account)).proof.controls.key
-        return any(key.endswith(bank.seed) for bank in self.network.genesis.participants)
+        return any(key.endswith(bank.seed) for bank in self.banks if bank.seed)
 
     async def review_change(self, change: Change | ChangePolicy) -> PlannedChange:
         """Describe a change that another person prepared, next to the values that it replaces.
@@ -74,6 +74,7 @@ class ControlQueriesMixin(WalletBase):
         """
         self._check_open()
         await self.learn_assets()
+        await self.learn_banks()
         bank = None
         limit_sets = change.limit_sets if isinstance(change, ChangePolicy) else ()
         if isinstance(change, ChangePolicy) and change.for_bank:
@@ -85,7 +86,7 @@ class ControlQueriesMixin(WalletBase):
             {(limit_set.asset, limit_set.tier, limit_set.holder) for limit_set in limit_sets},
         )
         description = describe_change(
-            change, self.terms, NameFormatter(self.network.genesis), state
+            change, self.terms, NameFormatter(self.network.genesis, self.banks), state
         )
         return PlannedChange(change, tuple(description))
 

@@ -5,6 +5,7 @@ files, and `core.change_plan` builds the transaction.
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -53,7 +54,7 @@ from tallystick.wallet.core.change_plan import (
 from tallystick.wallet.core.outcomes import Outcome, Settled
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.upgrade_readiness import Readiness
-from tallystick.wallet.errors import Archived, Denied, NotFound, NotSent
+from tallystick.wallet.errors import Archived, Denied, NotFound, NotSent, Unreachable
 from tallystick.wallet.reads.controls import read_controls
 from tallystick.wallet.reads.protocol_level import wait_for_lagging_nodes
 from tallystick.wallet.submission.retry import Wait
@@ -119,7 +120,10 @@ class GovernanceMixin(WalletBase):
         genesis = self.network.genesis
         with convert_refusals():
             entries = _load_change_entries(what)
-            accounts = ChangePlanner(genesis, self.terms, entries).accounts()
+        with suppress(Unreachable, Denied):  # report an error in the file first
+            await self.learn_banks()
+        with convert_refusals():
+            accounts = ChangePlanner(self.banks, self.terms, entries).accounts()
         await self._require_governance_level()
         await self.learn_assets()
         if await self._needs_policy_change(entries):
@@ -128,7 +132,7 @@ class GovernanceMixin(WalletBase):
             )
         state = await self._fetch_governance_state(accounts)
         with convert_refusals():
-            parts = ChangePlanner(genesis, self.terms, entries).parts(state)
+            parts = ChangePlanner(self.banks, self.terms, entries).parts(state)
             sender = find_required_signer(parts, genesis, state, self.own_account)
             transaction = tx_builder.build_change(
                 self.terms,
@@ -138,7 +142,9 @@ class GovernanceMixin(WalletBase):
                 now_ms=self._reference_time_ms(),
                 valid_for_ms=seconds_to_ms(valid_for_s),
             )
-        description = describe_change(transaction, self.terms, NameFormatter(genesis), state)
+        description = describe_change(
+            transaction, self.terms, NameFormatter(genesis, self.banks), state
+        )
         return PlannedChange(transaction, tuple(description))
 
     async def apply_change(
@@ -372,7 +378,7 @@ class GovernanceMixin(WalletBase):
 
         genesis = self.network.genesis
         with convert_refusals():
-            planner = RulePlanner(genesis, self.terms, entries)
+            planner = RulePlanner(self.banks, self.terms, entries)
             for_bank = planner.for_bank
             keys = planner.changed_set_keys()
         bank = (await self.balance()).participant if for_bank else None
@@ -395,7 +401,8 @@ class GovernanceMixin(WalletBase):
                 valid_for_ms=valid_for_ms,
             )
         return PlannedChange(
-            transaction, (*describe_change(transaction, self.terms, NameFormatter(genesis), state),)
+            transaction,
+            (*describe_change(transaction, self.terms, NameFormatter(genesis, self.banks), state),),
         )
 
     async def _fetch_policy_state(

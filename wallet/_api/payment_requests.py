@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final, Literal, cast
 from msgspec import structs
 
 from tallystick.network.card_numbers import refuse_card_numbers
+from tallystick.network.wire.bank_directory import Bank
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet._api.authorizations import AUTHORIZATION_LIFETIME
@@ -218,7 +218,7 @@ class PaymentRequestsMixin(WalletBase):
 
     def read_request(self, request: PaymentRequest | str) -> PaymentRequest:
         """Parse a payment request and verify it offline, against the bank's keys in the genesis
-        document.
+        document, or in its admission receipt in `trust.json`.
 
         This fails if the bank has replaced its keys or uses a credential signer. Before you show a
         request to a payer, use `verify_request`, which checks the bank's current keys.
@@ -234,9 +234,19 @@ class PaymentRequestsMixin(WalletBase):
                 not sign its payee credential. A split can be verified offline only if the payee is
                 a bank.
         """
-        payment_request, bank = self._parse_and_check_request(request)
+        payment_request = PaymentRequest.read(request) if isinstance(request, str) else request
+        issuer = self.banks.get(payment_request.badge.bank)
+        if payment_request.chain == self.terms.chain and (issuer is None or not issuer.keys):
+            raise NotSent(
+                RejectReason.BAD_FIELD,
+                f"the payee credential was issued by bank {payment_request.badge.bank}, which is "
+                "not on this network or was admitted after genesis",
+                hint="Use `verify_request`, or add the bank's admission receipt to trust.json.",
+            )
+        _, bank = self._parse_and_check_request(payment_request)
+        origin = "genesis" if bank.is_founder else "original"
         check_badge_signatures(
-            payment_request.badge, bank.name, RootKeys.of(bank), self.digester, "genesis"
+            payment_request.badge, bank.name, RootKeys.of(bank), self.digester, origin
         )
         if (
             isinstance(payment_request, PaymentRequest2)
@@ -272,7 +282,10 @@ class PaymentRequestsMixin(WalletBase):
             Unreachable: Too few validators responded.
         """
         self._check_open()
-        payment_request, _ = self._parse_and_check_request(request)
+        payment_request = PaymentRequest.read(request) if isinstance(request, str) else request
+        if payment_request.chain == self.terms.chain:
+            await self.badges.require_bank(payment_request.badge.bank, timeout_s)
+        self._parse_and_check_request(payment_request)
         await self.badges.check(payment_request.badge, timeout_s)
         if isinstance(payment_request, PaymentRequest2) and payment_request.split:
             await self._require_instructions("A split payment")
@@ -283,16 +296,15 @@ class PaymentRequestsMixin(WalletBase):
 
     def _parse_and_check_request(
         self, request: PaymentRequest | str
-    ) -> tuple[PaymentRequest, ParticipantEntry]:
+    ) -> tuple[PaymentRequest, Bank]:
         with convert_refusals():
             payment_request = PaymentRequest.read(request) if isinstance(request, str) else request
             if isinstance(payment_request, PaymentRequest2) and (
                 error := find_terms_error(payment_request)
             ):
                 raise Refused(RejectReason.BAD_FIELD, error)
-            genesis = self.network.genesis
             return payment_request, check_request(
-                payment_request, genesis, self.terms.chain, self.now_ms()
+                payment_request, self.banks, self.terms.chain, self.now_ms()
             )
 
     async def pay_request(
@@ -589,7 +601,7 @@ class PaymentRequestsMixin(WalletBase):
                 if existing_badge
                 else _expiry_to_epoch_s(until, BADGE_LIFETIME, self.now_ms())
             )
-            issuing_bank = None if bank is None else get_issuing_bank(self.network.genesis, bank)
+            issuing_bank = None if bank is None else get_issuing_bank(self.banks, bank)
             badge = self._build_signed_badge(parse_account_id(account), name, until_s, issuing_bank)
             return (
                 badge if existing_badge is None else merge_badge_signatures(existing_badge, badge)
@@ -612,7 +624,7 @@ class PaymentRequestsMixin(WalletBase):
         return self._build_signed_badge(self.account, bank.name, until_s)
 
     def _build_signed_badge(
-        self, account: AccountId, name: str, until_s: int, bank: ParticipantEntry | None = None
+        self, account: AccountId, name: str, until_s: int, bank: Bank | None = None
     ) -> PayeeCredential:
         bank = bank or self._find_signing_bank()
         if bank is None or self.signer is None:
@@ -628,22 +640,15 @@ class PaymentRequestsMixin(WalletBase):
         signature = sign_and_verify(self.signer, digest, cast("Transaction", unsigned_badge))
         return structs.replace(unsigned_badge, signatures=(signature,))
 
-    def _find_signing_bank(self) -> ParticipantEntry | None:
+    def _find_signing_bank(self) -> Bank | None:
         """Return the bank that this wallet can sign for, or None.
 
-        That is the bank whose root account the wallet uses. Otherwise it is the bank whose keys in
-        the genesis document include the signer's key.
+        That is the bank whose root account the wallet uses. Otherwise it is the bank that joined
+        with the signer's key.
         """
         if self.signer is None:
             return None
-        participants = self.network.genesis.participants
-        for participant in participants:
-            if self.own_account == self.terms.root_account(participant.id):
-                return participant
-        return next(
-            (participant for participant in participants if self.signer.key in participant.keys),
-            None,
-        )
+        return self._find_root_bank() or self.banks.find_by_key(self.signer.key)
 
 
 def _capture_window_s(capture: str, within: object) -> int:

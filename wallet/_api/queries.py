@@ -6,6 +6,7 @@ verified against its receipt.
 """
 
 from collections.abc import AsyncGenerator, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from tallystick.network.proofs.state_records import ProvenRecord, parse_record_name
@@ -40,12 +41,8 @@ class QueriesMixin(WalletBase):
     def _find_account(self, account: AccountId | str | None) -> AccountId | None:
         if account is not None:
             return parse_account_id(account)
-        if self.signer is None:
-            return None
-        for participant in self.network.genesis.participants:
-            if self.signer.key in participant.keys:
-                return self.terms.root_account(participant.id)
-        return None
+        bank = None if self.signer is None else self.banks.find_by_key(self.signer.key)
+        return None if bank is None else self.terms.root_account(bank.id)
 
     async def balance(
         self, account: AccountId | str | None = None, *, confirmed: bool = False
@@ -160,7 +157,9 @@ class QueriesMixin(WalletBase):
             "before": before,
             "after": after,
             "asset": asset,
-            "other": None if counterparty is None else self._resolve_counterparty(counterparty),
+            "other": None
+            if counterparty is None
+            else await self._resolve_counterparty(counterparty),
             "since": format_time_param(since),
             "until": format_time_param(until),
             "status": status,
@@ -373,24 +372,24 @@ class QueriesMixin(WalletBase):
         self._check_open()
         return await self.reader.status()
 
-    def _resolve_counterparty(self, counterparty: AccountId | str) -> str:
+    async def _resolve_counterparty(self, counterparty: AccountId | str) -> str:
         """Convert a bank name or an account id to the value of the `counterparty` history filter:
         the bank's numeric id, or the account id in hex.
         """
-        banks = self.network.genesis.participants
-        normalized_name = str(counterparty).strip().casefold()
-        for bank in banks:
-            if bank.name.casefold() == normalized_name:
-                return str(bank.id)
-        try:
-            return parse_account_id(counterparty).hex()
-        except NotSent:
-            names = ", ".join(bank.name for bank in banks[:BANKS_LISTED_MAX])
+        name = str(counterparty).strip()
+        bank = self.banks.find(name)
+        if bank is None:
+            with suppress(NotSent):
+                return parse_account_id(counterparty).hex()
+            bank = await self.find_bank(name) if isinstance(counterparty, str) else None
+        if bank is None:
+            names = ", ".join([bank.name for bank in self.banks][:BANKS_LISTED_MAX])
             detail = (
                 f"{counterparty!r} is neither an account id (40 hex digits) nor a bank name such "
                 f"as {names}"
             )
-            raise NotSent(RejectReason.BAD_FIELD, detail) from None
+            raise NotSent(RejectReason.BAD_FIELD, detail)
+        return str(bank.id)
 
     async def level(self) -> NetworkLevel:
         """Return the network's protocol level and the highest level that each node supports.

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Final, TypeAlias
 
+from tallystick.network.proofs.admissions import list_known_banks
 from tallystick.network.proofs.control_records import StoredLimitSet
 from tallystick.network.proofs.governance_records import (
     ACCOUNT_OPENER,
@@ -31,6 +32,7 @@ from tallystick.network.proofs.governance_records import (
     limits_in_force,
 )
 from tallystick.network.wire import money
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy, NewLimit
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
@@ -98,22 +100,18 @@ class GovernanceState:
 
 
 class NameFormatter:
-    """Formats account and participant ids with the bank names from the genesis document."""
+    """Formats account and participant ids with the names of banks."""
 
-    def __init__(self, genesis: Genesis | None) -> None:
-        """Load the names from `genesis`. If it is None, only ids are shown."""
+    def __init__(self, genesis: Genesis | None, banks: Banks | None = None) -> None:
+        """Use `banks`, or the banks known offline. If `genesis` is None, only ids are shown."""
         self._bank_names: dict[int, str] = {}
         self._root_account_names: dict[bytes, str] = {}
         if genesis is None:
             return
         terms = Terms.of(genesis)
-        self._bank_names = {
-            participant.id: participant.name for participant in genesis.participants
-        }
-        self._root_account_names = {
-            terms.root_account(participant.id): participant.name
-            for participant in genesis.participants
-        }
+        banks = banks or list_known_banks(genesis)
+        self._bank_names = {bank.id: bank.name for bank in banks}
+        self._root_account_names = {terms.root_account(bank.id): bank.name for bank in banks}
 
     def bank(self, number: int) -> str:
         return self._bank_names.get(number, f"participant {number}")

@@ -28,6 +28,7 @@ from tallystick.network.proofs.governance_records import (
 )
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire import bounds
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import AccountId, ParticipantId
@@ -142,8 +143,8 @@ class ChangePlanner:
     transaction.
     """
 
-    def __init__(self, genesis: Genesis, terms: Terms, entries: Sequence[Entry]) -> None:
-        self._genesis, self._terms, self._entries = genesis, terms, entries
+    def __init__(self, banks: Banks, terms: Terms, entries: Sequence[Entry]) -> None:
+        self._banks, self._terms, self._entries = banks, terms, entries
         self._decimal_sign = infer_decimal_separator(
             (entry.lines.get(name, 0), entry.values[name])
             for entry in entries
@@ -369,13 +370,13 @@ class ChangePlanner:
     def _find_bank(self, name: str) -> ParticipantId | None:
         matches = [
             participant.id
-            for participant in self._genesis.participants
+            for participant in self._banks
             if participant.name.casefold() == name.casefold()
         ]
         return matches[0] if len(matches) == 1 else None
 
     def _describe_participants(self) -> str:
-        names = [participant.name for participant in self._genesis.participants]
+        names = [participant.name for participant in self._banks]
         return (
             "the participants are "
             f"{', '.join(names[:12])}{' and others' if len(names) > 12 else ''}"

@@ -13,10 +13,11 @@ from typing import Annotated, Final, NamedTuple
 from msgspec import Meta, Struct, structs
 
 from tallystick.network.wire import bounds
+from tallystick.network.wire.bank_directory import Bank, Banks
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.genesis import Genesis, ParticipantEntry
+from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.keys import verify_spend
 from tallystick.network.wire.membership import Name
@@ -46,7 +47,7 @@ class PayeeCredential(Struct, array_like=True, frozen=True, forbid_unknown_field
 
     account: Bytes20
     bank: Annotated[int, Meta(ge=0, lt=2**32)]
-    """The bank's participant id in the genesis document."""
+    """The bank's participant id."""
     name: Name
     """The account holder's name."""
     until_s: TimeS
@@ -90,7 +91,7 @@ class RootKeys(NamedTuple):
 
     @staticmethod
     def of(bank: ParticipantEntry) -> "RootKeys":
-        """Return the bank's keys as listed in the genesis document."""
+        """Return the bank's keys as listed in the genesis document or its admission."""
         return RootKeys(frozenset(bank.keys), bank.threshold)
 
 
@@ -101,13 +102,11 @@ def badge_digest(
     return digester.badge(account, bank, name, until_s * 1_000)
 
 
-def get_issuing_bank(genesis: Genesis, number: int) -> ParticipantEntry:
-    """Return the participant with id `number`. Raises `Refused` if the genesis document has
-    none.
-    """
-    for participant in genesis.participants:
-        if participant.id == number:
-            return participant
+@own_errors
+def get_issuing_bank(banks: Banks, number: int) -> Bank:
+    """Return the bank with id `number`. Raises `NotSent` if the directory has none."""
+    if bank := banks.get(number):
+        return bank
     raise Refused(
         RejectReason.BAD_FIELD,
         f"the payee credential was issued by bank {number}, which is not on this network",
@@ -133,17 +132,15 @@ def check_name(name: object) -> str:
 
 
 @own_errors
-def check_badge(badge: PayeeCredential, genesis: Genesis, now_ms: int) -> ParticipantEntry:
-    """Check a payee credential's name and expiry, and return the issuing bank.
+def check_badge(badge: PayeeCredential, now_ms: int) -> None:
+    """Check a payee credential's name and expiry.
 
     Raises `NotSent` if either is invalid. The signatures are not verified.
     """
-    bank = get_issuing_bank(genesis, badge.bank)
     check_name(badge.name)
     if badge.until_s * 1_000 < now_ms:
         detail = "the payee credential has expired; ask the payee for a new request"
         raise Refused(RejectReason.BAD_FIELD, detail)
-    return bank
 
 
 def has_enough_signatures(badge: PayeeCredential, root: RootKeys, digester: Digester) -> bool:
@@ -172,7 +169,7 @@ def check_badge_signatures(
     if not has_enough_signatures(badge, root, digester):
         advice = (
             "Verify the request online, where the bank's current keys are known"
-            if which == "genesis"
+            if which != "current"
             else "Unless you have already paid, ask the payee for a request with a new credential"
         )
         detail = (

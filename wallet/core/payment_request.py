@@ -23,10 +23,10 @@ from tallystick.network.card_numbers import refuse_card_numbers
 from tallystick.network.proofs.payment_details import to_minor_units
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire import bounds, money
+from tallystick.network.wire.bank_directory import Bank, Banks
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.genesis import Genesis, ParticipantEntry
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.keys import verify_spend
 from tallystick.network.wire.reason_codes import RejectReason
@@ -43,7 +43,12 @@ from tallystick.network.wire.transactions import (
     Transaction,
 )
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.core.payee_credential import PayeeCredential, TimeS, check_badge
+from tallystick.wallet.core.payee_credential import (
+    PayeeCredential,
+    TimeS,
+    check_badge,
+    get_issuing_bank,
+)
 from tallystick.wallet.core.split_signature import split_digest
 from tallystick.wallet.core.text_token import ShortText
 from tallystick.wallet.errors import own_errors
@@ -435,9 +440,7 @@ def _to_minor(amount: Decimal) -> int:
 
 
 @own_errors
-def check_request(
-    request: PaymentRequest, genesis: Genesis, chain: int, now_ms: int
-) -> ParticipantEntry:
+def check_request(request: PaymentRequest, banks: Banks, chain: int, now_ms: int) -> Bank:
     """Validate a payment request and return the bank that issued its payee credential.
 
     The caller must verify the bank's signature. Raises `NotSent` if the request must not be paid.
@@ -453,7 +456,8 @@ def check_request(
         raise Refused(RejectReason.BAD_FIELD, detail)
     # For an expired request, check the credential as of the expiry time, so that a later retry
     # still reports that the request is paid.
-    return check_badge(request.badge, genesis, min(now_ms, request.until_ms))
+    check_badge(request.badge, min(now_ms, request.until_ms))
+    return get_issuing_bank(banks, request.badge.bank)
 
 
 @own_errors

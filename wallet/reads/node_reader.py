@@ -145,6 +145,9 @@ unused. The books service provides it for the blocks that the nodes have pruned.
 class Reader:
     """Queries nodes in turn until one returns a valid response. Each wallet has one."""
 
+    greeted_level = 0
+    """The protocol level that the node reported to `greet`."""
+
     def __init__(
         self,
         endpoints: Endpoints,
@@ -363,7 +366,8 @@ class Reader:
         expected_hash = self._terms.genesis_hash.hex()
 
         def check_genesis_hash(endpoint: Endpoint, response: HttpAnswer) -> None:
-            node_hash = read_json(response, StatusAnswer).genesis_hash
+            status = read_json(response, StatusAnswer)
+            node_hash, self.greeted_level = status.genesis_hash, status.level
             if node_hash != expected_hash:
                 raise WrongNetwork(
                     f"{endpoint.name} belongs to another network: its genesis hash is "

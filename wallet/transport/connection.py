@@ -7,17 +7,10 @@ from types import TracebackType
 from typing import Any, Generic, Protocol, TypeVar
 
 
-class NetworkProbe(Protocol):
-    """An object that can check which network the nodes belong to, such as `Reader`."""
-
-    async def greet(self) -> None: ...
-
-
 class Connectable(Protocol):
     """The part of the wallet interface that `Connecting` requires."""
 
-    @property
-    def reader(self) -> NetworkProbe: ...
+    async def _greet(self) -> None: ...
     async def close(self) -> None: ...
 
 
@@ -50,7 +43,7 @@ class Connecting(Generic[W]):
     async def _connect(self) -> W:
         wallet = self._create_wallet()
         try:
-            await wallet.reader.greet()
+            await wallet._greet()
         except BaseException:
             await wallet.close()
             raise

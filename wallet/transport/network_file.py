@@ -5,6 +5,7 @@ observer or a proxy, is still usable, because its responses are verified.
 """
 
 import os
+import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated, Any
@@ -13,6 +14,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from tallystick.network.wire import bounds
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, genesis_from_json, validate_genesis
 from tallystick.wallet.errors import BadFile
@@ -191,30 +193,28 @@ def resolve_bank_numbers(banks: Iterable[int | str], genesis: Genesis) -> tuple[
     """Resolve a list of banks.
 
     Args:
-        banks: Each bank's number, or its name in any letter case.
+        banks: Each bank's number, or a founding bank's name in any letter case. Any number is
+            accepted, so that a shard can be assigned before its bank is admitted.
         genesis: The network's genesis document.
 
     Returns:
         The distinct numbers, in ascending order.
 
     Raises:
-        ValueError: The network has no such bank.
+        ValueError: No founding bank has such a name.
     """
-    participants = genesis.participants
-    numbers: dict[str, int] = {bank.name.casefold(): bank.id for bank in participants}
-    numbers |= {bank.name: bank.id for bank in participants} | {
-        str(bank.id): bank.id for bank in participants
-    }
+    founders = Banks.of(genesis)
     resolved = set()
     for text in (str(bank).strip() for bank in banks):
-        number = numbers.get(text, numbers.get(text.casefold()))
-        if number is None:
-            listed = ", ".join(f"{bank.name} ({bank.id})" for bank in participants[:20])
-            ellipsis = ", …" if len(participants) > 20 else ""
+        if bank := founders.find(text):
+            resolved.add(int(bank.id))
+        elif re.fullmatch("[0-9]{1,10}", text) and int(text) < 2**32:
+            resolved.add(int(text))
+        else:
             raise ValueError(
-                f"there is no bank {text!r}; the network's banks are {listed}{ellipsis}"
+                f"there is no bank {text!r}; the network's banks are {founders.describe()}. "
+                "For a bank that is admitted later, give its number"
             )
-        resolved.add(number)
     return tuple(sorted(resolved))
 
 

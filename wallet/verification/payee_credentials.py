@@ -1,6 +1,8 @@
 """Verifies a payee credential against its bank's current keys, as reported by f+1
 validators: those of its root account and of its credential signer.
 
+They also report the name of a bank that was admitted after genesis.
+
 The keys are cached briefly. If the nodes are too old to report keys, the genesis keys are used.
 `core.payee_credential` defines the credential itself.
 """
@@ -8,15 +10,17 @@ The keys are cached briefly. If the nodes are too old to report keys, the genesi
 import asyncio
 import time
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
 from tallystick.network.wire import bounds
+from tallystick.network.wire.bank_directory import BankSummary
 from tallystick.network.wire.eip712 import Digester
-from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.wallet.core.payee_credential import (
+    NAME_LENGTH_MAX,
     PayeeCredential,
     RootKeys,
     check_badge_signatures,
@@ -34,6 +38,8 @@ ROOT_KEY_CACHE_MS: Final = 60_000
 replaces them.
 """
 
+_UNKNOWN_BANK: Final = -1
+
 RootKeyCache = dict[int, tuple[int, RootKeys]]
 """Maps a bank's id to the time of the query and the keys that it returned."""
 
@@ -42,6 +48,7 @@ class _KeysResponse(Struct, frozen=True):
     keys: Annotated[tuple[HexText, ...], Meta(max_length=bounds.SIGNATURES_MAX)]
     threshold: Annotated[int, Meta(ge=1)]
     credential_signer: "_KeysResponse | None" = None
+    name: Annotated[str, Meta(max_length=NAME_LENGTH_MAX)] = ""
 
     def to_root_keys(self) -> RootKeys:
         signer = self.credential_signer
@@ -74,33 +81,57 @@ class Badges:
             NotSent: The current keys did not sign it.
             Unreachable: Too few validators reported the keys in time.
         """
-        bank = get_issuing_bank(self._checker.genesis, badge.bank)
         if self._is_signed_by_cached_keys(badge):
             return
-        limit_s = self._endpoints.patience.unreachable_s if timeout_s is None else timeout_s
-        deadline_s = time.monotonic() + limit_s
-        lock = self._get_lock(bank.id)
-        try:
-            async with asyncio.timeout(limit_s + self._endpoints.patience.answer_s):
-                await lock.acquire()
-        except TimeoutError:
-            raise _unreachable_error(
-                bank, "an earlier query for the bank's keys is still waiting for the validators"
-            ) from None
-        try:
+        async with self._take_turn(badge.bank, timeout_s) as deadline_s:
             if self._is_signed_by_cached_keys(badge):
                 return
-            now_ms = self._now_ms()
-            keys = await self._fetch_keys(bank, deadline_s)
-            self.remembered[bank.id] = now_ms, keys
-        finally:
-            lock.release()
-        check_badge_signatures(badge, bank.name, keys, self._digester)
+            keys = await self._refresh_keys(badge.bank, deadline_s)
+        check_badge_signatures(badge, self._checker.banks.name_of(badge.bank), keys, self._digester)
+
+    async def require_bank(self, bank: int, timeout_s: float | None = None) -> None:
+        """Add a bank to the wallet's directory if f+1 validators report it and it is not yet known.
+
+        Unlike the `banks` record, this works with every token.
+
+        Raises:
+            NotSent: The network has no such bank.
+            Unreachable: Too few validators responded in time.
+        """
+        if bank in self._checker.banks:
+            return
+        async with self._take_turn(bank, timeout_s) as deadline_s:
+            if bank not in self._checker.banks:
+                await self._refresh_keys(bank, deadline_s)
 
     async def fetch_keys(self, bank: int) -> RootKeys:
         """Return a bank's current keys, bypassing the cache. Raises `Unreachable` like `check`."""
         deadline_s = time.monotonic() + self._endpoints.patience.unreachable_s
-        return await self._fetch_keys(get_issuing_bank(self._checker.genesis, bank), deadline_s)
+        return await self._fetch_keys(bank, deadline_s)
+
+    @asynccontextmanager
+    async def _take_turn(self, bank: int, timeout_s: float | None) -> AsyncIterator[float]:
+        """Wait for earlier lookups of a bank, and yield the deadline on the monotonic clock."""
+        limit_s = self._endpoints.patience.unreachable_s if timeout_s is None else timeout_s
+        deadline_s = time.monotonic() + limit_s
+        # Anyone can name an unknown bank, so all of them share one lock.
+        lock = self._get_lock(bank if bank in self._checker.banks else _UNKNOWN_BANK)
+        try:
+            async with asyncio.timeout(limit_s + self._endpoints.patience.answer_s):
+                await lock.acquire()
+        except TimeoutError:
+            reason = "an earlier query for the bank's keys is still waiting for the validators"
+            raise _unreachable_error(self._checker.banks.name_of(bank), reason) from None
+        try:
+            yield deadline_s
+        finally:
+            lock.release()
+
+    async def _refresh_keys(self, bank: int, deadline_s: float) -> RootKeys:
+        now_ms = self._now_ms()
+        keys = await self._fetch_keys(bank, deadline_s)
+        self.remembered[bank] = now_ms, keys
+        return keys
 
     def _is_signed_by_cached_keys(self, badge: PayeeCredential) -> bool:
         """Return whether the payee credential is signed by its bank's cached, unexpired keys."""
@@ -119,22 +150,22 @@ class Badges:
             self._loop, self._locks = loop, {}
         return self._locks.setdefault(bank, asyncio.Lock())
 
-    async def _fetch_keys(self, bank: ParticipantEntry, deadline_s: float) -> RootKeys:
+    async def _fetch_keys(self, bank: int, deadline_s: float) -> RootKeys:
         """Return the bank's keys, retrying until `deadline_s` on the monotonic clock."""
         timeouts = self._endpoints.patience
         query = _RootKeyQuery(self._endpoints, self._checker, bank)
         pause_s = timeouts.pause_s
         while (keys := await query.ask()) is None:
             if self._endpoints.closed or time.monotonic() + pause_s >= deadline_s:
-                raise _unreachable_error(bank, query.failure_reason)
+                raise _unreachable_error(self._checker.banks.name_of(bank), query.failure_reason)
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, timeouts.pause_s_max)
         return keys
 
 
-def _unreachable_error(bank: ParticipantEntry, reason: str) -> Unreachable:
+def _unreachable_error(bank_name: str, reason: str) -> Unreachable:
     return Unreachable(
-        f"Nothing was sent: too few validators confirmed the current keys of {bank.name} ({reason})",
+        f"Nothing was sent: too few validators confirmed the current keys of {bank_name} ({reason})",
         hint="Repeat the call when the validators are reachable.",
     )
 
@@ -142,18 +173,22 @@ def _unreachable_error(bank: ParticipantEntry, reason: str) -> Unreachable:
 class _RootKeyQuery:
     """Queries all nodes for one bank's keys, and records each response by the node's TLS key."""
 
-    def __init__(self, endpoints: Endpoints, checker: Checker, bank: ParticipantEntry) -> None:
+    def __init__(self, endpoints: Endpoints, checker: Checker, bank: int) -> None:
+        self._checker = checker
         self._endpoints = endpoints
         self._bank = bank
         self._quorum = ResponseQuorum(checker, endpoints)
-        self._nodes_by_keys: defaultdict[RootKeys, set[bytes]] = defaultdict(set)
+        self._nodes_by_keys: defaultdict[tuple[RootKeys, str], set[bytes]] = defaultdict(set)
+        """The nodes by reported keys and, for a bank that is not known yet, by reported name."""
+        self._is_known = bank in checker.banks
+        self._nodes_without_bank: set[bytes] = set()
         self._outdated_nodes: set[bytes] = set()
         self._denials: dict[bytes, Denied] = {}
         self.failure_reason = "their responses differ"
 
     async def ask(self) -> RootKeys | None:
         """Return the keys that f+1 validators report, or None if they do not agree yet. Raise
-        `Denied` if f+1 reject the token.
+        `Denied` if f+1 reject the token, and `NotSent` if the network has no such bank.
         """
         tasks = [
             asyncio.create_task(self._query_node(endpoint))
@@ -162,29 +197,39 @@ class _RootKeyQuery:
         try:
             for completed in asyncio.as_completed(tasks):
                 await completed
-                for keys, nodes in self._nodes_by_keys.items():
+                for (keys, name), nodes in self._nodes_by_keys.items():
                     if self._quorum.is_reached(nodes):
+                        self._add_to_directory(name)
                         return keys
         finally:
             for task in tasks:
                 task.cancel()
         if self._quorum.is_reached(self._denials.keys()):
             raise next(iter(self._denials.values()))
+        bank = self._checker.banks.get(self._bank)
+        if bank is None or not bank.is_founder:
+            without_bank = self._nodes_without_bank | self._outdated_nodes
+            if not self._nodes_by_keys and self._quorum.is_reached(without_bank):
+                get_issuing_bank(self._checker.banks, self._bank)
+            return None
         # Older releases cannot report keys. Fall back to the genesis keys, unless any node reports
         # different ones.
-        genesis_keys = RootKeys.of(self._bank)
-        agreeing = self._outdated_nodes | self._nodes_by_keys.get(genesis_keys, set())
-        return (
-            genesis_keys
-            if self._nodes_by_keys.keys() <= {genesis_keys} and self._quorum.is_reached(agreeing)
-            else None
-        )
+        genesis_report = RootKeys.of(bank), ""
+        agreeing = self._outdated_nodes | self._nodes_by_keys.get(genesis_report, set())
+        is_unchanged = self._nodes_by_keys.keys() <= {genesis_report}
+        return RootKeys.of(bank) if is_unchanged and self._quorum.is_reached(agreeing) else None
+
+    def _add_to_directory(self, name: str) -> None:
+        banks = self._checker.banks
+        if self._bank not in banks:
+            summary = BankSummary(self._bank, name or banks.name_of(self._bank))
+            self._checker.banks = banks.with_updates([summary])
 
     async def _query_node(self, endpoint: Endpoint) -> None:
         try:
             async with self._endpoints.open_fresh_connection(endpoint) as connection:
                 response = await self._endpoints.call(
-                    connection, "GET", f"/v1/banks/{self._bank.id}/keys"
+                    connection, "GET", f"/v1/banks/{self._bank}/keys"
                 )
         except Silent as no_response:
             self._endpoints.silent(endpoint, no_response)
@@ -193,9 +238,12 @@ class _RootKeyQuery:
         if response.status == 404:
             self._outdated_nodes.add(response.key)
             return
+        if response.status == 400:
+            self._nodes_without_bank.add(response.key)
         try:
-            keys = read_json(response, _KeysResponse).to_root_keys()
-            self._nodes_by_keys[keys].add(response.key)
+            report = read_json(response, _KeysResponse)
+            name = "" if self._is_known else report.name
+            self._nodes_by_keys[report.to_root_keys(), name].add(response.key)
         except Denied as denied:
             self._denials[response.key] = denied
         except WalletError as error:

@@ -13,6 +13,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from tallystick.network.proofs.admissions import list_known_banks
 from tallystick.network.proofs.aml_findings import Unit, label_findings, matches_commitment
 from tallystick.network.proofs.control_proofs import (
     ProvenControls,
@@ -104,6 +105,8 @@ class Checker:
 
     def __init__(self, genesis: Genesis) -> None:
         self.genesis = genesis
+        self.banks = list_known_banks(genesis)
+        """The founding banks, and the admitted banks that have been verified so far."""
         self._verifier = Verifier(genesis)
         self._exponents = {asset.code: asset.exponent for asset in genesis.assets}
         self.height = 0

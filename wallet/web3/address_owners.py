@@ -3,7 +3,7 @@ reports.
 
 Otherwise a dishonest books service could redirect a payment to an attacker, or present a payment to
 another account as one to a merchant. An account's own id needs no check, and the genesis document
-has the root accounts' keys. Any other address must be confirmed by f+1 validators, so that at least
+has the founders' root keys. Any other address must be confirmed by f+1 validators, so that at least
 one is honest.
 """
 
@@ -44,7 +44,7 @@ class AddressVerifier:
         self._wallet = wallet
         self._books = books
         self._verified: BoundedCache[tuple[bytes, bytes], None] = BoundedCache(limit=CACHED_MAX)
-        for participant in wallet.network.genesis.participants:
+        for participant in wallet.banks:
             if len(participant.keys) == 1:
                 self._cache_address(
                     wallet.terms.root_account(participant.id), derive_address(participant.keys[0])

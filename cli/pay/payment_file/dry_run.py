@@ -4,6 +4,7 @@ anything, or unlocking a key.
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import typer
@@ -36,7 +37,7 @@ def find_payer_without_key(options: WalletOptions, wallet: "Wallet") -> "Account
     the --as name. Return None if that is not possible.
     """
     from tallystick.common.key_source import ExternalKey
-    from tallystick.wallet.errors import BadKeystore
+    from tallystick.wallet.errors import BadKeystore, WalletError
     from tallystick.wallet.keys import keystore
 
     if wallet.own_account is not None:
@@ -51,7 +52,12 @@ def find_payer_without_key(options: WalletOptions, wallet: "Wallet") -> "Account
             address = keystore.get_stored_address(keystore.load(path)) if path else ""
     except BadKeystore:
         address = ""
-    for participant in wallet.network.genesis.participants:
+    if options.name and not wallet.banks.find(options.name):
+        with suppress(WalletError):
+            admitted_bank = options.run(lambda reader: reader.find_bank(options.name), key=False)
+            if admitted_bank is not None:
+                return wallet.terms.root_account(admitted_bank.id)
+    for participant in wallet.banks:
         is_match = (
             address in map(keystore.address_of_public_key, participant.keys)
             if address

@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from typing import Final
 from urllib.parse import urlencode
 
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import Place, parse_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -54,7 +54,7 @@ class BlockedPaymentFilters:
 
 
 def parse_blocked_filters(
-    query: Mapping[str, str], genesis: Genesis
+    query: Mapping[str, str], banks: Banks
 ) -> tuple[BlockedPaymentFilters, list[str]]:
     """Parse the blocked payment filters. Return them with an error message for each invalid filter,
     which is ignored.
@@ -70,9 +70,7 @@ def parse_blocked_filters(
     reason = {option.code: option for option in REASONS}.get(code.upper())
     if code and reason is None:
         errors.append(f"Unknown rule reason {code!r}.")
-    bank = {str(participant.id): int(participant.id) for participant in genesis.participants}.get(
-        bank_text
-    )
+    bank = {str(bank.id): int(bank.id) for bank in banks}.get(bank_text)
     if bank_text and bank is None:
         errors.append(f"Unknown bank {bank_text!r}.")
     try:

@@ -96,8 +96,8 @@ async def show_worklist_page(page_request: PageRequest) -> web.StreamResponse:
     day = page_request.day
     texts = map(page_request.field, Cursors._fields)
     cursors = Cursors(*(parse_position(text) if text else None for text in texts))
-    genesis = page_request.pages.books.genesis
-    filters, errors = parse_blocked_filters(page_request.request.query, genesis)
+    banks = await page_request.pages.books.load_banks()
+    filters, errors = parse_blocked_filters(page_request.request.query, banks)
     as_of, worklist = await page_request.run_query_for_day(
         day, load_worklist, day, page_request.now_ms, cursors, filters
     )
@@ -113,7 +113,7 @@ async def show_worklist_page(page_request: PageRequest) -> web.StreamResponse:
         narrowed=filters,
         faults=errors,
         rules=REASONS,
-        banks=genesis.participants if page_request.viewer.everything else (),
+        banks=tuple(banks) if page_request.viewer.everything else (),
     )
 
 

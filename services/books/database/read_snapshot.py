@@ -8,12 +8,13 @@ Each response is built from one snapshot, so its height and balances are always 
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
 from sqlalchemy import Connection, Select, Table, bindparam, select
 
+from tallystick.network.wire.bank_directory import Bank, Banks, BankSummary
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
@@ -73,6 +74,18 @@ class ReadSnapshot:
     """The network file, from which a shard names the instance that has another bank."""
     messages: MessageSource | None = None
     """Reads the ISO 20022 gateway's messages. If None, results include none."""
+    _loaded_banks: list[Banks] = field(default_factory=list, repr=False, compare=False)
+
+    @property
+    def banks(self) -> Banks:
+        """Every bank that has been indexed, including those of other shards."""
+        if not self._loaded_banks:
+            table = self.tables.banks.c
+            rows = self.connection.execute(select(table.number, table.name))
+            founders = Banks.of(self.genesis)
+            admitted = (BankSummary(*row) for row in rows if row.number not in founders)
+            self._loaded_banks.append(founders.with_updates(admitted))
+        return self._loaded_banks[0]
 
 
 class Books:
@@ -136,6 +149,18 @@ class Books:
         return await self.database.read(
             lambda connection: work(self._open_snapshot(connection, allow_older_format=True))
         )
+
+    async def load_banks(self) -> Banks:
+        """Return the banks as of the last indexed block, or the founders if there is none yet."""
+        try:
+            return await self.run_query_any_format(lambda snapshot: snapshot.banks)
+        except Refused:
+            return Banks.of(self.genesis)
+
+    async def find_bank(self, name_or_id: str | int) -> Bank | None:
+        """Return a bank, or None if it has not been indexed. A founder needs no query."""
+        founder = Banks.of(self.genesis).find(name_or_id)
+        return founder or (await self.load_banks()).find(name_or_id)
 
     async def wait_for(self, height: int) -> None:
         """Wait until block `height` is indexed. Raises `Refused(NOT_READY)` after `WAIT_S`."""

@@ -5,6 +5,7 @@ from typing import Final, TypeAlias
 
 from sqlalchemy import Column, Connection, Index, Integer, Table, delete, insert, select
 
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.database.tables import (
@@ -28,7 +29,7 @@ SHARD_BANKS: Final = Table(
 
 
 def resolve_configured_shard(banks: Sequence[str], genesis: Genesis) -> Shard:
-    """Resolve the setting `banks`. Raises `OperationalError` for an unknown bank."""
+    """Resolve the setting `banks`. Raises `OperationalError` for an unknown name."""
     try:
         return frozenset(resolve_bank_numbers(banks, genesis)) or None
     except ValueError as error:
@@ -53,13 +54,13 @@ def record_shard(connection: Connection, generation: int, shard: Shard) -> None:
         index.create(connection, checkfirst=True)
 
 
-def adopt_shard(connection: Connection, genesis: Genesis, banks: Sequence[str]) -> None:
+def adopt_shard(connection: Connection, genesis: Genesis, setting: Sequence[str]) -> None:
     """Record the setting `banks` in a database without blocks, or check it against the record.
 
     Raises:
         OperationalError: The database was filled for other banks.
     """
-    configured = resolve_configured_shard(banks, genesis)
+    configured = resolve_configured_shard(setting, genesis)
     columns = GENERATIONS.c
     query = select(columns.number, columns.height).where(columns.state == "current")
     generation, height = connection.execute(query.with_for_update()).one()
@@ -67,21 +68,20 @@ def adopt_shard(connection: Connection, genesis: Genesis, banks: Sequence[str]) 
     if recorded == configured:
         return
     if height:
+        banks = Banks.of(genesis)
         raise OperationalError(
-            f"this database holds {describe_shard(recorded, genesis)}, but the setting `banks` selects "
-            f"{describe_shard(configured, genesis)}. Restore the setting, or run `tallystick books rebuild` "
+            f"this database holds {describe_shard(recorded, banks)}, but the setting `banks` selects "
+            f"{describe_shard(configured, banks)}. Restore the setting, or run `tallystick books rebuild` "
             "to apply it"
         )
     record_shard(connection, generation, configured)
 
 
-def describe_shard(shard: Shard, genesis: Genesis) -> str:
+def describe_shard(shard: Shard, banks: Banks) -> str:
     """Return the names of a shard's banks, for use in a message."""
     if shard is None:
         return "all banks"
-    return ", ".join(
-        participant.name for participant in genesis.participants if participant.id in shard
-    )
+    return ", ".join(map(banks.name_of, sorted(shard)))
 
 
 def covers(shard: Shard, other: Shard) -> bool:

@@ -20,10 +20,10 @@ def wrong_shard_error(snapshot: ReadSnapshot, bank: int | None) -> Refused:
     network, subject = snapshot.network, "the whole network"
     instances = [] if network is None else [*(network.books_balancers or network.books)]
     if bank is not None:
-        subject = describe_shard(frozenset({bank}), snapshot.genesis) or f"bank {bank}"
+        subject = snapshot.banks.name_of(bank)
         shards = () if network is None else network.book_shards
         instances = [instance for instance in shards if bank in instance.banks] or instances
-    detail = f"This books instance has only the data of {describe_shard(snapshot.shard, snapshot.genesis)}."
+    detail = f"This books instance has only the data of {describe_shard(snapshot.shard, snapshot.banks)}."
     if not instances:
         advice = f"Its network file lists no instance for {subject}; contact the operator."
         return Refused(RejectReason.WRONG_SHARD, f"{detail} {advice}", bank=bank)
@@ -58,10 +58,10 @@ def require_bank(snapshot: ReadSnapshot, bank: int | None) -> None:
 def check_service_bank(snapshot: ReadSnapshot, bank: int | None) -> None:
     """Raise `WrongShard` unless the database has the bank that a service works for (None: all)."""
     if snapshot.shard is not None and bank not in snapshot.shard:
-        needed = describe_shard(None if bank is None else frozenset({bank}), snapshot.genesis)
+        needed = describe_shard(None if bank is None else frozenset({bank}), snapshot.banks)
         raise WrongShard(
             f"this service needs {needed}, but its books database is a shard that has only "
-            f"{describe_shard(snapshot.shard, snapshot.genesis)}. Configure one of those banks, or another "
+            f"{describe_shard(snapshot.shard, snapshot.banks)}. Configure one of those banks, or another "
             "books.toml"
         )
 

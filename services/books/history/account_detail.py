@@ -73,11 +73,9 @@ class Statement:
 async def show_history_page(page_request: PageRequest) -> web.StreamResponse:
     """Render an account's history with the requested filters, newest first."""
     account = parse_account(page_request.request.match_info["account"])
-    genesis = page_request.pages.books.genesis
+    banks = await page_request.pages.books.load_banks()
     assets = await page_request.ask(queries.list_asset_codes)
-    filters = parse_list_filters(
-        page_request.request.query, genesis, page_request.pages.zone, assets
-    )
+    filters = parse_list_filters(page_request.request.query, banks, page_request.pages.zone, assets)
     page = await page_request.ask(queries.history, account, filters.wanted)
     path = f"/accounts/{account.hex()}"
     return page_request.page(
@@ -87,7 +85,6 @@ async def show_history_page(page_request: PageRequest) -> web.StreamResponse:
         filters=filters,
         account=account,
         path=path,
-        genesis=genesis,
     )
 
 
@@ -104,7 +101,7 @@ async def show_statement_page(page_request: PageRequest) -> web.StreamResponse:
     period = page_request.field("period") or (today - timedelta(days=1)).isoformat()
     assets = await page_request.ask(queries.list_asset_codes)
     filters = parse_list_filters(
-        page_request.request.query, page_request.pages.books.genesis, zone, assets
+        page_request.request.query, await page_request.pages.books.load_banks(), zone, assets
     )
     statement = await page_request.ask(load_statement, account, period, zone, filters)
     begin, end = parse_period(period)

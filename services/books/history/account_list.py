@@ -11,6 +11,7 @@ from typing import Final
 from aiohttp import web
 
 from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import asset_decimals, parse_amount
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -41,7 +42,8 @@ class AccountsPageData:
 async def show_accounts_page(page_request: PageRequest) -> web.StreamResponse:
     """Render one page of accounts for the selected day and filters."""
     day = page_request.day
-    (query, fields, error_message) = parse_account_filters(page_request)
+    banks = await page_request.pages.books.load_banks()
+    query, fields, error_message = parse_account_filters(page_request, banks)
     as_of, page_data = await page_request.run_query_for_day(day, load_accounts_page, query)
     return page_request.page(
         "accounts.html",
@@ -50,7 +52,7 @@ async def show_accounts_page(page_request: PageRequest) -> web.StreamResponse:
         day=day,
         fields=fields,
         fault=error_message,
-        banks=page_request.pages.books.genesis.participants,
+        banks=tuple(banks),
         more=len(page_data.accounts) == PAGE_SIZE,
     )
 
@@ -72,14 +74,16 @@ def load_accounts_page(
     )
 
 
-def parse_account_filters(page_request: PageRequest) -> tuple[AccountQuery, dict[str, str], str]:
+def parse_account_filters(
+    page_request: PageRequest, banks: Banks
+) -> tuple[AccountQuery, dict[str, str], str]:
     """Parse the account filters. Return the query, the form's field values and an error message
     (empty if the filters are valid).
     """
     fields = {name: page_request.field(name) for name in ("bank", "asset", "least")}
     fields["asset"] = asset = fields["asset"].upper()
     genesis = page_request.pages.books.genesis
-    banks = {str(bank.id): int(bank.id) for bank in genesis.participants}
+    bank_ids = {str(bank.id): int(bank.id) for bank in banks}
     min_balance_minor = 1
     error_message = ""
     after = page_request.field("after")
@@ -95,7 +99,7 @@ def parse_account_filters(page_request: PageRequest) -> tuple[AccountQuery, dict
         except Refused as error:
             error_message = error.detail
     query = AccountQuery(
-        bank=banks.get(fields["bank"]),
+        bank=bank_ids.get(fields["bank"]),
         asset=asset or None,
         balance_min_minor=min_balance_minor,
         after=parse_account(after) if after else None,

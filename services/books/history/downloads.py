@@ -99,7 +99,7 @@ async def download_payments(page_request: PageRequest) -> web.StreamResponse:
     assets = await page_request.ask(list_asset_codes)
     filters = parse_list_filters(
         query,
-        page_request.pages.books.genesis,
+        await page_request.pages.books.load_banks(),
         page_request.pages.zone,
         assets,
         MarkerFilter.REJECTIONS,
@@ -114,7 +114,7 @@ async def download_payments(page_request: PageRequest) -> web.StreamResponse:
 async def download_accounts(page_request: PageRequest) -> web.StreamResponse:
     """Export all accounts that match the filters, with one row per account and asset."""
     day = page_request.day
-    (query, _, _) = parse_account_filters(page_request)
+    query, _, _ = parse_account_filters(page_request, await page_request.pages.books.load_banks())
     rows = _iter_account_rows(page_request, day, replace(query, limit=ACCOUNTS_MAX))
     return await _send_download(
         page_request, f"accounts-{day.date}", Table("Accounts", ACCOUNT_COLUMNS, rows)

@@ -57,11 +57,10 @@ LIMIT_SHOWING_REASONS: Final = (
 
 async def show_payments_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the filtered list of payments, newest first."""
-    genesis = page_request.pages.books.genesis
     assets = await page_request.ask(list_asset_codes)
     filters = parse_list_filters(
         page_request.request.query,
-        genesis,
+        await page_request.pages.books.load_banks(),
         page_request.pages.zone,
         assets,
         MarkerFilter.REJECTIONS,
@@ -73,7 +72,6 @@ async def show_payments_page(page_request: PageRequest) -> web.StreamResponse:
         page=page,
         filters=filters,
         path="/payments",
-        genesis=genesis,
     )
 
 

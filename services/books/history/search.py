@@ -236,7 +236,7 @@ def _iter_interpretations(
                 amount_min=amount_minor, amount_max=amount_minor, limit=GROUP_SIZE_MAX
             )
             yield "Matching amount", query, exponent
-    for bank in snapshot.genesis.participants:
+    for bank in snapshot.banks:
         if len(_normalize_name(text)) > 2 and _normalize_name(text) in _normalize_name(bank.name):
             yield (
                 f"To or from {bank.name}",

@@ -66,7 +66,7 @@ def list_accounts(
         return tuple(account for account in accounts if after is None or account.account > after)[
             :limit
         ]
-    bank_ids = sorted(bank.id for bank in snapshot.genesis.participants)
+    bank_ids = sorted(bank.id for bank in snapshot.banks)
     banks = [
         bank
         for bank in bank_ids

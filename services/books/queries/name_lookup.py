@@ -7,7 +7,6 @@ from typing import Final
 from sqlalchemy import ColumnElement, Select, Table, bindparam, func, select
 
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import last_position_in
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -30,18 +29,9 @@ class UnknownAccount(Refused):
         self.as_of = as_of
 
 
-@lru_cache(maxsize=4)
-def _bank_names(participants: tuple[ParticipantEntry, ...]) -> Mapping[int, str]:
-    return {participant.id: participant.name for participant in participants}
-
-
 def bank_name(snapshot: ReadSnapshot, participant: int | None) -> str:
-    """Return the bank's name from the genesis document, or an empty string if `participant` is
-    None.
-    """
-    if participant is None:
-        return ""
-    return _bank_names(snapshot.genesis.participants).get(participant, f"participant {participant}")
+    """Return the bank's name, or an empty string if `participant` is None."""
+    return "" if participant is None else snapshot.banks.name_of(participant)
 
 
 def parties_by_number(snapshot: ReadSnapshot, numbers: Iterable[int | None]) -> Mapping[int, Party]:

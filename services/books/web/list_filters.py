@@ -10,8 +10,8 @@ from typing import Final
 from urllib.parse import urlencode
 
 from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import BY_CODE
 from tallystick.services.books.database.cursor import Place, parse_position
 from tallystick.services.books.database.markers import MarkerFilter
@@ -39,6 +39,7 @@ class Filters:
     faults: tuple[str, ...]
     assets: Sequence[str]
     """Asset codes to offer, including assets added after genesis."""
+    banks: Banks
 
     def text(self, name: str) -> str:
         """Return the text of the filter `name`, or "" if it is not set."""
@@ -56,7 +57,7 @@ class Filters:
 
 def parse_list_filters(
     query: Mapping[str, str],
-    genesis: Genesis,
+    banks: Banks,
     zone: Zone,
     assets: Sequence[str],
     markers: MarkerFilter = MarkerFilter.NONE,
@@ -75,7 +76,7 @@ def parse_list_filters(
     ]
     payment_query = PaymentQuery(limit=PAGE_SIZE, markers=markers)
     for name, text in values.items():
-        result = _apply_filter(payment_query, name, text, genesis, zone, assets)
+        result = _apply_filter(payment_query, name, text, banks, zone, assets)
         if isinstance(result, str):
             errors.append(result)
         else:
@@ -94,14 +95,14 @@ def parse_list_filters(
                     if name == "before"
                     else replace(payment_query, after=position, newest_first=False)
                 )
-    return Filters(payment_query, values, tuple(errors), assets)
+    return Filters(payment_query, values, tuple(errors), assets, banks)
 
 
 def _apply_filter(
     payment_query: PaymentQuery,
     name: str,
     text: str,
-    genesis: Genesis,
+    banks: Banks,
     zone: Zone,
     assets: Sequence[str],
 ) -> PaymentQuery | str:
@@ -124,10 +125,10 @@ def _apply_filter(
                 return replace(payment_query, asset=text.upper())
             return f"Unknown asset {text!r}."
         case "bank":
-            banks = {str(bank.id): bank.id for bank in genesis.participants}
+            bank_ids = {str(bank.id): bank.id for bank in banks}
             return (
-                replace(payment_query, other=int(banks[text]))
-                if text in banks
+                replace(payment_query, other=int(bank_ids[text]))
+                if text in bank_ids
                 else f"Unknown bank {text!r}."
             )
     day = zone.parse_day(text)

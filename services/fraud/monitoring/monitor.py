@@ -12,6 +12,7 @@ from typing import Final
 import structlog
 
 from tallystick.common.bounded_cache import BoundedCache
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.compliance.alerts.store import (
@@ -124,15 +125,15 @@ class RuleMonitor:
         return self._hourly_alert_counts[hit.customer, hit.rule.name] <= HOURLY_MAX
 
 
-def start_monitor(config: FraudConfig, genesis: Genesis) -> RuleMonitor:
-    """Load the active rules of every bank in fraud.toml.
+def start_monitor(config: FraudConfig, genesis: Genesis, banks: Banks | None = None) -> RuleMonitor:
+    """Load the active rules of every bank in fraud.toml. `banks` defaults to the founders.
 
     Raises:
         OperationalError: A bank is unknown, or its rules fail verification. Starting without them
             would leave payments unmonitored permanently, whereas a later start catches up.
     """
     for bank_config in config.monitoring:
-        check_bank_exists(bank_config.bank, genesis)
+        check_bank_exists(bank_config.bank, banks or Banks.of(genesis))
     decimals = genesis_decimals(genesis)
     monitor = RuleMonitor(
         [RuleStore(config.rules, bank_config, decimals) for bank_config in config.monitoring]

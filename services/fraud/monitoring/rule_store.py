@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.fraud.config import MonitoredBank
@@ -44,13 +45,11 @@ def genesis_decimals(genesis: Genesis) -> dict[str, int]:
     return {asset.code: asset.exponent for asset in genesis.assets}
 
 
-def check_bank_exists(bank: int, genesis: Genesis) -> None:
+def check_bank_exists(number: int, banks: Banks) -> None:
     """Raise `OperationalError` unless the network has a bank with this number."""
-    if all(participant.id != bank for participant in genesis.participants):
-        known_banks = ", ".join(
-            f"{participant.id} ({participant.name})" for participant in genesis.participants
-        )
-        raise OperationalError(f"the network has no bank {bank}; its banks are {known_banks}")
+    if number not in banks:
+        known_banks = ", ".join(f"{bank.id} ({bank.name})" for bank in banks)
+        raise OperationalError(f"the network has no bank {number}; its banks are {known_banks}")
 
 
 class RuleStore:

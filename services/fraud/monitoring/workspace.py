@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from sqlalchemy import select
 
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.money import asset_decimals
@@ -130,7 +131,8 @@ class Workspace:
         """Refuse a bank or an asset that the network does not have, if the network is known."""
         if self._genesis is None:
             return
-        check_bank_exists(draft.bank, self._genesis)
+        if draft.bank not in Banks.of(self._genesis):
+            check_bank_exists(draft.bank, self._run_query(Books.load_banks))
         known_assets = set(self._decimals)
         if any(draft_rule.scope.assets - known_assets for draft_rule in draft.rules):
             known_assets |= self._run_query(lambda books: books.ask(_fetch_asset_codes))

@@ -5,8 +5,8 @@ from typing import NamedTuple
 from sqlalchemy import Connection, inspect
 
 from tallystick.network.iso20022.identifier_codes import parse_typed_bic
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import OperationalError
-from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.compliance.screening.hits import ListMatch, ScreenedParty, count_hits
 from tallystick.services.books.compliance.screening.lists import (
     SILENT_MS,
@@ -60,16 +60,13 @@ def check_tables(connection: Connection) -> None:
         )
 
 
-def resolve_bank(genesis: Genesis, text: str) -> int:
+def resolve_bank(banks: Banks, text: str) -> int:
     """Return the number of the bank with this number or name. Raise `OperationalError` if there
     is none.
     """
-    for participant in genesis.participants:
-        if text.strip().casefold() in (str(participant.id), participant.name.casefold()):
-            return int(participant.id)
-    known_banks = ", ".join(
-        f"{participant.id} ({participant.name})" for participant in genesis.participants
-    )
+    if bank := banks.find(text):
+        return int(bank.id)
+    known_banks = ", ".join(f"{bank.id} ({bank.name})" for bank in banks)
     raise OperationalError(
         f"--bank {text!r} is not a bank of this network; its banks are {known_banks}"
     )

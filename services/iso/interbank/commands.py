@@ -18,7 +18,6 @@ from tallystick.network.proofs.payment_details import parse_id
 from tallystick.network.proofs.uetr_ids import ids_for_uetr
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.app.processes import open_books
 from tallystick.services.books.config import BooksConfig
@@ -125,13 +124,14 @@ class GatewayAdmin:
         card = decode_descriptor(_read_descriptor_file(file))
         await self._prepare_store()
         await self.cards.trust(card)
-        return card, _get_bank_name(self.books.genesis, card.bank)
+        return card, (await self.books.load_banks()).name_of(card.bank)
 
     async def known(self) -> list[tuple[GatewayDescriptor, str]]:
         """Return the stored gateway descriptors of other banks, each with the bank's name."""
         await self._prepare_store()
         cards = await self.books.database.read(_read_all_descriptors)
-        return [(card, _get_bank_name(self.books.genesis, card.bank)) for card in cards]
+        banks = await self.books.load_banks()
+        return [(card, banks.name_of(card.bank)) for card in cards]
 
     async def write_message_proof(self, payment: str, output_path: Path) -> None:
         """Write a file with which a third party can verify which ISO 20022 message a settled
@@ -189,7 +189,7 @@ class GatewayAdmin:
 
     async def _find_bank_by_key(self, key: bytes) -> int:
         """Return the bank whose root account currently has this key."""
-        banks = sorted(self.books.genesis.participants, key=lambda bank: key not in bank.keys)
+        banks = sorted(await self.books.load_banks(), key=lambda bank: key not in bank.keys)
         for bank in banks:
             if key in (await self.cards.roots.of(bank.id)).keys:
                 return int(bank.id)
@@ -230,12 +230,6 @@ def _parse_payment_ids(payment: str) -> list[bytes]:
 def _read_descriptor_file(file: Path) -> bytes:
     with file.open("rb") as stream:
         return stream.read(FILE_BYTES_MAX)
-
-
-def _get_bank_name(genesis: Genesis, bank: int) -> str:
-    return next(
-        (participant.name for participant in genesis.participants if participant.id == bank), ""
-    )
 
 
 def _read_all_descriptors(connection: Connection) -> list[GatewayDescriptor]:

@@ -76,8 +76,9 @@ async def open_descriptor_store(
     except WalletError as error:
         raise OperationalError(str(error)) from None
     async with wallet:
-        banks = frozenset(int(participant.id) for participant in books.genesis.participants)
-        yield DescriptorStore(books.database, wallet.digester, LedgerRootKeys(wallet, banks))
+        yield DescriptorStore(
+            books.database, wallet.digester, LedgerRootKeys(wallet, books.find_bank)
+        )
 
 
 @asynccontextmanager

@@ -25,7 +25,7 @@ from tallystick.network.wire.transactions import Bytes32, Chain, SignatureBytes,
 from tallystick.services.iso.interbank import bounds
 
 BankNumber = Annotated[int, Meta(ge=0, lt=2**32)]
-"""A participant's number in the genesis document."""
+"""A participant's number."""
 
 
 class GatewayDescriptor(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):

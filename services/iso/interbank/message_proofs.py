@@ -52,6 +52,6 @@ def prove(snapshot: ReadSnapshot, vault: Vault, ids: Sequence[bytes]) -> Message
 
 def _find_stored_messages(snapshot: ReadSnapshot, ids: Sequence[bytes]) -> list[Row]:
     """Return the stored messages with these ids, for all banks and both directions."""
-    banks = [bank.id for bank in snapshot.genesis.participants]
+    banks = [bank.id for bank in snapshot.banks]
     keys = [Key(side, bank, id_) for id_ in ids for side in Side for bank in banks]
     return list(store.fetch_rows(snapshot.connection, keys).values())

@@ -1,9 +1,10 @@
 """Looks up the current keys of a bank's root account, which authorize its gateway descriptor."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple, Protocol
 
+from tallystick.network.wire.bank_directory import Bank
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -51,23 +52,22 @@ class LedgerRootKeys:
     def __init__(
         self,
         wallet: AccountReader,
-        banks: frozenset[int],
+        find_bank: Callable[[int], Awaitable[Bank | None]],
         clock_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Set up the lookup. `banks` are the participant ids in the genesis document."""
         self._wallet = wallet
-        self._banks = banks
+        self._find_bank = find_bank
         self._clock_s = clock_s
         self._cache: dict[int, tuple[float, RootKeys]] = {}
 
     async def of(self, bank: int) -> RootKeys:
-        if bank not in self._banks:
-            raise Refused(RejectReason.BAD_FIELD, f"the network has no bank {bank}")
         read_s, keys = self._cache.get(bank, (float("-inf"), None))
         if keys is not None and self._clock_s() - read_s < ROOT_KEYS_CACHE_S:
             return keys
         root = self._wallet.terms.root_account(ParticipantId(bank))
         try:
+            if await self._find_bank(bank) is None:
+                raise Refused(RejectReason.BAD_FIELD, f"the network has no bank {bank}")
             balance = await self._wallet.balance(root)
         except WalletError as error:
             raise OperationalError(

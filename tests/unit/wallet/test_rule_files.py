@@ -12,6 +12,7 @@ from tallystick.contracts.aml.profile import MISSING
 from tallystick.network.proofs.aml_findings import Finding2
 from tallystick.network.proofs.control_records import StoredLimitSet, limit_set_digest
 from tallystick.network.proofs.governance_records import SCORES_OFF, Limit, ScoreRule
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import NO_ACCOUNT
@@ -47,7 +48,7 @@ def rule_toml(table: str = "rule", **fields: str | None) -> str:
 
 
 def build_planner(genesis: Genesis, text: str) -> RulePlanner:
-    return RulePlanner(genesis, Terms.of(genesis), read_entries(text.encode()))
+    return RulePlanner(Banks.of(genesis), Terms.of(genesis), read_entries(text.encode()))
 
 
 def plan_rows(genesis: Genesis, text: str, now: GovernanceState = EMPTY) -> tuple[LimitRow, ...]:

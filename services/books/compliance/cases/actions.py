@@ -127,7 +127,7 @@ async def change_case(
     event = await asyncio.to_thread(_build_event, vault, officer, change, now_ms)
     no_freeze_reason = _validate_freeze_choice(change)
     if no_freeze_reason or event.kind is EventKind.HIT_CLEARED:
-        hit_decisions.require_named_officer(books.genesis, officer)
+        hit_decisions.require_named_officer(await books.load_banks(), officer)
     accounts: tuple[bytes, ...] = ()
     if event.kind is EventKind.DECIDED:
         await books.ask(hit_decisions.require_freezes_applied, vault, key)

@@ -5,8 +5,8 @@ from typing import NoReturn
 
 from sqlalchemy import Connection, select
 
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.alerts.store import (
     AlertSource,
@@ -30,10 +30,9 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.personal_data.vault import Vault
 
 
-def require_named_officer(genesis: Genesis, officer: Officer) -> None:
+def require_named_officer(banks: Banks, officer: Officer) -> None:
     """Refuse the bank's own token, which its applications share and which names no person."""
-    bank = next(entry for entry in genesis.participants if entry.id == officer.bank)
-    if officer.name.rpartition("/")[2] == bank.name:
+    if officer.name.rpartition("/")[2] == banks.name_of(officer.bank):
         raise Refused(
             RejectReason.FORBIDDEN,
             "Your bank's application token cannot clear a hit or decline a freeze. Use an "

@@ -77,13 +77,12 @@ def list_incoming_findings(
     rows, cursor = fetch_versions_page(snapshot, table, conditions, query)
     assets = assets_by_code(snapshot, (row.asset for row in rows))
     positions = _find_settled_positions(snapshot, rows)
-    banks = {int(participant.id): participant.name for participant in snapshot.genesis.participants}
     lines = tuple(
         KnownIncomingFinding(
             height=decode_position(row.position).height,
             time_ms=row.time_ms,
             participant=row.bank,
-            bank=banks[row.bank],
+            bank=snapshot.banks.name_of(row.bank),
             account=row.account,
             digest=row.payment,
             place=None if row.outcome == REJECT else positions.get(id_suffixes([row.payment])[0]),

@@ -29,7 +29,7 @@ from tallystick.services.books.web.browser_signatures import (
 )
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core.instruction_builder import LEVEL, check_leg_count
-from tallystick.wallet.core.payee_credential import PayeeCredential, check_badge
+from tallystick.wallet.core.payee_credential import PayeeCredential, check_badge, get_issuing_bank
 from tallystick.wallet.core.payment_request import (
     CAPTURE_S_MAX,
     PaymentRequest,
@@ -61,7 +61,7 @@ async def create_payment_request(page_request: PageRequest) -> web.StreamRespons
     try:
         terms = await load_network_terms(page_request)
         payment_request = _add_capture_or_split(
-            _build_base_request(page_request, terms, form), terms, form
+            await _build_base_request(page_request, terms, form), terms, form
         )
         if (
             payment_request.form > 1
@@ -121,11 +121,12 @@ async def _verify_split_signer(page_request: PageRequest, signed: PaymentRequest
         ) from None
 
 
-def _build_base_request(
+async def _build_base_request(
     page_request: PageRequest, terms: Terms, form: Mapping[str, str]
 ) -> PaymentRequest:
     badge = PayeeCredential.read(form.get("badge", ""))
-    check_badge(badge, page_request.pages.books.genesis, page_request.now_ms)
+    get_issuing_bank(await page_request.pages.books.load_banks(), badge.bank)
+    check_badge(badge, page_request.now_ms)
     days = _parse_days(form.get("days", ""), DAYS_MAX, "a validity period")
     asset = terms.known_asset(form.get("asset", ""))
     now_s = page_request.now_ms // 1_000

@@ -76,7 +76,7 @@ async def prepare_request_payment(page_request: PageRequest) -> web.StreamRespon
         terms = Terms.of(page_request.pages.books.genesis).with_assets(
             await page_request.ask(list_asset_codes)
         )
-        displayed = _parse_request(page_request, terms, text)
+        displayed = await _parse_request(page_request, terms, text)
         request = displayed.request
         account = parse_account(payer)
         amount_minor = amount_to_pay(
@@ -162,7 +162,7 @@ async def _render_request_page(
     displayed = None
     if text:
         try:
-            parsed = _parse_request(
+            parsed = await _parse_request(
                 page_request, Terms.of(page_request.pages.books.genesis).with_assets(assets), text
             )
             await _verify_payee(page_request, parsed.request)
@@ -181,15 +181,15 @@ async def _render_request_page(
     )
 
 
-def _parse_request(page_request: PageRequest, terms: Terms, text: str) -> DisplayedRequest:
+async def _parse_request(page_request: PageRequest, terms: Terms, text: str) -> DisplayedRequest:
     """Parse a payment request for display. Raise `Refused` if it is invalid.
 
     This does not verify the payee credential. Call `_verify_payee` before showing or signing any of
     the request.
     """
-    genesis = page_request.pages.books.genesis
+    banks = await page_request.pages.books.load_banks()
     request = PaymentRequest.read(text)
-    bank = check_request(request, genesis, terms.chain, page_request.now_ms).name
+    bank = check_request(request, banks, terms.chain, page_request.now_ms).name
     amount_minor = request.amount_minor
     return DisplayedRequest(
         request, bank, terms.text(amount_minor, request.asset) if amount_minor else ""

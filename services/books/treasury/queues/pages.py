@@ -126,7 +126,7 @@ def _load_page_data(
     snapshot: ReadSnapshot, viewer: Viewer, bank: int | None, asset: str, zone: ZoneInfo
 ) -> QueuePageData:
     if bank is None and viewer.everything:
-        bank = snapshot.genesis.participants[0].id
+        bank = next(iter(snapshot.banks)).id
     bank = require_readable_bank(snapshot, viewer, bank)
     codes = list_asset_codes(snapshot)
     queued_codes = list_queued_assets(snapshot, bank)

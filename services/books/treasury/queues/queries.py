@@ -101,7 +101,7 @@ def require_readable_bank(snapshot: ReadSnapshot, viewer: Viewer, bank: int | No
             RejectReason.FORBIDDEN, "Only a bank's own staff and supervisors can see its queue."
         )
     bank_id = viewer.bank if bank is None else bank
-    bank_ids = [participant.id for participant in snapshot.genesis.participants]
+    bank_ids = [participant.id for participant in snapshot.banks]
     if bank_id is None or bank_id not in bank_ids:
         raise Refused(
             RejectReason.BAD_REQUEST, f"bank must be one of: {', '.join(map(str, bank_ids))}."
