@@ -6,6 +6,7 @@
 // a new payment each time, so their errors carry the id with which to retry.
 
 import { formatDecimal, parseAmount } from "./amounts.js";
+import { listKnownBanks } from "./banks.js";
 import { compareBytes, encodeUtf8, fromHex, taggedHash, toBigEndian, toHex } from "./bytes.js";
 import { encodeTransaction, parseGenesis, parseProof } from "./document.js";
 import { buildTypedData, hashTransaction } from "./eip712.js";
@@ -74,7 +75,7 @@ export class Network {
    * `Refused` if it is invalid.
    */
   async confirmRequest(text) {
-    const request = parseUnverifiedRequest(text, this.network);
+    const request = await this.#parseRequest(text);
     const signatureError = await this.#findSignatureError(request);
     if (signatureError !== null) throw signatureError;
     return request;
@@ -88,7 +89,7 @@ export class Network {
    */
   async payRequest(text, amount = null, options = {}) {
     const { id, mayWait, again } = parsePaymentOptions(options, { mayWait: false, again: false });
-    const request = parseUnverifiedRequest(text, this.network);
+    const request = await this.#parseRequest(text);
     const amountMinor = amount === null ? request.amountMinor : parseAmount(this.network, amount, request.asset);
     if (amountMinor === 0n) throw new Refused("BAD_FIELD", "the request has no fixed amount; pass the amount to pay");
     if (request.amountMinor !== 0n && request.amountMinor !== amountMinor)
@@ -169,6 +170,12 @@ export class Network {
       throw new Refused(decision.reason, "the ledger rejected the cancellation");
     }
     return { ...(await this.waitForOutcome(outcome, { timeoutMs: CLOCK_MARGIN_MS })), before: decision.status !== "SETTLED" };
+  }
+
+  /** Parses a request. The nodes supply the name of a bank that is not known offline. */
+  async #parseRequest(text) {
+    const request = parseUnverifiedRequest(text, this.network);
+    return { ...request, bank: request.bank ?? (await this.rootKeys.fetchName(request.badge.bank)) };
   }
 
   /** Returns the error for a request that the current keys have not signed, or null. */
@@ -262,9 +269,9 @@ export class Network {
 
   #deriveRootAccount() {
     if (this.key === null) throw new Refused("BAD_FIELD", "pass `account`, or a signer with a `publicKey`");
-    const bank = this.network.genesis.participants.find(({ keys }) => keys.some((key) => compareBytes(key, this.key) === 0));
+    const bank = listKnownBanks(this.network).find(({ keys }) => keys.some((key) => compareBytes(key, this.key) === 0));
     if (bank === undefined)
-      throw new Refused("BAD_FIELD", "this key does not belong to a bank's root account; pass `account` as well");
+      throw new Refused("BAD_FIELD", "this key does not belong to a bank's root account in the genesis file or trust.json; pass `account` as well");
     return toHex(
       taggedHash("account-id", toBigEndian(this.network.chain, 8), toBigEndian(bank.id, 4), toBigEndian(0n, 8)).subarray(0, 20),
     );

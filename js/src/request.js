@@ -1,6 +1,7 @@
 // Parses and verifies payment requests, which state a payee, an amount, a reference and a deadline
 // (docs/reference/wire-formats.md, section 13).
 
+import { listKnownBanks } from "./banks.js";
 import { bytesEqual, concatBytes, encodeUtf8, fromHex, taggedHash, toHex } from "./bytes.js";
 import { hashBadge } from "./eip712.js";
 import { verifySpendSignature } from "./keys.js";
@@ -33,12 +34,18 @@ const badFieldError = (detail) => new Refused("BAD_FIELD", detail);
  */
 export function readRequest(text, network, nowMs = Date.now()) {
   const request = parseUnverifiedRequest(text, network, nowMs);
-  if (!isBadgeSigned(request, findPayeeBank(request, network), network)) throw unsignedBadgeError(request, "genesis");
+  const bank = findPayeeBank(request, network);
+  if (bank === undefined)
+    throw badFieldError(
+      `the payee credential (badge) names bank ${request.badge.bank}, which is not in the genesis file. ` +
+        "If the bank was admitted later, verify the request online, or add its admission receipt to trust.json",
+    );
+  if (!isBadgeSigned(request, bank, network)) throw unsignedBadgeError(request, "genesis");
   return request;
 }
 
-/** Returns the genesis entry of the payee's bank. */
-export const findPayeeBank = ({ badge }, network) => network.genesis.participants.find(({ id }) => id === badge.bank);
+/** Returns the payee's bank with the keys that it joined with, if it is known offline. */
+export const findPayeeBank = ({ badge }, network) => listKnownBanks(network).find(({ id }) => id === badge.bank);
 
 /** Returns whether at least `threshold` of `keys` have signed the request's payee credential. */
 export function isBadgeSigned({ badge }, { keys, threshold, credentialSigner }, network) {
@@ -64,7 +71,7 @@ export function unsignedBadgeError({ bank }, keySource) {
 
 /**
  * Parses a request from a text or link. The caller must verify the signatures on its payee
- * credential.
+ * credential. `bank` is null if the bank is not known offline.
  */
 export function parseUnverifiedRequest(text, network, nowMs = Date.now()) {
   const request = decodeRequestText(text);
@@ -75,15 +82,10 @@ export function parseUnverifiedRequest(text, network, nowMs = Date.now()) {
   if (request.chain !== network.chain) throw new Refused("WRONG_CHAIN", "the request is for another network");
   if (request.madeMs > nowMs + CLOCK_SKEW_MS)
     throw badFieldError("the request is dated in the future; check this machine's clock");
-  const bank = findPayeeBank(request, network);
-  if (bank === undefined)
-    throw badFieldError(
-      `the payee credential (badge) names bank ${request.badge.bank}, which is not in the genesis file`,
-    );
   if (Number(request.badge.until_ms) < Math.min(nowMs, request.untilMs)) {
     throw badFieldError("the payee credential (badge) has expired; ask the payee for a new request");
   }
-  return { ...request, bank: bank.name };
+  return { ...request, bank: findPayeeBank(request, network)?.name ?? null };
 }
 
 /** Returns the fields of a request that may be wrapped, quoted in a mail, or followed by words. */

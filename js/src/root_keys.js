@@ -1,5 +1,5 @@
 // Verifies a payee credential (`badge`) against the current keys of its bank's root account and
-// credential signer, as reported by f+1 nodes.
+// credential signer, as reported by f+1 nodes. They also report the name of an admitted bank.
 
 import { fromHex, toHex } from "./bytes.js";
 import { withAbortableServers } from "./gather.js";
@@ -22,6 +22,8 @@ const ACCESS_DENIED_CODES = ["UNAUTHENTICATED", "FORBIDDEN"];
 const formatKeySet = ({ keys, threshold, credentialSigner }) =>
   `${threshold} of ${keys.map(toHex).sort()}${credentialSigner ? ` or ${formatKeySet(credentialSigner)}` : ""}`;
 
+const describeUnknownBank = (id) => ({ id, name: `participant ${id}` });
+
 export class RootKeys {
   #cache = new Map();
 
@@ -35,7 +37,7 @@ export class RootKeys {
    * report the keys, throws `OutcomeUnknown`, because an earlier call may have paid.
    */
   async haveSigned(request) {
-    const bank = findPayeeBank(request, this.network);
+    const bank = findPayeeBank(request, this.network) ?? describeUnknownBank(request.badge.bank);
     const now = Date.now();
     const cached = this.#cache.get(bank.id);
     if (
@@ -50,6 +52,16 @@ export class RootKeys {
     return isBadgeSigned(request, keySet, this.network);
   }
 
+  /** Returns the name of an admitted bank. Throws `Refused` if the network has no such bank. */
+  async fetchName(id) {
+    const bank = describeUnknownBank(id);
+    if (!this.#cache.has(id)) {
+      const fetchedAtMs = Date.now();
+      this.#cache.set(id, { fetchedAtMs, keySet: await this.#fetchAgreedKeys(bank, fetchedAtMs + RETRY_TIMEOUT_MS) });
+    }
+    return this.#cache.get(id).keySet.name ?? bank.name;
+  }
+
   async #fetchAgreedKeys(bank, deadlineMs) {
     const responses = [];
     const errors = [];
@@ -58,7 +70,7 @@ export class RootKeys {
         errors.push(error);
         throw error;
       });
-      responses.push(keySet === TOO_OLD ? keySet : formatKeySet(keySet));
+      responses.push(keySet === TOO_OLD ? keySet : formatKeySet(keySet) + (bank.keys ? "" : ` ${keySet.name}`));
       if (keySet === TOO_OLD || responses.filter((response) => response === responses.at(-1)).length < this.needed)
         throw new Error("not enough matching responses yet");
       return keySet;
@@ -67,9 +79,13 @@ export class RootKeys {
       () => null,
     );
     if (keySet !== null) return keySet;
+    const missingCount = responses.length + errors.filter(({ code }) => code === "BAD_REQUEST").length;
+    if (!bank.keys && responses.every((response) => response === TOO_OLD) && missingCount >= this.needed)
+      throw new Refused("BAD_FIELD", `the payee credential (badge) names bank ${bank.id}, which is not on this network`);
     // Nodes of an older release cannot report keys. Fall back to the genesis keys, unless any node
     // reports different ones.
     if (
+      bank.isFounder &&
       responses.length >= this.needed &&
       responses.every((response) => response === TOO_OLD || response === formatKeySet(bank))
     )
@@ -95,7 +111,8 @@ async function fetchBankKeys(node, bank) {
   if (status !== 200 || !(body.get("threshold") >= 1))
     throw new Refused(String(body.get("code")), String(body.get("detail") ?? `HTTP ${status}`));
   const signer = body.get("credential_signer");
-  return { ...parseKeySet(body), credentialSigner: signer?.get("threshold") >= 1 ? parseKeySet(signer) : null };
+  const credentialSigner = signer?.get("threshold") >= 1 ? parseKeySet(signer) : null;
+  return { ...parseKeySet(body), credentialSigner, name: body.get("name") };
 }
 
 const parseKeySet = (body) => ({ keys: body.get("keys").map((key) => fromHex(key)), threshold: body.get("threshold") });

@@ -19,7 +19,7 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cache.local_cache import QueryCache
-from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.connections import NOT_INITIALIZED, Database
 from tallystick.services.books.database.payment_messages import MessageSource
 from tallystick.services.books.database.shard import Shard, load_shard
 from tallystick.services.books.database.tables import (
@@ -155,6 +155,10 @@ class Books:
         try:
             return await self.run_query_any_format(lambda snapshot: snapshot.banks)
         except Refused:
+            return Banks.of(self.genesis)
+        except OperationalError as error:
+            if str(error) != NOT_INITIALIZED:
+                raise
             return Banks.of(self.genesis)
 
     async def find_bank(self, name_or_id: str | int) -> Bank | None:
