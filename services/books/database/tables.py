@@ -132,7 +132,7 @@ class Tables:
     has that address, and otherwise the account id.
     """
     banks: Table
-    """The id and name of each member bank."""
+    """The id, name and current `BankFlag` bits of each current or former member bank."""
     keys: Table
     """Maps a key's address to each account that the key can currently spend from on its own."""
     assets: Table
@@ -144,8 +144,9 @@ class Tables:
 
     `leg` is the index in an instruction's legs, and 0 for other kinds. An outcome has rows only for
     the legs that its sender pays. For a transaction that is not a payment, `payee` is the account
-    that it opened or rekeyed (or NULL), and `asset` and `amount_minor` are NULL. A seizure has such
-    a row for its sender; if it settled, that is leg 1, and leg 0 moves the holder's money.
+    that it opened or rekeyed, the root account of the bank that it changed, or NULL. `asset` and
+    `amount_minor` are then NULL. A seizure has such a row for its sender; if it settled, that is
+    leg 1, and leg 0 moves the holder's money.
 
     `amount_minor` is the amount paid if the leg settled, and otherwise the amount requested.
     `payer_minor` is the change in the payer's balance, or NULL if that is minus `amount_minor`.
@@ -174,6 +175,10 @@ class Tables:
     """
     tiers: Table
     """Each change to an account's tier, with the previous tier in `before`."""
+    bank_changes: Table
+    """The signed bytes of each settled `ChangeBank` and `ChangeAsset`, and of each `ReplaceKeys` by
+    which a root account replaced its own keys. For an asset, `bank` is the issuer.
+    """
     waits: Table
     """One row per leg of each payment that was ever pending, with its details and deadline.
 
@@ -217,7 +222,7 @@ def define_generation_tables(generation: int) -> Tables:
     accounts, banks, assets, keys = _define_lookup_tables(metadata, generation)
     payments, entries = _define_payment_tables(metadata, generation)
     stretches, flows, holdings = _define_aggregate_tables(metadata, generation)
-    changes, tiers = _define_governance_tables(metadata, generation)
+    changes, tiers, bank_changes = _define_governance_tables(metadata, generation)
     waits = _define_waits_table(metadata, generation)
     return Tables(
         generation,
@@ -232,6 +237,7 @@ def define_generation_tables(generation: int) -> Tables:
         stretches,
         changes,
         tiers,
+        bank_changes,
         waits,
         flows,
         holdings,
@@ -262,6 +268,7 @@ def _define_lookup_tables(metadata: MetaData, generation: int) -> tuple[Table, .
         metadata,
         Column("number", Number, primary_key=True, autoincrement=False),
         Column("name", String(64), nullable=False),
+        Column("flags", SmallInteger, nullable=False),
     )
     assets = Table(
         f"assets_{generation}",
@@ -344,8 +351,8 @@ def _define_payment_tables(metadata: MetaData, generation: int) -> tuple[Table, 
     return payments, entries
 
 
-def _define_governance_tables(metadata: MetaData, generation: int) -> tuple[Table, Table]:
-    """Define the tables of governance changes and tier changes."""
+def _define_governance_tables(metadata: MetaData, generation: int) -> tuple[Table, Table, Table]:
+    """Define the tables of governance changes, tier changes and changes of banks."""
     changes = Table(
         f"changes_{generation}",
         metadata,
@@ -368,7 +375,14 @@ def _define_governance_tables(metadata: MetaData, generation: int) -> tuple[Tabl
         Column("before", SmallInteger, nullable=False),
         sqlite_with_rowid=False,
     )
-    return changes, tiers
+    bank_changes = Table(
+        f"bank_changes_{generation}",
+        metadata,
+        Column("position", Number, primary_key=True, autoincrement=False),
+        Column("bank", Number, nullable=False),
+        Column("body", LargeBinary, nullable=False),
+    )
+    return changes, tiers, bank_changes
 
 
 def _define_waits_table(metadata: MetaData, generation: int) -> Table:

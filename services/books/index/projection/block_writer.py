@@ -28,6 +28,7 @@ from tallystick.services.books.index.projection.address_index import (
     assign_addresses,
     replace_spenders,
 )
+from tallystick.services.books.index.projection.bank_changes import write_bank_changes
 from tallystick.services.books.index.projection.bank_flows import add_flows
 from tallystick.services.books.index.projection.bank_holdings import add_holdings
 from tallystick.services.books.index.projection.bulk_insert import insert_rows
@@ -136,6 +137,7 @@ def _write_blocks(connection: Connection, cache: WriterCache, blocks: Sequence[B
     insert_rows(connection, tables.assets, batch.assets)
     insert_rows(connection, tables.changes, batch.changes)
     _write_tiers_and_assets(connection, tables, batch)
+    write_bank_changes(connection, tables, batch.bank_changes)
     insert_rows(connection, tables.payments, batch.payments)
     insert_rows(connection, tables.entries, batch.entries)
     write_pending_rows(connection, tables, batch.pending)

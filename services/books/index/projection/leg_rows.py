@@ -22,6 +22,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
     Attest,
     Change,
+    ChangeBank,
     ChangePolicy,
     Decide,
     Instruction,
@@ -37,6 +38,7 @@ from tallystick.services.books.database.cursor import INDEX_BITS, INDEX_MAX
 from tallystick.services.books.database.markers import is_marker_row
 from tallystick.services.books.database.tables import id_suffixes
 from tallystick.services.books.index.certified_block import Block
+from tallystick.services.books.index.projection.bank_changes import get_root_account
 from tallystick.services.books.index.projection.bank_flows import (
     QUARTER_MS,
     Move,
@@ -238,6 +240,8 @@ class BlockRows:
         subject_id = (
             transaction.holder if isinstance(transaction, ReplaceKeys) else raw_outcome.opened
         )
+        if isinstance(transaction, ChangeBank) and raw_outcome.status == Status.SETTLED:
+            subject_id = get_root_account(transaction.chain, transaction.bank)
         subject = accounts[subject_id][0] if subject_id else None
         if raw_outcome.reason:
             self.sheet.moves.append(

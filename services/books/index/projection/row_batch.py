@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from tallystick.network.wire.transactions import NewAsset
 from tallystick.services.books.database.tables import CHUNK_ENTRIES
+from tallystick.services.books.index.projection.bank_changes import BankChange
 from tallystick.services.books.index.projection.bank_flows import Move, NetChanges, NettingPass
 from tallystick.services.books.index.projection.calendars import CalendarChange
 from tallystick.services.books.index.projection.controls import ControlEvent
@@ -50,6 +51,7 @@ class RowBatch:
     """The amounts issued to each bank's accounts, less those redeemed."""
     changes: list[tuple[int, int, bytes]] = field(default_factory=list)
     """(position, whether only tiers changed, signed bytes) of each settled governance change."""
+    bank_changes: list[BankChange] = field(default_factory=list)
     tiers: list[tuple[int, bytes, int]] = field(default_factory=list)
     """(position, account, new tier) of each tier change."""
     new_assets: dict[str, NewAsset] = field(default_factory=dict)

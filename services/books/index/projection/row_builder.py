@@ -10,10 +10,19 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
+from tallystick.contracts.authorization import ROOT_SERIAL, ROOT_TIER
 from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.transactions import Change, ChangePolicy, ReplaceKeys, Restrict
+from tallystick.network.wire.transactions import (
+    Change,
+    ChangeAsset,
+    ChangeBank,
+    ChangePolicy,
+    ReplaceKeys,
+    Restrict,
+)
+from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.services.books.database.cursor import INDEX_BITS
 from tallystick.services.books.database.tables import CHUNK_ENTRIES, id_suffixes
@@ -22,6 +31,7 @@ from tallystick.services.books.index.projection.address_index import (
     get_preferred_address,
     get_spender_addresses,
 )
+from tallystick.services.books.index.projection.bank_changes import BankChange, get_root_account
 from tallystick.services.books.index.projection.bank_flows import QUARTER_MS, has_intraday_deadline
 from tallystick.services.books.index.projection.decoded_transactions import (
     ISSUE,
@@ -139,10 +149,12 @@ def _list_account_assets(transaction: Any, status: int = SETTLED) -> list[tuple[
 
 
 def _list_parties(pair: TransactionWithOutcome) -> tuple[bytes, ...]:
-    """Return a transaction's signer and any account that it debits, pays, opens or rekeys."""
+    """Return a transaction's signer and any account that it debits, pays, opens or changes."""
     transaction, outcome = pair
     if isinstance(transaction, ReplaceKeys):
         return transaction.account, transaction.holder
+    if isinstance(transaction, ChangeBank) and outcome.status == SETTLED:
+        return transaction.account, get_root_account(transaction.chain, transaction.bank)
     if outcome.opened:
         return transaction.account, outcome.opened
     return transaction.account, *(
@@ -194,8 +206,43 @@ def _assign_numbers(
         elif isinstance(transaction, Change | ChangePolicy) and outcome.status == SETTLED:
             _add_governance_change_rows(batch, cache, position, transaction)
         elif isinstance(transaction, ReplaceKeys) and outcome.status == SETTLED:
-            holder = accounts[transaction.holder][0]
-            batch.spenders[holder] = get_spender_addresses(transaction.keys, transaction.threshold)
+            _add_key_replacement_rows(batch, cache, position, transaction)
+        elif isinstance(transaction, ChangeBank) and outcome.status == SETTLED:
+            _add_bank_change_rows(batch, cache, position, transaction)
+        elif isinstance(transaction, ChangeAsset) and outcome.status == SETTLED:
+            batch.bank_changes.append(BankChange(position, transaction.issuer, transaction))
+
+
+def _add_key_replacement_rows(
+    batch: RowBatch, cache: WriterCache, position: int, replacement: ReplaceKeys
+) -> None:
+    """Add the rows for new keys. A root account that replaces its own objects to a recovery."""
+    number, bank = cache.accounts[replacement.holder]
+    batch.spenders[number] = get_spender_addresses(replacement.keys, replacement.threshold)
+    is_own = replacement.account == replacement.holder
+    if (
+        is_own
+        and bank is not None
+        and replacement.holder == get_root_account(replacement.chain, bank)
+    ):
+        batch.bank_changes.append(BankChange(position, bank, replacement))
+
+
+def _add_bank_change_rows(
+    batch: RowBatch, cache: WriterCache, position: int, change: ChangeBank
+) -> None:
+    """Add the rows for a settled `ChangeBank`, which may open or rekey the bank's root account."""
+    batch.bank_changes.append(BankChange(position, change.bank, change))
+    root = get_root_account(change.chain, change.bank)
+    number, _ = cache.accounts[root]
+    if change.action == BankAction.ADMIT:
+        cache.accounts[root] = number, change.bank
+        cache.serials[change.bank] = ROOT_SERIAL
+        row = (number, root, change.bank, ROOT_SERIAL, ROOT_TIER, position)
+        (batch.accounts if root in batch.accounts else batch.opened)[root] = row
+        batch.addresses[root] = get_preferred_address(root, change.keys)
+    if change.action in (BankAction.ADMIT, BankAction.COMPLETE_RECOVERY):
+        batch.spenders[number] = get_spender_addresses(change.keys, change.threshold)
 
 
 def _add_governance_change_rows(

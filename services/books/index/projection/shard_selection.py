@@ -2,9 +2,9 @@
 
 A shard stores every transaction that involves one of its banks, with all its legs and later
 outcomes. It also stores the settled transactions that all banks depend on: those that open
-accounts, replace keys, change the network's rules, calendars or protocol level, or change an
-asset's supply. Balances, totals and controls are stored only for its own banks, because it cannot
-know the others'.
+accounts, replace keys, change the network's banks, rules, calendars or protocol level, or change an
+asset's terms or supply. Balances, totals and controls are stored only for its own banks, because it
+cannot know the others'.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,6 +16,8 @@ from sqlalchemy import Connection
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, Status
 from tallystick.network.wire.transactions import (
     Change,
+    ChangeAsset,
+    ChangeBank,
     ChangePolicy,
     Decide,
     Issue,
@@ -30,6 +32,7 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.queues import ExtendDay, ManageQueue, SetCalendar
 from tallystick.services.books.index.certified_block import Block
+from tallystick.services.books.index.projection.bank_changes import get_root_account
 from tallystick.services.books.index.projection.controls import ControlEvent
 from tallystick.services.books.index.projection.decoded_transactions import (
     RawOutcome,
@@ -45,6 +48,8 @@ _SHARED_KINDS: Final = (
     OpenAccount,
     ReplaceKeys,
     Change,
+    ChangeBank,
+    ChangeAsset,
     SetCalendar,
     ExtendDay,
     Issue,
@@ -108,6 +113,9 @@ class _Selector:
         """Return whether the shard stores a transaction, and note what later ones depend on."""
         if outcome.opened:
             self._bank_by_account[outcome.opened] = self._bank_by_account[transaction.account]
+        if isinstance(transaction, ChangeBank) and outcome.status == Status.SETTLED:
+            root = get_root_account(transaction.chain, transaction.bank)
+            self._bank_by_account[root] = transaction.bank
         is_kept = self._is_needed(transaction, outcome)
         if is_kept and outcome.status in INTERIM_STATUSES:
             self.pending.add(outcome.digest)

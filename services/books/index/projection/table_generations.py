@@ -107,7 +107,7 @@ def _write_root_accounts(connection: Connection, tables: Tables, genesis: Genesi
         for number, (root, bank) in enumerate(roots.items(), start=1)
     ]
     insert_rows(connection, tables.accounts, rows)
-    names = [(bank.id, bank.name) for bank in genesis.participants]
+    names = [(bank.id, bank.name, 0) for bank in genesis.participants]
     insert_rows(connection, tables.banks, names)
     banks = enumerate(genesis.participants, start=1)
     replace_spenders(
