@@ -9,6 +9,8 @@ it prevents. The rules are:
 - Nothing is signed in a view below the highest view that this validator has joined or requested.
 - Within a view, each PREPARE must be for a child of the previously prepared block or of a committed
   block.
+- Nothing is signed outside the guard's generation, a range of 2**40 views. Only disaster recovery
+  (`node.maintenance.disaster`) raises the generation, and it carries over into later epochs.
 
 The engine decides whether signing is useful. `node.storage.guard_file` stores the record.
 """
@@ -24,7 +26,23 @@ from tallystick.network.wire.ids import Height, Link, View
 
 PROPOSE, PREPARE, COMMIT, VIEW_CHANGE, NEW_VIEW = range(5)
 
+VIEWS_PER_GENERATION = 2**40
+"""More view changes or elections than any network reaches."""
+
+GENERATION_MAX = 2**13 - 1
+"""The last generation whose views a JavaScript number represents exactly."""
+
 Digest = Annotated[bytes, Meta(min_length=32, max_length=32)]
+
+
+def generation_of(view: int) -> int:
+    """Return the generation that contains a PBFT view or Raft term."""
+    return view // VIEWS_PER_GENERATION
+
+
+def first_view_of(generation: int) -> View:
+    """Return the lowest PBFT view or Raft term of a generation."""
+    return View(generation * VIEWS_PER_GENERATION)
 
 
 class Slot(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -83,6 +101,7 @@ class DoubleSignGuard:
             now=epoch,
         )
         self._sequence = stored.sequence
+        self._floor = first_view_of(generation_of(stored.floor))
         if stored.epoch == epoch:
             self._floor, self._low, self._prepared = stored.floor, stored.low, stored.prepared
             self._slots = {(slot.kind, slot.height): slot for slot in stored.slots}
@@ -90,6 +109,21 @@ class DoubleSignGuard:
     @property
     def floor(self) -> View:
         return View(self._floor)
+
+    @property
+    def generation(self) -> int:
+        """The only generation in which the key may sign."""
+        return generation_of(self._floor)
+
+    @property
+    def has_used_generation(self) -> bool:
+        """True if, in this epoch, the validator has signed in its generation or left the
+        generation's first view.
+        """
+        first_view = first_view_of(self.generation)
+        return self._floor > first_view or any(
+            slot.view >= first_view for slot in self._slots.values()
+        )
 
     @property
     def is_unused(self) -> bool:
@@ -111,6 +145,10 @@ class DoubleSignGuard:
             else None
         )
 
+    def count_views_between(self, earlier: View, later: View) -> int:
+        """Return the number of view changes between two views, without the jump of a recovery."""
+        return later - max(earlier, first_view_of(self.generation))
+
     def has_prepared_since(self, view: View) -> bool:
         """Return True if a PREPARE was signed in this view or a later one."""
         return self._prepared is not None and self._prepared.view >= view
@@ -119,9 +157,12 @@ class DoubleSignGuard:
         """Return True if the signing history shows that this validator may have signed the given
         consensus message.
 
-        That includes every message older than the one on record for its kind and height, and every
-        message below the height at which the history is deleted.
+        That includes every message older than the one on record for its kind and height, every
+        message below the height at which the history is deleted, and every message of an earlier
+        generation.
         """
+        if generation_of(view) != self.generation:
+            return generation_of(view) < self.generation
         if 0 < height < self._low:
             return True
         existing = self._slots.get((kind, height))
@@ -141,6 +182,8 @@ class DoubleSignGuard:
         older.
         """
         stored = GUARD_RECORD.decode(earlier_record)
+        if generation_of(stored.floor) != self.generation:
+            return generation_of(stored.floor) < self.generation
         if stored.epoch != self._epoch:
             return stored.epoch < self._epoch
         return (
@@ -193,9 +236,14 @@ class DoubleSignGuard:
 
     def join_view(self, view: View) -> None:
         """Record that this validator has joined `view`, which forbids signing in any earlier
-        view.
+        view. A view of another generation is ignored.
         """
-        self._floor = max(self._floor, view)
+        if generation_of(view) == self.generation:
+            self._floor = max(self._floor, view)
+
+    def enter_generation(self, generation: int) -> None:
+        """Forbid signing in all generations before `generation`, in this and every later epoch."""
+        self._floor = max(self._floor, first_view_of(generation))
 
     def prune_below(self, height: Height) -> None:
         """Forbid signing below the given block height, and delete the signing history below it.
@@ -221,6 +269,8 @@ class DoubleSignGuard:
         conflicts with what this validator signed earlier.
         """
         if view < self._floor or (height and height < self._low):
+            return False
+        if generation_of(view) != self.generation:
             return False
         existing = self._slots.get((kind, height))
         if existing is not None and (

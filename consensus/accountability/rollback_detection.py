@@ -19,7 +19,7 @@ from typing import Annotated, Protocol
 
 from msgspec import Meta, Struct
 
-from tallystick.consensus.accountability.double_sign_guard import DoubleSignGuard
+from tallystick.consensus.accountability.double_sign_guard import DoubleSignGuard, generation_of
 from tallystick.consensus.engine_api import Anomaly, Crypto, Effect, Setup
 from tallystick.consensus.message_fields import EpochField, HeightField, RoundField, ViewField
 from tallystick.consensus.stall_status import Phase, find_missing_nodes, format_required_members
@@ -192,6 +192,8 @@ def on_statements_reply(
 
 def _halt_on_rollback(state: RollbackCheckHost, sender: NodeId, statement: Statement) -> None:
     """Halt the engine and raise an alert that tells the operator how to recover."""
+    if halt_if_superseded(state, statement.view):
+        return
     kind = Kind(statement.kind).name.replace("_", "-")
     height_suffix = f" at height {statement.height}" if statement.height else ""
     state.alarm = (
@@ -201,6 +203,25 @@ def _halt_on_rollback(state: RollbackCheckHost, sender: NodeId, statement: State
     )
     state.halted = True
     state.out.append(Anomaly(state.alarm, halt=True))
+
+
+def halt_if_superseded(state: RollbackCheckHost, view: int) -> bool:
+    """Halt the engine and return True if `view` is in a later generation than our double-sign
+    guard, which means that the network was recovered without this machine.
+
+    `view` must come from a verified message that a quorum or our own key signed.
+    """
+    if generation_of(view) <= state.guard.generation:
+        return False
+    if not state.halted:
+        state.alarm = (
+            f"the network was recovered from a disaster (generation {generation_of(view)}) without "
+            "this machine. If this validator was revived on another machine, shut this one down "
+            "permanently. Otherwise run `tallystick recover apply` with the recovery plan"
+        )
+        state.halted = True
+        state.out.append(Anomaly(state.alarm, halt=True))
+    return True
 
 
 def is_statement_known(guard: DoubleSignGuard, epoch: int, statement: Statement) -> bool:

@@ -10,7 +10,7 @@ proposes.
 from typing import assert_never
 
 from tallystick.consensus.accountability import rollback_detection
-from tallystick.consensus.accountability.double_sign_guard import DoubleSignGuard
+from tallystick.consensus.accountability.double_sign_guard import DoubleSignGuard, first_view_of
 from tallystick.consensus.accountability.rollback_detection import (
     SignedStatementsReply,
     SignedStatementsRequest,
@@ -71,16 +71,18 @@ class Pbft:
         if final_certificate is not None and final_certificate.epoch != setup.epoch:
             final_certificate = None  # from the previous epoch: nothing is final in this one yet
         record = None if restored.record is None else RECORD.decode(restored.record)
+        guard = DoubleSignGuard(setup.epoch, restored.guard)
+        first_view = first_view_of(guard.generation)
         state = PbftState(
             setup,
             crypto,
-            DoubleSignGuard(setup.epoch, restored.guard),
+            guard,
             ViewTimer(timing),
             BlockBatcher(setup.block_transactions_max, setup.pipeline, timing),
             restored.final_height,
             restored.final_link,
             final_certificate,
-            View(0) if record is None else record.view,
+            first_view if record is None else max(first_view, record.view),
         )
         state.blocks = {block.link: block for block in restored.blocks}
         state.high = final_certificate
@@ -103,7 +105,10 @@ class Pbft:
             state.view_timer.on_view_left(now_ms)
         self._state = state
         self._initial_view = state.view
-        self._must_leave_initial_view = not is_first_start and state.leader == setup.me
+        # After a recovery, no NEW-VIEW message exists for the generation's first view.
+        self._must_leave_initial_view = 0 < state.view == first_view or (
+            not is_first_start and state.leader == setup.me
+        )
         self.deadline_ms = self._next_tick_ms()
         """The time at which the next `Tick` is due."""
 
@@ -143,7 +148,8 @@ class Pbft:
             case BlockMade():
                 normal_case.on_block_made(state, event, now_ms)
             case CaughtUp(certificate):
-                if certificate.height > state.final_height:
+                is_superseded = rollback_detection.halt_if_superseded(state, certificate.view)
+                if not is_superseded and certificate.height > state.final_height:
                     normal_case.on_finalized(state, certificate, now_ms)
             case PeerUp(peer):
                 state.connected.add(peer)

@@ -13,6 +13,7 @@ The replica validates blocks, and `consensus.pbft.view_change` replaces the lead
 lists the differences from the paper.
 """
 
+from tallystick.consensus.accountability.rollback_detection import halt_if_superseded
 from tallystick.consensus.engine_api import (
     Anomaly,
     Behind,
@@ -220,9 +221,8 @@ def validate_next_block(state: PbftState) -> None:
         return validate_next_block(state)  # the leader may already have proposed its child
     state.validating = block.link
     is_carried_over = state.tip is not None and state.tip.link == block.link
-    state.out.append(
-        ValidateBlock(state.view, block, not is_carried_over, state.view - state.final_view)
-    )
+    view_age = state.guard.count_views_between(state.final_view, state.view)
+    state.out.append(ValidateBlock(state.view, block, not is_carried_over, view_age))
     return None
 
 
@@ -379,6 +379,8 @@ def on_commit_certificate(state: PbftState, certificate: Certificate, now_ms: in
     """Finalize the certified block and its ancestors. If we did not vote for all of them, ask the
     replica to fetch them instead.
     """
+    if halt_if_superseded(state, certificate.view):
+        return
     state.update_high_certificate(certificate)
     if certificate.height <= state.final_height:
         return

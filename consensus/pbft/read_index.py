@@ -21,6 +21,9 @@ from tallystick.network.wire.ids import Height, NodeId
 ROUNDS_MAX = 8
 """Maximum number of rounds awaiting replies. Starting another one drops the oldest."""
 
+_GENERATION_SHIFT = 50
+"""Places a generation in the top 13 bits of a round number."""
+
 
 def start_read(state: PbftState, round_: int) -> None:
     """Start a linearizable read by asking the other validators for their highest quorum
@@ -47,9 +50,17 @@ def on_read_index_request(state: PbftState, sender: NodeId, request: ReadIndexRe
     persisted their votes.
     """
     if request.epoch == state.setup.epoch and sender != state.setup.me and state.may_sign:
-        state.send(
-            ReadIndexReply(state.setup.epoch, request.round, highest_certificate(state)), sender
-        )
+        round_ = _mask_round(state, request.round)
+        state.send(ReadIndexReply(state.setup.epoch, round_, highest_certificate(state)), sender)
+
+
+def _mask_round(state: PbftState, round_: int) -> int:
+    """Mix our generation into the round number of a reply, or remove it again.
+
+    Only replies from the requester's own generation then match one of its rounds. Machines that
+    return after a disaster recovery have not seen the later blocks, and must not form a quorum.
+    """
+    return round_ ^ (state.guard.generation << _GENERATION_SHIFT)
 
 
 def highest_certificate(state: PbftState) -> Certificate | None:
@@ -76,7 +87,8 @@ def on_read_index_reply(
     and round. If it proves a final block that we are missing, it is applied, because on an idle
     network we might not learn of that block otherwise.
     """
-    heights = state.reads.get(reply.round)
+    round_ = _mask_round(state, reply.round)
+    heights = state.reads.get(round_)
     if heights is None or reply.epoch != state.setup.epoch or sender in heights:
         return None
     certificate = reply.certificate
@@ -89,7 +101,7 @@ def on_read_index_reply(
         if finalizes:
             on_commit_certificate(state, certificate, now_ms)
     heights[sender] = height
-    return _complete_if_quorum(state, reply.round)
+    return _complete_if_quorum(state, round_)
 
 
 def _complete_if_quorum(state: PbftState, round_: int) -> None:

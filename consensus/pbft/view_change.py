@@ -12,6 +12,7 @@ proposals after the tip. `DIVERGENCE.md` lists the differences from the paper.
 
 from collections.abc import Iterable
 
+from tallystick.consensus.accountability.rollback_detection import halt_if_superseded
 from tallystick.consensus.engine_api import Behind, ViewEntered
 from tallystick.consensus.pbft import equivocation, signed_votes
 from tallystick.consensus.pbft.messages import (
@@ -251,7 +252,8 @@ def on_new_view(state: PbftState, sender: NodeId, new_view: NewView, now_ms: int
         return None
     if sender != state.setup.me and not _is_valid_new_view(state, new_view):
         return state.trace("forged-new-view", sender=sender, view=view)
-    enter_view(state, new_view, now_ms)
+    if not halt_if_superseded(state, view):
+        enter_view(state, new_view, now_ms)
     return None
 
 

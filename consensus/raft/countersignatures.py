@@ -208,6 +208,8 @@ def on_certificate(state: RaftState, certificate: Certificate, now_ms: int) -> N
     """
     if certificate.height <= state.final_height:
         return
+    if rollback_detection.halt_if_superseded(state, certificate.view):
+        return
     path: list[Entry] = []
     for height in range(state.final_height + 1, certificate.height + 1):
         entry = state.log.entry(height)

@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import assert_never
 
 from tallystick.consensus.accountability import rollback_detection
-from tallystick.consensus.accountability.double_sign_guard import DoubleSignGuard
+from tallystick.consensus.accountability.double_sign_guard import DoubleSignGuard, generation_of
 from tallystick.consensus.accountability.rollback_detection import (
     SignedStatementsReply,
     SignedStatementsRequest,
@@ -214,7 +214,7 @@ class Raft:
                 state.out.append(EpochAhead(sender))  # it may have the blocks that we are missing
             return None
         term = 0 if isinstance(decoded, _WITHOUT_TERM) else decoded.term
-        if term > state.term + TERMS_AHEAD_MAX:
+        if term > state.term + TERMS_AHEAD_MAX or generation_of(term) > state.guard.generation:
             return state.trace("garbage", sender=sender, reason=f"term {term} is out of reach")
         match decoded:
             case AppendEntries():
@@ -255,6 +255,8 @@ class Raft:
         its peers.
         """
         state, certificate = self._state, event.certificate
+        if rollback_detection.halt_if_superseded(state, certificate.view):
+            return
         if certificate.view > state.term:
             elections.advance_term(state, certificate.view, now_ms)
         elif state.leads and state.log.link_at(certificate.height) != certificate.link:

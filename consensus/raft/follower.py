@@ -268,7 +268,8 @@ def validate_next_entry(state: RaftState) -> None:
     if state.validating is not None and state.validating[0] != block.link:
         return
     state.validating = validation
-    state.out.append(ValidateBlock(state.term, block, validation[1], state.term - state.final_term))
+    term_age = state.guard.count_views_between(state.final_term, state.term)
+    state.out.append(ValidateBlock(state.term, block, validation[1], term_age))
 
 
 def _find_next_unexecuted(state: RaftState) -> Entry | None:

@@ -13,7 +13,11 @@ updated before any message is sent.
 """
 
 from tallystick.consensus import engine_api
-from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD, DoubleSignGuard
+from tallystick.consensus.accountability.double_sign_guard import (
+    GUARD_RECORD,
+    DoubleSignGuard,
+    generation_of,
+)
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.ids import Link, NodeId
 from tallystick.node.core.ledger import schema
@@ -87,7 +91,7 @@ def load_engine_state(
             blocks.append(encode_block(data))
     return engine_api.Restored(
         record,
-        stored_guard,
+        _adopt_generation(ledger, stored_guard),
         ledger.blocks.certificate,
         ledger.height,
         ledger.link,
@@ -159,8 +163,31 @@ def build_next_epoch_state(ledger: Ledger, guard: bytes | None) -> engine_api.Re
     `guard` is the guard's latest record.
     """
     return engine_api.Restored(
-        None, guard, ledger.blocks.certificate, ledger.height, ledger.link, ()
+        None,
+        _adopt_generation(ledger, guard),
+        ledger.blocks.certificate,
+        ledger.height,
+        ledger.link,
+        (),
     )
+
+
+def find_ledger_generation(ledger: Ledger) -> int:
+    """Return the generation in which the last final block was certified."""
+    certificate = ledger.blocks.certificate
+    return 0 if certificate is None else generation_of(certificate.view)
+
+
+def _adopt_generation(ledger: Ledger, record: bytes | None) -> bytes | None:
+    """Return the guard record with which an engine starts. A validator that has no record yet
+    starts in the network's current generation.
+    """
+    generation = find_ledger_generation(ledger)
+    if record is not None or not generation:
+        return record
+    guard = DoubleSignGuard(ledger.members.epoch, None)
+    guard.enter_generation(generation)
+    return guard.record()
 
 
 def find_guard_to_rewrite(ledger: Ledger, guard: GuardRecord) -> bytes | None:

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Protocol
 
-from tallystick.node.core.ports import Store
+from tallystick.node.core.ports import GuardRecord, Store
 
 
 class WritableStore(Store, Protocol):
@@ -17,6 +17,16 @@ class WritableStore(Store, Protocol):
         ...
 
     def close(self) -> None: ...
+
+
+class WritableGuard(GuardRecord, Protocol):
+    """The double-sign guard's file. Only disaster recovery writes it while the node is stopped."""
+
+    def write(self, record: bytes) -> None: ...
+
+    def sync(self) -> None:
+        """Make the last written record durable."""
+        ...
 
 
 class Folder(Protocol):
