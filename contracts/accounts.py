@@ -12,8 +12,8 @@ Accounts cannot be closed. Tier changes are handled in `tallystick.contracts.gov
 from msgspec.structs import replace
 
 from tallystick.contracts import outcomes
-from tallystick.contracts.authorization import may_replace_keys
-from tallystick.contracts.key_history import record_key_replacement
+from tallystick.contracts.authorization import ROOT_SERIAL, may_replace_keys
+from tallystick.contracts.key_history import read_recovery, record_key_replacement, write_recovery
 from tallystick.contracts.limit_author import after_key_replacement
 from tallystick.contracts.outcomes import Decision, settled
 from tallystick.contracts.roles import get_role_holder, is_governor, may_act_for_bank
@@ -67,6 +67,16 @@ def replace_keys(working: WorkingSet, transaction: ReplaceKeys, account: Account
             return outcomes.NOT_PERMITTED
         if transaction.threshold == 1:
             working.delete(signing_limits_key(transaction.holder))
+    if working.level.changes_banks and holder.serial == ROOT_SERIAL:
+        recovery = read_recovery(working, holder.participant)
+        if (updated := recovery.after_key_replacement(working.time_ms)) != recovery:
+            write_recovery(working, holder.participant, updated)
+    install_keys(working, transaction, holder)
+    return outcomes.SETTLED
+
+
+def install_keys(working: WorkingSet, transaction: ReplaceKeys, holder: Account) -> None:
+    """Apply an authorized key replacement to its account, `holder`."""
     if working.level.independent_approvals:
         record_key_replacement(working, transaction, holder)
     holder.keys, holder.threshold = transaction.keys, transaction.threshold
@@ -74,7 +84,6 @@ def replace_keys(working: WorkingSet, transaction: ReplaceKeys, account: Account
     working.rekeyed.append(transaction.holder)
     if working.level.controls:
         after_key_replacement(working, transaction, holder.participant)
-    return outcomes.SETTLED
 
 
 def _takes_over_role(working: WorkingSet, replacement: ReplaceKeys) -> bool:

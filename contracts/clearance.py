@@ -215,16 +215,23 @@ def deliver_credit(working: WorkingSet, credit: Credit) -> None:
 
 
 def is_debit_stopped(
-    working: WorkingSet, account_id: bytes, asset: str, spare_minor: int, reviewed: bool = True
+    working: WorkingSet,
+    account_id: bytes,
+    asset: str,
+    spare_minor: int,
+    reviewed: bool = True,
+    is_capture: bool = False,
 ) -> bool:
     """Return whether a restriction stops a debit that leaves `spare_minor` in the account.
 
     This applies restrictions to a payment that was already pending when they were added. Unless
-    it has been `reviewed`, a restriction that requires manual review stops it too.
+    it has been `reviewed`, a restriction that requires manual review stops it too. The suspension
+    of the payer's bank does not stop a capture, because the payee has relied on the authorization.
     """
     profile = working.controls.profiles[account_id, asset]
     if profile is None:
         return False
     if profile.flags & RestrictionFlag.REVIEW and not reviewed:
         return True
-    return bool(profile.flags & STOPS_DEBITS) or spare_minor < profile.blocked_minor
+    flags = profile.own_flags if is_capture else profile.flags
+    return bool(flags & STOPS_DEBITS) or spare_minor < profile.blocked_minor

@@ -19,6 +19,8 @@ from tallystick.network.wire.transactions import (
     ActivateSpare,
     Appoint,
     Change,
+    ChangeAsset,
+    ChangeBank,
     ChangeMembers,
     ChangePolicy,
     Decide,
@@ -135,7 +137,7 @@ def _extra_cost_for_type(transaction: Transaction) -> int:
             + WORK_LIMITS * bool(transaction.limits)
             + WORK_LEG * set_count
         )
-    if isinstance(transaction, Decide | Restrict | Seize):
+    if isinstance(transaction, ChangeAsset | Decide | Restrict | Seize):
         return WORK_PAYMENT_ENDS
     if isinstance(transaction, LinkCustomer):
         return WORK_LEG * len(transaction.holders)
@@ -148,6 +150,8 @@ def _extra_cost_for_type(transaction: Transaction) -> int:
         return 2 * WORK_PAYMENT_ENDS + WORK_RECORD * len(transaction.days)
     if isinstance(transaction, SetSigningLimits):
         return WORK_RECORD * (1 + len(transaction.limits))
+    if isinstance(transaction, ChangeBank):
+        return 2 * WORK_PAYMENT_ENDS + len(transaction.keys)
     if isinstance(transaction, Appoint):
         return WORK_RECORD * (len(transaction.deciders) + len(transaction.two_above))
     return 0

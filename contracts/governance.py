@@ -13,15 +13,18 @@ validators or the protocol level. Record formats are in
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from tallystick.contracts import outcomes
 from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.contracts.aml.rules.per_payment import R01
 from tallystick.contracts.aml.rules.rolling_total import R04
 from tallystick.contracts.attestations import is_endorsed
-from tallystick.contracts.key_history import confirm_authority_keys
+from tallystick.contracts.key_history import confirm_authority_keys, read_recovery, write_recovery
 from tallystick.contracts.limit_author import before_role_changes, controls_both_approvals
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.roles import (
+    get_governor_bank,
     get_limit_author,
     get_role_holder,
     is_governor,
@@ -165,7 +168,7 @@ def _find_asset_error(
             return RejectReason.MISSING_LIMITS
     if transaction.assets:
         asset_count = (
-            working.founding_assets + len(_read_added_assets(working)) + len(transaction.assets)
+            working.founding_assets + len(read_added_assets(working)) + len(transaction.assets)
         )
         if asset_count > bounds.ASSETS_MAX:
             return RejectReason.TOO_MANY_ASSETS
@@ -237,7 +240,7 @@ def _is_score_rule(limit: int) -> bool:
     return limit == SCORES_OFF or ScoreRule.of(limit) is not None
 
 
-def _read_added_assets(working: WorkingSet) -> tuple[str, ...]:
+def read_added_assets(working: WorkingSet) -> tuple[str, ...]:
     """Return the codes of the assets added since genesis."""
     record = decode_record(ASSETS, working.record(ASSETS_KEY))
     return () if record is None else record.codes
@@ -259,6 +262,10 @@ def _write_change(working: WorkingSet, transaction: Change | ChangePolicy) -> No
             TierRecord(1, tier.tier, *provenance)
         )
     for role in transaction.roles:
+        if role.role == GOVERNOR and working.level.changes_banks:
+            bank = get_governor_bank(working)
+            recovery = replace(read_recovery(working, bank), governed_ms=working.time_ms)
+            write_recovery(working, bank, recovery)
         role_record = RoleRecord(1, role.holder, role.after_ms, *provenance)
         working.written_records[role_key(role.role)] = ROLE.encode(role_record)
         if role.role == FREEZE_AUTHORITY and working.level.independent_approvals:
@@ -268,7 +275,5 @@ def _write_change(working: WorkingSet, transaction: Change | ChangePolicy) -> No
         working.assets[asset.code] = Asset(1, decimals, asset.issuer, asset.supply_cap_minor, 0)
         working.issued.setdefault(asset.code, 0)
     if transaction.assets:
-        codes = sorted(
-            (*_read_added_assets(working), *(asset.code for asset in transaction.assets))
-        )
+        codes = sorted((*read_added_assets(working), *(asset.code for asset in transaction.assets)))
         working.written_records[ASSETS_KEY] = ASSETS.encode(AssetsRecord(1, tuple(codes)))

@@ -1,7 +1,9 @@
-"""The contracts that issue new units of an asset and destroy existing ones.
+"""The contracts that issue and destroy units of an asset, and that change its issuer and cap.
 
-Only the issuing bank can do either: its root account or, from level 7, the holder of its `issuer`
-role. The supply cap is below 2**63, so balances cannot overflow. No limit row applies to the
+Only the issuing bank issues or destroys: its root account or, from level 7, the holder of its
+`issuer` role.
+
+The supply cap is below 2**63, so balances cannot overflow. No limit row applies to the
 sender, but a freeze of the sender, its customer or the root account stops both. An issuance also
 meets the creditor's rows and restrictions.
 """
@@ -14,15 +16,17 @@ from tallystick.contracts import outcomes
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.profile import STOPS_DEBITS
 from tallystick.contracts.authorization import ROOT_SERIAL
+from tallystick.contracts.bank_status import find_inactive_reason, is_suspended
 from tallystick.contracts.clearance import is_debit_stopped
 from tallystick.contracts.outcomes import Decision, rejected
-from tallystick.contracts.roles import may_act_for_bank
+from tallystick.contracts.roles import is_governor, may_act_for_bank, record_governor_activity
 from tallystick.contracts.state import Account, Asset, WorkingSet
+from tallystick.network.proofs.bank_records import asset_terms_digest
 from tallystick.network.proofs.governance_records import ISSUER
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Issue, Redeem
+from tallystick.network.wire.transactions import ChangeAsset, Issue, Redeem
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 
 _STOPS_ISSUANCE: Final = STOPS_DEBITS | int(RestrictionFlag.REVIEW)
@@ -93,6 +97,33 @@ def redeem(working: WorkingSet, transaction: Redeem, issuer: Account) -> Decisio
     return outcomes.SETTLED
 
 
+def change_asset(working: WorkingSet, change: ChangeAsset, _: Account) -> Decision:
+    """Set an asset's issuer and supply cap. Balances and the supply stay as they are.
+
+    Rejects with the first that applies of NOT_PERMITTED, UNKNOWN_ASSET, STALE, UNKNOWN_PARTICIPANT,
+    the status of a new issuer that is not active, and CAP_BELOW_SUPPLY.
+    """
+    if not is_governor(working, change.account):
+        return outcomes.NOT_PERMITTED
+    asset = working.assets[change.asset]
+    if asset is None:
+        return outcomes.UNKNOWN_ASSET
+    if change.replaces != asset_terms_digest(change.asset, asset.issuer, asset.supply_cap_minor):
+        return outcomes.STALE
+    if not working.has_participant(change.issuer):
+        return outcomes.UNKNOWN_PARTICIPANT
+    if change.issuer != asset.issuer and (reason := find_inactive_reason(working, change.issuer)):
+        return rejected(reason)
+    if change.supply_cap_minor < asset.supply_minor:
+        return rejected(RejectReason.CAP_BELOW_SUPPLY)
+    working.assets[change.asset] = replace(
+        asset, issuer=change.issuer, supply_cap_minor=change.supply_cap_minor
+    )
+    working.issued.setdefault(change.asset, 0)
+    record_governor_activity(working)
+    return outcomes.SETTLED
+
+
 def _may_issue(working: WorkingSet, sender_id: bytes, sender: Account, asset: Asset) -> bool:
     return sender.participant == asset.issuer and may_act_for_bank(
         working, sender_id, sender, ISSUER
@@ -100,7 +131,9 @@ def _may_issue(working: WorkingSet, sender_id: bytes, sender: Account, asset: As
 
 
 def _is_frozen(working: WorkingSet, sender_id: bytes, bank: int) -> bool:
-    """Return whether a restriction on an account or its customer stops issuance."""
+    """Return whether a restriction on an account, its customer or its bank stops issuance."""
+    if is_suspended(working, bank):
+        return True
     state = working.controls.get_account_state(sender_id)
     restrictions = state.restrictions
     if state.customer:

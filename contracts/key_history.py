@@ -2,7 +2,8 @@
 
 Any account can replace its own keys. From level 7, the ledger therefore keeps the keys that the
 account had from its bank, and compares those too when a rule needs two people. It also stores the
-keys that the freeze authority had when the governor assigned the role.
+keys that the freeze authority had when the governor assigned the role, and each bank's record
+for `tallystick.contracts.key_recovery`.
 """
 
 from collections.abc import Iterable
@@ -11,6 +12,7 @@ from typing import Final
 from msgspec import msgpack
 
 from tallystick.contracts.state import Account, WorkingSet, decode_record
+from tallystick.network.proofs.bank_records import RECOVERY, RecoveryRecord, recovery_key
 from tallystick.network.proofs.governance_records import (
     AUTHORITY_KEYS_KEY,
     KEYS,
@@ -67,6 +69,15 @@ def confirm_authority_keys(working: WorkingSet, authority_id: bytes) -> None:
 def get_confirmed_authority_keys(working: WorkingSet) -> tuple[bytes, ...]:
     """Return the freeze authority's keys at its assignment, or none if that preceded level 7."""
     return _read_keys(working, AUTHORITY_KEYS_KEY)
+
+
+def read_recovery(working: WorkingSet, bank: int) -> RecoveryRecord:
+    """Return a bank's recovery record, which is empty if it has never had one."""
+    return decode_record(RECOVERY, working.record(recovery_key(bank))) or RecoveryRecord(1)
+
+
+def write_recovery(working: WorkingSet, bank: int, recovery: RecoveryRecord) -> None:
+    working.written_records[recovery_key(bank)] = RECOVERY.encode(recovery)
 
 
 def _read_keys(working: WorkingSet, key: bytes) -> tuple[bytes, ...]:

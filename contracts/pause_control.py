@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from tallystick.contracts import attestations, holds, outcomes, pending
 from tallystick.contracts.authorization import ROOT_SERIAL
+from tallystick.contracts.bank_status import is_suspended
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.pauses import read_pause, write_pause
 from tallystick.contracts.pending import Pending
@@ -34,7 +35,8 @@ _ACCOUNT_BYTES: Final = 20
 def attest_or_pause(working: WorkingSet, transaction: Attest, sender: Account) -> Decision:
     """Apply a `PauseAction`, or store any other attestation.
 
-    A pause is rejected with the first that applies of NOT_APPROVED, NOT_PENDING and STALE.
+    A pause is rejected with the first that applies of NOT_APPROVED, NOT_PENDING, BANK_SUSPENDED
+    (for an authorization) and STALE.
     """
     if transaction.subject != Subject.PAUSE:
         return attestations.attest(working, transaction, sender)
@@ -72,6 +74,9 @@ def _apply_to_instruction(working: WorkingSet, transaction: Attest, bank: int) -
     record = pending.read_pending_record(working, key)
     if record is None or not record.state or record.until_ms < working.time_ms:
         return _NOT_PENDING
+    stops_capture = record.state == PendingState.CAPTURE and transaction.value != PauseAction.RESUME
+    if stops_capture and is_suspended(working, bank):
+        return rejected(RejectReason.BANK_SUSPENDED)
     pause = _update_pause(working, transaction, payer_id, record.digest)
     if pause is None:
         return outcomes.STALE

@@ -117,12 +117,13 @@ def is_stopped(working: WorkingSet, pending: Pending, moved: Sequence[int]) -> b
     if is_paused(working, payer_id, pending.record.digest):
         return True
     was_reviewed = pending.record.state == PendingState.REVIEW
+    is_capture = pending.record.state == PendingState.CAPTURE
     for asset, reserved_minor in pending.record.reserved:
         paid_minor = sum(
             moved_minor for leg, moved_minor in zip(legs, moved, strict=True) if leg.asset == asset
         )
         spare_minor = payer.balance(asset) + reserved_minor - paid_minor
-        if is_debit_stopped(working, payer_id, asset, spare_minor, was_reviewed):
+        if is_debit_stopped(working, payer_id, asset, spare_minor, was_reviewed, is_capture):
             return True
     return False
 

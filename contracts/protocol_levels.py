@@ -101,6 +101,8 @@ class Level(Struct, array_like=True, frozen=True):
     """Whether banks take turns in the expiry index."""
     pauses: bool = False
     """Whether a bank's attester can pause its pending payments and freeze its customers."""
+    changes_banks: bool = False
+    """Whether a bank's status restricts it, and blocks check the accounts of leaving banks."""
 
 
 _FIRST_KINDS: Final = (
@@ -208,14 +210,19 @@ _LEVEL_7: Final = replace(
         (11, "attest_or_pause"),
         (24, "replace_seed"),
         (25, "set_signing_limits"),
+        (26, "change_bank"),
+        (27, "change_asset"),
     ),
     records=(
         *(record for record in _LEVEL_6.records if record[0] != "netting"),
         ("netting", 2),
         ("approval-seeds", 1),
         ("authority-keys", 1),
+        ("banks", 1),
+        ("departure", 1),
         ("former-keys", 1),
         ("pause", 1),
+        ("recovery", 1),
         ("signing-limits", 1),
     ),
     golden="6e77ff4398fb0e121075710d212ad136f95b61ca6eef05c9ebe56a626dd2d11c",
@@ -228,6 +235,7 @@ _LEVEL_7: Final = replace(
     releases_limits=True,
     expiry_by_bank=True,
     pauses=True,
+    changes_banks=True,
 )
 
 LEVELS: Final = {

@@ -9,6 +9,7 @@ from typing import Final
 
 from tallystick.contracts import outcomes, pending
 from tallystick.contracts.aml.controls import Credit
+from tallystick.contracts.bank_status import is_suspended
 from tallystick.contracts.holds import recall_held
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.pauses import is_paused
@@ -68,6 +69,9 @@ def resolve_instruction(working: WorkingSet, resolution: Resolve, sender: Accoun
         return _resolve_overdue(working, resolution, pending_payment)
     if is_capture:
         return _capture_authorization(working, resolution, pending_payment)
+    is_bank_void = resolution.action == ResolveAction.DENY and record.state == PendingState.CAPTURE
+    if is_bank_void and is_suspended(working, sender.participant):
+        return rejected(RejectReason.BANK_SUSPENDED)
     obeys_pause = record.state == PendingState.REVIEW and resolution.action != ResolveAction.DENY
     if obeys_pause and is_paused(working, resolution.payer, record.digest):
         return outcomes.DECLINED

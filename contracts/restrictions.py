@@ -19,6 +19,7 @@ from tallystick.contracts.aml.restriction_changes import (
 )
 from tallystick.contracts.attestations import has_two_approvals
 from tallystick.contracts.authorization import ROOT_SERIAL
+from tallystick.contracts.bank_status import find_inactive_reason
 from tallystick.contracts.key_history import get_confirmed_authority_keys
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.reviewers import (
@@ -35,6 +36,7 @@ from tallystick.contracts.roles import (
     is_governor,
 )
 from tallystick.contracts.state import Account, WorkingSet
+from tallystick.network.proofs.bank_records import BankFlag
 from tallystick.network.proofs.control_records import Restriction
 from tallystick.network.proofs.governance_records import FREEZE_AUTHORITY
 from tallystick.network.wire.digest import ZERO
@@ -170,8 +172,8 @@ def seize_funds(working: WorkingSet, seizure: Seize, sender: Account) -> Decisio
     From level 7, a bank's seizure is subject to the network's rows for the creditor.
 
     Rejects with the first that applies of NOT_PERMITTED, UNKNOWN_HOLDER, ENDORSEMENT_MISSING,
-    UNKNOWN_ASSET, UNKNOWN_CREDITOR, SAME_ACCOUNT, NO_RESTRICTION, INSUFFICIENT_FUNDS,
-    NOT_A_BLOCKED_ACCOUNT, UNDER_ORDER and SEIZURE_OVER_LIMIT.
+    UNKNOWN_ASSET, UNKNOWN_CREDITOR, SAME_ACCOUNT, BANK_LEAVING or BANK_LEFT (the creditor's),
+    NO_RESTRICTION, INSUFFICIENT_FUNDS, NOT_A_BLOCKED_ACCOUNT, UNDER_ORDER and SEIZURE_OVER_LIMIT.
     """
     holder = _authorize_target(working, seizure, sender)
     if isinstance(holder, Decision):
@@ -185,6 +187,8 @@ def seize_funds(working: WorkingSet, seizure: Seize, sender: Account) -> Decisio
         return outcomes.UNKNOWN_ASSET
     if creditor is None or creditor is holder:
         return outcomes.UNKNOWN_CREDITOR if creditor is None else outcomes.SAME_ACCOUNT
+    if reason := find_inactive_reason(working, creditor.participant, ignored=BankFlag.SUSPENDED):
+        return rejected(reason)
     profile = working.controls.get_or_create_profile(seizure.holder, asset)
     states = filter(None, (profile.own, profile.customer))
     restricted_state = next((state for state in states if covers_seizure(state, seizure)), None)

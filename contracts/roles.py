@@ -91,6 +91,12 @@ def is_governor(working: WorkingSet, account: bytes) -> bool:
     return account == get_role_holder(working, GOVERNOR)
 
 
+def get_governor_bank(working: WorkingSet) -> int:
+    """Return the bank of the account that holds the governor role."""
+    governor_id = require_present(get_role_holder(working, GOVERNOR), "the ledger has no governor")
+    return require_present(working.accounts[governor_id], "the governor has no account").participant
+
+
 def record_governor_activity(working: WorkingSet) -> None:
     """Record the time of the network governor's latest action, so that a designated successor can
     take over only after a period of inactivity.

@@ -27,13 +27,14 @@ from tallystick.contracts.deadlines import id_reservation_ms, id_reuse_cutoff_ms
 from tallystick.contracts.protocol_levels import LEVEL_KEY, Level, decode_level
 from tallystick.contracts.queue_book import QueueBook
 from tallystick.contracts.work_meter import QUEUE_BYTES_PER_UNIT, WorkMeter
+from tallystick.network.proofs.bank_records import BANKS_KEY
 from tallystick.network.proofs.hold_records import WaitingRecord
 from tallystick.network.proofs.queue_records import QUEUE
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import Hash
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import Refused, fail_invariant, require_present
-from tallystick.network.wire.genesis import EngineName, Parameters
+from tallystick.network.wire.genesis import EngineName, Genesis, Parameters
 from tallystick.network.wire.ids import AccountId, BodyId, TxDigest
 from tallystick.network.wire.membership import (
     BlsKey,
@@ -355,6 +356,8 @@ class BlockInput:
     transactions: Sequence[CheckedTransaction]
     founding_assets: int = bounds.ASSETS_MAX
     """The number of assets in the genesis document, which limits how many can be added."""
+    genesis: Genesis | None = None
+    """The source of the founding banks and assets. Required to execute a `ChangeBank`."""
 
 
 class ResolvedPayment(Struct, frozen=True, gc=False):
@@ -524,6 +527,7 @@ class WorkingSet:
         self.time_ms = block.time_ms
         self.engine = block.engine
         self.founding_assets = block.founding_assets
+        self.genesis = block.genesis
         self.window_ms = block.parameters.window_ms
         self.id_reserved_ms = id_reservation_ms(block.parameters)
         self.hour = hours_since_epoch(block.time_ms)
@@ -556,6 +560,8 @@ class WorkingSet:
         """The pending payments that this block has ended so far."""
         self.controls = Controls(self, partial(assess, self), state.record, self.meter)
         """The limit rows, customers and restrictions. Use only if `level.controls` is set."""
+        if self.level.changes_banks:
+            self.controls.load_bank_flags(state.record(BANKS_KEY))
         self.queues = QueueBook(self.state.read_queue_record, block.time_ms)
         """The banks' queues and the calendars. Use only if `level.queues` is set."""
 
@@ -590,6 +596,10 @@ class WorkingSet:
         """
         excess = account.began - account.ended - bounds.WAITING_MAX
         return excess < 0 or (self.level.queues and excess < self.queues.count_queued(account_id))
+
+    def has_participant(self, number: int) -> bool:
+        """Return whether a participant exists, even if this block admitted it."""
+        return number in self.participants or self.state.record(participant_key(number)) is not None
 
     def get_participant(self, number: int) -> Participant:
         """Return the record of a participant that is known to exist."""

@@ -20,6 +20,8 @@ from tallystick.contracts import outcomes
 from tallystick.contracts.accounts import open_account, replace_keys
 from tallystick.contracts.attestations import attest, get_assessment
 from tallystick.contracts.authorization import meets_threshold
+from tallystick.contracts.bank_status import find_status_error
+from tallystick.contracts.banks import change_bank, check_leaving_accounts
 from tallystick.contracts.block_end import expire_overdue, settle_resolved
 from tallystick.contracts.deadlines import (
     find_deadline_error,
@@ -47,7 +49,7 @@ from tallystick.contracts.invariants import (
     check_reserved_totals,
     check_supply,
 )
-from tallystick.contracts.issuance import issue, redeem
+from tallystick.contracts.issuance import change_asset, issue, redeem
 from tallystick.contracts.membership import activate_spare, change_members
 from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.pause_control import attest_or_pause
@@ -89,7 +91,9 @@ from tallystick.network.proofs.receipts import INTERIM_STATUSES
 from tallystick.network.wire.errors import fail_invariant
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import (
+    Instruction,
     RaiseLevel,
+    Transaction,
 )
 from tallystick.network.wire.transactions.codec import KIND_BY_NUMBER
 
@@ -122,6 +126,8 @@ _CONTRACTS: Final[dict[str, Contract]] = {
     "extend_day": extend_day,
     "replace_seed": replace_seed,
     "set_signing_limits": set_signing_limits,
+    "change_bank": change_bank,
+    "change_asset": change_asset,
 }
 """The contracts, keyed by their names in the protocol level table."""
 
@@ -136,10 +142,23 @@ class _Contracts(dict[type, Contract]):
         )
 
 
-_CONTRACTS_BY_LEVEL: Final = {
-    number: _Contracts({KIND_BY_NUMBER[kind]: _CONTRACTS[name] for kind, name in level.kinds})
-    for number, level in LEVELS.items()
-}
+def _execute_if_status_allows(
+    contract: Contract, working: WorkingSet, transaction: Transaction, sender: Account
+) -> Decision:
+    if working.controls.bank_flags and (reason := find_status_error(working, transaction, sender)):
+        return outcomes.rejected(reason)
+    return contract(working, transaction, sender)
+
+
+def _select_contracts(level: Level) -> _Contracts:
+    contracts = _Contracts({KIND_BY_NUMBER[kind]: _CONTRACTS[name] for kind, name in level.kinds})
+    if level.changes_banks:
+        for kind in contracts.keys() - {*PLAIN_PAYMENTS, Instruction}:
+            contracts[kind] = partial(_execute_if_status_allows, contracts[kind])
+    return contracts
+
+
+_CONTRACTS_BY_LEVEL: Final = {number: _select_contracts(level) for number, level in LEVELS.items()}
 """The contracts of each protocol level, keyed by level number."""
 
 _UPGRADE_CONTRACTS: Final = _Contracts({RaiseLevel: raise_level})
@@ -258,6 +277,8 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
     if level.cost > 1:
         charge_endings(working)
     resolved += settle_resolved(working, len(resolved))
+    if level.changes_banks:
+        check_leaving_accounts(working)
     incoming = extend_log(working) if level.controls and (decisions or resolved) else b""
     records = working.changed_records()
     working.controls.close()

@@ -7,6 +7,13 @@ from typing import Any, TypeVar
 from tallystick.contracts import Account
 from tallystick.contracts.aml.measures import MEASURES
 from tallystick.contracts.aml.rule_outcome import REJECT
+from tallystick.contracts.state import ASSET, Asset, asset_key
+from tallystick.network.proofs.bank_records import (
+    BANKS_KEY,
+    asset_terms_digest,
+    bank_digest,
+    decode_banks,
+)
 from tallystick.network.proofs.control_records import (
     CONTROLS_RECORD,
     POLICY_RECORD,
@@ -23,6 +30,8 @@ from tallystick.network.wire.transactions import (
     NO_ACCOUNT,
     Attest,
     Change,
+    ChangeAsset,
+    ChangeBank,
     ChangePolicy,
     Decide,
     Instruction,
@@ -38,6 +47,7 @@ from tallystick.network.wire.transactions import (
     Transaction,
     Transfer,
 )
+from tallystick.network.wire.transactions.banks import STATUS_ACTIONS, BankAction
 from tallystick.network.wire.transactions.controls import (
     Assessment,
     LimitRow,
@@ -261,3 +271,26 @@ class TransactionBuilders(ABC):
 
     def endorse(self, endorser: bytes, transaction: Transaction) -> Attest:
         return self.attest(endorser, transaction, Subject.ENDORSEMENT)
+
+    # -- banks and assets --
+
+    def change_bank(
+        self, sender: bytes, bank: int, action: BankAction, **fields: Any
+    ) -> ChangeBank:
+        """Return a `BankAction`. A change of status replaces the bank's current entry."""
+        if action in STATUS_ACTIONS:
+            entries = {entry.id: entry for entry in decode_banks(self.record(BANKS_KEY))}
+            fields.setdefault("replaces", bank_digest(entries.get(bank)))
+        return self.sign(ChangeBank, sender, bank=bank, action=action.value, **fields)
+
+    def read_asset(self, code: str) -> Asset:
+        asset = self.read_record(ASSET, asset_key(code))
+        assert asset is not None
+        return asset
+
+    def change_asset(self, sender: bytes, code: str, **overrides: Any) -> ChangeAsset:
+        """Return a change that keeps the asset's current terms, except for `overrides`."""
+        asset = self.read_asset(code)
+        terms = {"issuer": asset.issuer, "supply_cap_minor": asset.supply_cap_minor}
+        fields = {"asset": code, "replaces": asset_terms_digest(code, **terms), **terms}
+        return self.sign(ChangeAsset, sender, **(fields | overrides))

@@ -25,6 +25,7 @@ from tallystick.contracts.work_meter import (
     WORK_PROFILE,
     WorkMeter,
 )
+from tallystick.network.proofs.bank_records import decode_bank_flags
 from tallystick.network.proofs.control_records import (
     CONTROLS,
     IncomingFinding,
@@ -113,6 +114,8 @@ class Controls:
         """
         self.incoming: list[tuple[Credit, IncomingFinding]] = []
         """The findings of the payees' rows in this block, in order."""
+        self.bank_flags: Mapping[int, int] = {}
+        """The `BankFlag` values of each bank that is not active. See `load_bank_flags`."""
         self._ledger = ledger
         self._assess = assess
         self._read = parent_record or ledger.record
@@ -132,6 +135,11 @@ class Controls:
         self.profiles.clear()
         self.unchecked.clear()
         self._policies.clear()
+
+    def load_bank_flags(self, banks_record: bytes | None) -> None:
+        """Apply each bank's status in the `banks` record to all of its accounts."""
+        self.bank_flags = decode_bank_flags(banks_record)
+        self.invalidate()
 
     def get_account_state(self, account_id: bytes) -> ControlState:
         """Return the modifiable controls of an existing account."""
@@ -414,7 +422,8 @@ class Controls:
         self, asset: str, policies: dict[int, Policy], account_id: bytes
     ) -> int | None:
         account = self._ledger.accounts[account_id] or self._get_account(account_id)
-        if policies[account.participant].tiers[account.tier].rules:
+        bank = account.participant
+        if policies[bank].tiers[account.tier].rules or bank in self.bank_flags:
             return None
         key = CONTROLS + account_id + account.seed
         if key in self._states:
@@ -428,7 +437,8 @@ class Controls:
         bank, key = account.participant, CONTROLS + account_id + account.seed
         policy = self._policies[asset][bank]
         rules = policy.tiers[account.tier]
-        if not rules.rules and key not in self._states and self._read(key) is None:
+        needs_profile = rules.rules or bank in self.bank_flags
+        if not needs_profile and key not in self._states and self._read(key) is None:
             return None
         account_state = self._load_state(key)
         if account_state.limits:

@@ -4,6 +4,7 @@ A profile is built when a block first needs it, so that further payments only co
 `tallystick.contracts.aml.controls` builds profiles and combines both sides of a payment.
 """
 
+from collections.abc import Mapping
 from typing import Final, Protocol, TypeAlias
 
 from msgspec import Struct
@@ -22,6 +23,7 @@ from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.rule_outcome import ALLOW, REJECT
 from tallystick.contracts.aml.rule_sets import ACCOUNT, Rings, Rule, RuleSet
 from tallystick.contracts.work_meter import WORK_COUNTER, WorkMeter
+from tallystick.network.proofs.bank_records import BankFlag
 from tallystick.network.proofs.governance_records import SCORE_MAX
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.transactions.controls import (
@@ -40,6 +42,15 @@ MISSING: Final = SCORE_MAX + 1
 STOPS_DEBITS: Final = int(RestrictionFlag.NO_DEBITS | RestrictionFlag.CLOSED)
 STOPS_CREDITS: Final = int(RestrictionFlag.NO_CREDITS | RestrictionFlag.CLOSED)
 
+_RESTRICTIONS_BY_BANK_FLAGS: Final[dict[int, int]] = {
+    BankFlag.SUSPENDED: int(RestrictionFlag.NO_DEBITS),
+    BankFlag.LEAVING: int(RestrictionFlag.NO_CREDITS),
+    **dict.fromkeys(
+        (BankFlag.SUSPENDED | BankFlag.LEAVING, BankFlag.LEFT),
+        int(RestrictionFlag.NO_DEBITS | RestrictionFlag.NO_CREDITS),
+    ),
+}
+
 _NETWORK: Final = Source.NETWORK
 _DAY_RING: Final = 1 << SPANS[Period.DAY].ring
 
@@ -49,6 +60,7 @@ class ProfileContext(Protocol):
 
     time_ms: int
     meter: WorkMeter
+    bank_flags: Mapping[int, int]
 
     def account_holdings(self, account_id: bytes, asset: str) -> int: ...
 
@@ -81,6 +93,7 @@ class Profile:
         "flags",
         "name",
         "own",
+        "own_flags",
         "rules",
         "scopes",
     )
@@ -113,6 +126,10 @@ class Profile:
         for restriction in restrictions:
             self.flags |= restriction.flags
             self.blocked_minor += restriction.amount_minor if restriction.asset == asset else 0
+        self.own_flags = self.flags
+        """The restrictions of the account and its customer. `flags` adds the bank's status."""
+        if self.bank in context.bank_flags:
+            self.flags |= _RESTRICTIONS_BY_BANK_FLAGS[context.bank_flags[self.bank]]
         for flows in self.scopes:
             if flows[HELD] or flows[DEFERRED]:
                 _expire_pending(flows, time_ms)

@@ -4,6 +4,7 @@ The functions that apply a settled `ChangeBank` are here, so that the ledger and
 the same records. `tallystick.contracts.banks` and `key_recovery` decide whether a change settles.
 """
 
+from collections.abc import Mapping
 from enum import IntFlag
 from functools import lru_cache
 from typing import Annotated, Final, Literal
@@ -14,7 +15,6 @@ from msgspec.structs import replace
 from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import ZERO, Tag
-from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.membership import Name
 from tallystick.network.wire.transactions import (
     NO_ACCOUNT,
@@ -49,7 +49,7 @@ class BankFlag(IntFlag):
     LEAVING = 2
     """No account can receive funds."""
     LEFT = 4
-    """No account can do anything. It is permanent, and replaces the other flags."""
+    """No account can pay, receive or change anything, permanently. It replaces the other flags."""
 
 
 class BankEntry(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -115,6 +115,8 @@ class RecoveryRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
     """Replaces `endorser` once `RECOVERY_DELAY_MS` has passed since its appointment."""
     recovered_ms: TimeMs = 0
     """When the last recovery was completed, or 0."""
+    governed_ms: TimeMs = 0
+    """When an account of this bank last gave up or lost the governor role, or 0."""
 
     def get_open_proposal(self, time_ms: int) -> KeyProposal | None:
         """Return the proposal, unless it has expired at this block time."""
@@ -163,13 +165,10 @@ def decode_banks(value: bytes | None) -> tuple[BankEntry, ...]:
     return () if value is None else BANKS.decode(value).entries
 
 
-def list_banks(genesis: Genesis, value: bytes | None) -> tuple[BankEntry, ...]:
-    """Return every bank that has ever been a member, sorted by id, given the `banks` record."""
-    entries: dict[int, BankEntry] = {
-        founder.id: BankEntry(founder.id, founder.name) for founder in genesis.participants
-    }
-    entries.update((entry.id, entry) for entry in decode_banks(value))
-    return tuple(entries[bank] for bank in sorted(entries))
+@lru_cache(maxsize=4)
+def decode_bank_flags(value: bytes | None) -> Mapping[int, int]:
+    """Return the flags of each bank that is not active, in order of id, from the `banks` record."""
+    return {entry.id: entry.flags for entry in decode_banks(value) if entry.flags}
 
 
 def decode_recovery(value: bytes | None) -> RecoveryRecord:
@@ -230,5 +229,5 @@ def apply_recovery_change(
         case BankAction.SUSPEND:  # a thief may have appointed the next endorser
             return replace(record, endorser=endorser, next_endorser=None)
         case BankAction.COMPLETE_RECOVERY:
-            return RecoveryRecord(1, endorser=endorser, recovered_ms=time_ms)
+            return RecoveryRecord(1, None, False, endorser, None, time_ms, record.governed_ms)
     return record

@@ -20,11 +20,14 @@ from benches.crafted_ledger import (
     ROOT_SECRET,
     CraftedLedger,
 )
+from tallystick.contracts.state import ASSET, asset_key
+from tallystick.network.proofs.bank_records import asset_terms_digest
 from tallystick.network.proofs.governance_records import AppointmentRecord, setting_digest
 from tallystick.network.wire import bounds
 from tallystick.network.wire import transactions as tx
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.ids import AccountId, NodeId, ParticipantId
+from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet, RestrictionFlag
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.network.wire.transactions.queues import BusinessDay, QueueAction, date_to_number
@@ -282,6 +285,20 @@ def _build_signing_limits(crafted: CraftedLedger) -> Bodies:
         yield crafted.sign(tx.Transfer, payer, creditor=payee, asset=assets[0], amount_minor=1)
 
 
+def _build_admissions(crafted: CraftedLedger) -> Bodies:
+    for bank in count(1_000):
+        fields = {"bank": bank, "action": BankAction.ADMIT.value, "name": f"{bank}".ljust(64, "ß")}
+        yield crafted.sign(tx.ChangeBank, crafted.root, **fields, **_NEW_KEYS)
+
+
+def _build_asset_changes(crafted: CraftedLedger) -> Bodies:
+    for code in cycle(crafted.assets):
+        asset = ASSET.decode(crafted.ledger.state.record(asset_key(code)) or b"")
+        terms = {"issuer": asset.issuer, "supply_cap_minor": asset.supply_cap_minor}
+        replaces = asset_terms_digest(code, **terms)
+        yield crafted.sign(tx.ChangeAsset, crafted.root, asset=code, replaces=replaces, **terms)
+
+
 _SPARE: Final = {"member": NodeId(2), "spare": NodeId(101), "vote_key": ZERO, "tls_key_hash": ZERO}
 _NEW_KEYS: Final = {"keys": _TEN_KEYS, "threshold": 1}
 
@@ -324,5 +341,7 @@ BUILDERS: Final[dict[type[tx.Transaction], tuple[Builder, ...]]] = {
         lambda c: _build_for_each_account(c, tx.ReplaceSeed, "holder", seed=b"s" * 16),
     ),
     tx.SetSigningLimits: (_build_signing_limits,),
+    tx.ChangeBank: (_build_admissions,),
+    tx.ChangeAsset: (_build_asset_changes,),
 }
 """The builders for each transaction type. `RaiseLevel` is always alone in its block."""

@@ -297,6 +297,7 @@ class Ledger:
             genesis.parameters,
             bodies,
             len(genesis.assets),
+            genesis,
         )
 
     # -- Finalization ------------------------------------------------------------------------------

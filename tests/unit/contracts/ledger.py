@@ -220,6 +220,7 @@ class FakeLedger:
             self.genesis.parameters,
             [make_checked(transaction) for transaction in transactions],
             len(self.genesis.assets),
+            self.genesis,
         )
 
     def execute(self, *transactions: Transaction, at_ms: int | None = None) -> list[Outcome]:

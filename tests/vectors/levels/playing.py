@@ -50,6 +50,7 @@ from tallystick.network.wire.transactions import (
 from tests.deciding import payment_fields
 from tests.vectors.levels import (
     authority,
+    banks,
     budgets,
     controls,
     delegation,
@@ -476,6 +477,7 @@ SCENARIOS = {
         *pauses.SCENARIOS,
         *delegation.SCENARIOS,
         *budgets.SCENES,
+        *banks.SCENARIOS,
     ),
 }
 """Maps each protocol level to the scenarios in its golden history."""

@@ -95,7 +95,7 @@ class ReplayLedger:
         bodies = [self.decode_body(raw) for raw in transactions]
         position = self.chain, self.genesis.lane, self.height + 1, time_ms
         settings = self.genesis.engine, self.genesis.parameters
-        block = BlockInput(*position, *settings, bodies, len(self.genesis.assets))
+        block = BlockInput(*position, *settings, bodies, len(self.genesis.assets), self.genesis)
         error = check_block(self, block)
         if error is not None:
             raise AssertionError(f"block {block.height} is not valid: {error}")

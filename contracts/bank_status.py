@@ -1,0 +1,94 @@
+"""Applies a bank's status to the transactions that are not payments.
+
+A suspended bank can send only the transactions listed here, so a new transaction type is closed to
+it by default. Payments meet the status as a restriction on each account, in `aml.controls`.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+from tallystick.contracts.roles import is_governor
+from tallystick.contracts.state import Account, WorkingSet
+from tallystick.network.proofs.bank_records import BankFlag
+from tallystick.network.wire import transactions as kinds
+from tallystick.network.wire.reason_codes import RejectReason
+
+_ALLOWED_WHILE_SUSPENDED: Final = (
+    kinds.Appoint,
+    kinds.Attest,
+    kinds.ChangeBank,
+    kinds.Decide,
+    kinds.Issue,
+    kinds.ManageQueue,
+    kinds.Redeem,
+    kinds.ReplaceSeed,
+    kinds.Resolve,
+    kinds.SetSigningLimits,
+)
+"""`Issue` and `Redeem` are then declined like payments. The others move none of the bank's funds,
+except by the capture of an earlier authorization.
+"""
+
+
+def get_bank_flags(working: WorkingSet, bank: int) -> int:
+    """Return a bank's `BankFlag` values, or 0 if it is active or does not exist."""
+    return working.controls.bank_flags.get(bank, 0)
+
+
+def is_suspended(working: WorkingSet, bank: int) -> bool:
+    return bool(get_bank_flags(working, bank) & BankFlag.SUSPENDED)
+
+
+def find_inactive_reason(working: WorkingSet, bank: int, ignored: int = 0) -> RejectReason | None:
+    """Return the reason that names a bank's status, or None if it has only `ignored` flags."""
+    flags = get_bank_flags(working, bank) & ~int(ignored)
+    if flags & BankFlag.LEFT:
+        return RejectReason.BANK_LEFT
+    if flags & BankFlag.SUSPENDED:
+        return RejectReason.BANK_SUSPENDED
+    return RejectReason.BANK_LEAVING if flags else None
+
+
+def find_status_error(
+    working: WorkingSet, transaction: kinds.Transaction, sender: Account
+) -> RejectReason | None:
+    """Return why the status of the sender's bank, or of a bank that would gain a validator, a
+    network role or an asset, prevents a transaction. Return None if it does not.
+    """
+    ignored = 0 if isinstance(transaction, kinds.OpenAccount) else int(BankFlag.LEAVING)
+    if _is_allowed_while_suspended(transaction):
+        ignored |= BankFlag.SUSPENDED
+    if isinstance(transaction, kinds.Resolve):  # a capturer may be holding another bank's funds
+        ignored |= BankFlag.LEFT
+    if reason := find_inactive_reason(working, sender.participant, ignored):
+        return reason
+    for bank in _iter_appointed_banks(working, transaction):
+        if reason := find_inactive_reason(working, bank):
+            return reason
+    return None
+
+
+def _is_allowed_while_suspended(transaction: kinds.Transaction) -> bool:
+    if isinstance(transaction, kinds.ReplaceKeys):
+        return transaction.holder == transaction.account
+    if isinstance(transaction, kinds.ChangePolicy):  # so that new keys can dismiss old delegates
+        return transaction.for_bank and not transaction.limit_sets
+    return isinstance(transaction, _ALLOWED_WHILE_SUSPENDED)
+
+
+def _iter_appointed_banks(working: WorkingSet, transaction: kinds.Transaction) -> Iterator[int]:
+    """Yield the banks that a transaction would give a validator, a network role or an asset."""
+    if isinstance(transaction, kinds.ChangeMembers):
+        yield from (entry.participant for entry in transaction.joining)
+        yield from (spare.participant for spare in transaction.spares)
+    elif isinstance(transaction, kinds.Change) or (
+        isinstance(transaction, kinds.ChangePolicy) and not transaction.for_bank
+    ):
+        yield from (asset.issuer for asset in transaction.assets)
+        for role in transaction.roles:
+            # Any other sender could find out which bank an account belongs to.
+            may_know = role.holder == transaction.account or is_governor(
+                working, transaction.account
+            )
+            if may_know and (holder := working.accounts[role.holder]) is not None:
+                yield holder.participant

@@ -1,0 +1,140 @@
+"""Decides the actions with which a bank's root account gets new keys that it did not sign for.
+
+The governor proposes keys, and installs them after a delay unless the bank has objected. The rules
+must hold against two attackers:
+
+- A hostile governor can admit banks, assign roles and suspend. Only an endorser that the bank
+  itself appointed can therefore override an objection. An objection outlasts new proposals, and
+  a suspended bank can still make one.
+- A thief with the root keys can object and appoint. A change of endorser therefore takes as long as
+  a recovery, and suspension cancels it.
+
+`tallystick.network.proofs.bank_records.apply_recovery_change` computes the resulting record.
+"""
+
+from tallystick.contracts.accounts import install_keys
+from tallystick.contracts.authorization import ROOT_SERIAL
+from tallystick.contracts.bank_status import get_bank_flags, is_suspended
+from tallystick.contracts.key_history import read_recovery
+from tallystick.contracts.roles import get_governor_bank, is_governor
+from tallystick.contracts.state import Account, WorkingSet
+from tallystick.network.proofs.bank_records import Endorser, KeyProposal, RecoveryRecord
+from tallystick.network.proofs.signing_limits import signing_limits_key
+from tallystick.network.wire.errors import require_present
+from tallystick.network.wire.genesis import account_id
+from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import NO_ACCOUNT, ChangeBank, ReplaceKeys
+from tallystick.network.wire.transactions.banks import BankAction
+
+
+def find_recovery_error(
+    working: WorkingSet, change: ChangeBank, sender: Account
+) -> RejectReason | None:
+    """Return why a recovery action on an existing bank is rejected, or None if it settles."""
+    action, recovery = change.action, read_recovery(working, change.bank)
+    if action == BankAction.ENDORSE_KEYS:
+        return _find_endorsement_error(working, change, recovery)
+    if action in (BankAction.OBJECT, BankAction.WITHDRAW_OBJECTION, BankAction.APPOINT_ENDORSER):
+        if (sender.participant, sender.serial) != (change.bank, ROOT_SERIAL):
+            return RejectReason.NOT_PERMITTED
+        is_appointment = action == BankAction.APPOINT_ENDORSER
+        return _find_appointment_error(working, change) if is_appointment else None
+    if not is_governor(working, change.account):
+        return RejectReason.NOT_PERMITTED
+    if action == BankAction.COMPLETE_RECOVERY:
+        return _find_completion_error(working, change, recovery)
+    if action == BankAction.WITHDRAW_PROPOSAL and recovery.proposal is None:
+        return RejectReason.NO_PROPOSAL
+    return None
+
+
+def install_recovered_keys(working: WorkingSet, change: ChangeBank) -> None:
+    """Give the root account the proposed keys, and remove any signing limits that a thief set."""
+    root_id = account_id(working.chain, ParticipantId(change.bank), ROOT_SERIAL)
+    root = require_present(working.accounts[root_id], "a bank has no root account")
+    replacement = ReplaceKeys(
+        chain=change.chain,
+        lane=change.lane,
+        account=change.account,
+        id=change.id,
+        valid_until_ms=change.valid_until_ms,
+        payload_root=change.payload_root,
+        holder=root_id,
+        keys=change.keys,
+        threshold=change.threshold,
+    )
+    working.delete(signing_limits_key(root_id))
+    install_keys(working, replacement, root)
+
+
+def _find_appointment_error(working: WorkingSet, change: ChangeBank) -> RejectReason | None:
+    if is_suspended(working, change.bank):
+        return RejectReason.BANK_SUSPENDED
+    if change.endorser == NO_ACCOUNT:
+        return None
+    endorser = working.accounts[change.endorser]
+    if endorser is None:
+        return RejectReason.UNKNOWN_HOLDER
+    is_eligible = _is_third_party(working, endorser.participant, change.bank)
+    return None if is_eligible else RejectReason.ENDORSER_NOT_INDEPENDENT
+
+
+def _find_endorsement_error(
+    working: WorkingSet, change: ChangeBank, recovery: RecoveryRecord
+) -> RejectReason | None:
+    endorser = recovery.get_endorser(working.time_ms)
+    if endorser is None or endorser.account != change.account:
+        return RejectReason.NOT_PERMITTED
+    if _find_matching_proposal(working, change, recovery) is None:
+        return RejectReason.NO_PROPOSAL
+    if not is_suspended(working, change.bank):
+        return RejectReason.BANK_NOT_SUSPENDED
+    return _find_independence_error(working, endorser, change.bank)
+
+
+def _find_completion_error(
+    working: WorkingSet, change: ChangeBank, recovery: RecoveryRecord
+) -> RejectReason | None:
+    proposal = _find_matching_proposal(working, change, recovery)
+    if proposal is None:
+        return RejectReason.NO_PROPOSAL
+    if working.time_ms < proposal.not_before_ms:
+        return RejectReason.RECOVERY_TOO_EARLY
+    if not recovery.has_objected:
+        return None
+    # An endorsement exists only during a suspension, in which the endorser cannot change.
+    endorser = recovery.get_endorser(working.time_ms)
+    if endorser is None or not proposal.is_endorsed:
+        return RejectReason.RECOVERY_OBJECTED
+    return _find_independence_error(working, endorser, change.bank)
+
+
+def _find_matching_proposal(
+    working: WorkingSet, change: ChangeBank, recovery: RecoveryRecord
+) -> KeyProposal | None:
+    proposal = recovery.get_open_proposal(working.time_ms)
+    if proposal is None or (proposal.keys, proposal.threshold) != (change.keys, change.threshold):
+        return None
+    return proposal
+
+
+def _find_independence_error(
+    working: WorkingSet, endorser: Endorser, bank: int
+) -> RejectReason | None:
+    """Reject an endorser that the governor may have controlled since its appointment.
+
+    The governor could have recovered the endorser's bank, or have been that bank itself and passed
+    the role to a bank that it admitted.
+    """
+    account = require_present(working.accounts[endorser.account], "an endorser has no account")
+    history = read_recovery(working, account.participant)
+    was_controlled = max(history.recovered_ms, history.governed_ms) >= endorser.appointed_ms
+    if was_controlled or not _is_third_party(working, account.participant, bank):
+        return RejectReason.ENDORSER_NOT_INDEPENDENT
+    return None
+
+
+def _is_third_party(working: WorkingSet, endorser_bank: int, bank: int) -> bool:
+    is_active = not get_bank_flags(working, endorser_bank)
+    return is_active and endorser_bank not in (bank, get_governor_bank(working))
