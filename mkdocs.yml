@@ -92,6 +92,7 @@ nav:
       - operations/capacity.md
       - operations/install.md
       - operations/run-a-node.md
+      - operations/containers.md
       - operations/join-a-network.md
       - operations/validators.md
       - operations/authentication.md

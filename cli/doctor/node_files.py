@@ -25,6 +25,7 @@ from tallystick.cli.doctor.findings import (
 from tallystick.cli.doctor.peers import diagnose_peers
 from tallystick.cli.doctor.service_user import NodeCheckResult, run_check_as_user
 from tallystick.cli.operator_support.node_request import query_node
+from tallystick.common.mounted_secrets import is_mounted_secret
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.config import NodeConfig
@@ -126,7 +127,11 @@ def _check_ownership(settings: NodeConfig, uid: int) -> Finding:
         settings.vote_key,
         settings.checkpoint_key,
     )
-    existing_paths = [path for path in paths if isinstance(path, Path) and path.exists()]
+    existing_paths = [
+        path
+        for path in paths
+        if isinstance(path, Path) and path.exists() and not is_mounted_secret(path)
+    ]
     # Maintenance commands run as root leave root-owned files in the data directory.
     data_entries = walk_user_entries(settings.data)
     foreign_path = next(

@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.serialization import (
 from nacl.bindings import crypto_sign, crypto_sign_BYTES, crypto_sign_seed_keypair
 
 from tallystick.common.atomic_files import create_private_file
+from tallystick.common.mounted_secrets import is_mounted_secret
 from tallystick.network.wire.errors import InvariantError, OperationalError
 from tallystick.network.wire.ids import NodeId
 
@@ -90,16 +91,19 @@ def _load_vote_key(path: Path, password: bytes | None) -> Ed25519PrivateKey:
 
 def read_private_file(path: Path) -> bytes:
     """Return the contents of a key file. Raises `OperationalError` unless the file is owned by, and
-    accessible only to, the current user.
+    accessible only to, the current user, or is a mounted secret.
     """
+    is_mounted = is_mounted_secret(path)
     try:
-        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | (0 if is_mounted else os.O_NOFOLLOW))
     except OSError as error:
         raise OperationalError(f"cannot open the key file {path}: {error.strerror}") from None
     with os.fdopen(fd, "rb") as file:
         file_stat = os.fstat(fd)
         if not stat.S_ISREG(file_stat.st_mode):
             raise OperationalError(f"the key file {path} is not a regular file.")
+        if is_mounted:
+            return file.read()
         if file_stat.st_mode & 0o077:
             raise OperationalError(
                 f"the key file {path} is accessible to other users (mode "

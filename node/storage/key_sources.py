@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from tallystick.common.atomic_files import write_output
+from tallystick.common.mounted_secrets import is_mounted_secret
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.storage.key_encryption_key import KEY_BYTES, KeyEncryptionKey, KeyInMemory
 
@@ -88,7 +89,7 @@ def _read_key_file(path: Path) -> bytes:
         ) from None
     except OSError as error:
         raise OperationalError(f"cannot read the key file {path}: {error.strerror}") from None
-    if (mode := stat.S_IMODE(file_stat.st_mode)) & 0o077:
+    if (mode := stat.S_IMODE(file_stat.st_mode)) & 0o077 and not is_mounted_secret(path):
         file_system = find_file_system_type(file_stat.st_dev, _read_mountinfo())
         advice = f"chmod 600 {path}"
         if file_system in _FILE_SYSTEMS_WITHOUT_MODES:

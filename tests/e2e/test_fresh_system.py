@@ -1,12 +1,8 @@
 """On a minimal Debian oldstable and stable, the README's first command installs everything and
 settles payments.
-
-debootstrap builds each system in a temporary directory, from the mirror that apt uses on this
-machine. Each command runs in its own process and mount namespaces, which end with it.
 """
 
 import json
-import os
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -15,90 +11,28 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parent.parent.parent
+from tests.e2e import debian_root
+from tests.e2e.debian_root import TIMEOUT_S, find_apt_mirror
+
 SYSTEMS = {"bookworm": "3.11", "trixie": "3.13"}
 """Maps Debian release names to their Python versions."""
 CLONE = Path("srv/tallystick")
-TIMEOUT_S = 1200
-CA_BUNDLE = "etc/packages.crt"
-HOST_FILES = {
-    "/etc/resolv.conf": "etc/resolv.conf",
-    "/etc/hosts": "etc/hosts",
-    "/etc/pip.conf": "etc/pip.conf",
-    os.environ.get("PIP_CERT", "/etc/ssl/certs/ca-certificates.crt"): CA_BUNDLE,
-}
-"""This machine's package access settings, and their paths in the new system."""
-FORWARDED_ENV = ("http_proxy", "https_proxy", "no_proxy", "PIP_INDEX_URL", "PIP_PROXY")
-ENTER_SCRIPT = """
-mount --bind "$0" "$0" && cd "$0" && mount -t proc proc proc && mount -t tmpfs tmpfs dev/shm && pivot_root . . && umount -l . && exec "$@"
-"""
-"""Makes the directory the root of a mount namespace. With a plain chroot, services could not create
-user namespaces.
-"""
 
 pytestmark = [pytest.mark.campaign(long=True), pytest.mark.timeout(2 * TIMEOUT_S)]
 
 
-def find_apt_mirror() -> str:
-    """Return the apt mirror for this system's own packages, or skip the test if there is none."""
-    if os.geteuid() != 0:
-        pytest.skip("only root can make a system in a folder")
-    for program in ("debootstrap", "unshare", "apt-get", "git"):
-        if shutil.which(program) is None:
-            pytest.skip(f"there is no {program} here")
-    os_release = dict(
-        line.split("=", 1) for line in Path("/etc/os-release").read_text().splitlines() if line
-    )
-    command = ("apt-get", "indextargets", "--format", "$(REPO_URI) $(RELEASE) $(COMPONENT)")
-    output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    for line in output.splitlines():
-        mirror_url, _, rest = line.partition(" ")
-        if os_release["ID"] == "debian" and rest == f"{os_release['VERSION_CODENAME']} main":
-            return mirror_url
-    pytest.skip("apt here knows no mirror of Debian")
-
-
-def bootstrap_system(release: str, folder: Path, place: str) -> str:
+def bootstrap_system(release: str, folder: Path, mirror_url: str) -> str:
     """Build a minimal system that contains this checkout. Return the reason if the environment
     prevents it.
     """
-    command = ["debootstrap", "--variant=minbase", release, str(folder), place]
-    result = subprocess.run(command, capture_output=True, text=True, check=False)
-    output = result.stdout + result.stderr
-    if "Failed getting release file" in output or "noexec or nodev" in output:
-        return output.strip().splitlines()[-1]
-    assert result.returncode == 0, output[-2000:]
-    for source, target in HOST_FILES.items():
-        if Path(source).is_file():
-            shutil.copyfile(source, folder / target)
-    list_command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
-    names = subprocess.run(
-        list_command, cwd=ROOT, capture_output=True, text=True, check=True
-    ).stdout
-    for name in filter(None, names.split("\0")):
-        if os.path.lexists(ROOT / name):
-            (folder / CLONE / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy2(ROOT / name, folder / CLONE / name, follow_symlinks=False)
-    return ""
+    reason = debian_root.bootstrap(release, folder, mirror_url)
+    if not reason:
+        debian_root.copy_files(debian_root.list_checkout_files(), folder / CLONE)
+    return reason
 
 
 def run_in_system(folder: Path, command: str) -> subprocess.CompletedProcess[str]:
-    """Run a shell command as root in the system's clone, passing on only the package access
-    settings.
-    """
-    enter = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-c", ENTER_SCRIPT]
-    settings = [f"{name}={os.environ[name]}" for name in FORWARDED_ENV if name in os.environ]
-    base_env = ["HOME=/root", "LANG=C.UTF-8", "PATH=/usr/sbin:/usr/bin:/sbin:/bin"]
-    if (folder / CA_BUNDLE).is_file():
-        settings.append(f"PIP_CERT=/{CA_BUNDLE}")
-    shell = ["env", "-i", *base_env, *settings, "sh", "-c", f"cd /{CLONE} && {command}"]
-    return subprocess.run(
-        [*enter, str(folder), *shell],
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=TIMEOUT_S,
-    )
+    return debian_root.run_as_root(folder, f"cd /{CLONE} && {command}")
 
 
 @pytest.fixture(scope="module")

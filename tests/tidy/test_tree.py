@@ -146,6 +146,7 @@ def test_requirements_are_locked_by_hash() -> None:
         ("requirements.lock", 40),
         ("requirements-dev.lock", 40),
         ("requirements-docs.lock", 20),
+        ("requirements-image.lock", 40),
         ("requirements-ray.lock", 10),
     ):
         text = (ROOT / name).read_text()

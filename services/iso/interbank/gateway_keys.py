@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Meta, Struct
 
 from tallystick.common.atomic_files import write_output
+from tallystick.common.mounted_secrets import is_mounted_secret
 from tallystick.network.wire import json_codec
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.transactions import Bytes32, TimeMs
@@ -88,7 +89,7 @@ def _read_key_file(path: Path) -> _KeyFile:
         with path.open("rb") as file:
             mode = os.fstat(file.fileno()).st_mode
             content = file.read(FILE_BYTES_MAX + 1)
-        if mode & 0o077:
+        if mode & 0o077 and not is_mounted_secret(path):
             raise OperationalError(f"{path} is accessible to other users; run: chmod 600 {path}")
         return json_codec.from_json(content, _KeyFile, FILE_BYTES_MAX)
     except OSError as error:

@@ -1,0 +1,29 @@
+"""Recognizes secrets that a container platform has mounted.
+
+Elsewhere, a key file must belong to the process's user and have mode 0600. A platform cannot offer
+that: Kubernetes mounts secrets read-only, owned by root and behind symbolic links.
+"""
+
+import os
+from pathlib import Path
+
+
+def is_mounted_secret(path: Path) -> bool:
+    """Return whether root owns the file, its file system is read-only, and no user outside its
+    group can access it.
+
+    A file in a Kubernetes volume may also have that platform's default mode, 0644, because only the
+    pod sees the volume. Kubernetes keeps such files in a folder whose name starts with two dots.
+    """
+    try:
+        target = path.resolve(strict=True)
+        file_stat, mount_flags = target.stat(), os.statvfs(target).f_flag
+    except (OSError, RuntimeError):  # RuntimeError is a loop of symbolic links
+        return False
+    if file_stat.st_uid != 0 or not mount_flags & os.ST_RDONLY:
+        return False
+    in_kubernetes_volume = any(
+        folder.name.startswith("..") and folder.with_name("..data").is_symlink()
+        for folder in target.parents
+    )
+    return not file_stat.st_mode & (0o022 if in_kubernetes_volume else 0o027)
