@@ -5,9 +5,8 @@ The ETag covers everything except `as_of`, which changes with every block. A hea
 response's block height, because a 304 has no body.
 """
 
-from collections.abc import Mapping
 from hashlib import sha256
-from typing import Any, Final
+from typing import Final
 
 from aiohttp import ETag, hdrs, web
 from msgspec import UNSET, Struct, structs
@@ -22,20 +21,15 @@ PRIVATE_CACHE_CONTROL: Final = "private, no-cache"
 """Only the client may cache the response, and it must revalidate before reusing it."""
 
 
-def etag_response(
-    request: web.Request, model: BaseModel | Struct | Mapping[str, Any], as_of: AsOf
-) -> web.Response:
+def etag_response(request: web.Request, model: BaseModel | Struct, as_of: AsOf) -> web.Response:
     """Return a JSON response with an ETag, or a 304 if the client already has the same result.
 
-    The body is `model` plus an `as_of` field, which names the latest block that it reflects. A
-    mapping must not already contain `as_of`.
+    The body is `model` plus an `as_of` field, which names the latest block that it reflects.
     """
     if isinstance(model, BaseModel):
         text = model.model_dump_json(exclude={"as_of"})
-    elif isinstance(model, Struct):
-        text = json_text(structs.replace(model, as_of=UNSET))
     else:
-        text = json_text(model)
+        text = json_text(structs.replace(model, as_of=UNSET))
     tag = ETag(sha256(text.encode()).hexdigest()[:32], is_weak=True)
     client_tags = request.if_none_match or ()
     if any(client_tag.value in (tag.value, "*") for client_tag in client_tags):

@@ -67,12 +67,6 @@ def serialize_payment(payment: view_models.KnownPayment) -> documents.Payment:
     )
 
 
-def payment_document(payment: view_models.KnownPayment) -> dict[str, Any]:
-    """Serialize a payment as a dictionary, for the standard library's JSON encoder."""
-    document: dict[str, Any] = msgspec.to_builtins(serialize_payment(payment))
-    return document
-
-
 def serialize_found_payment(payment: view_models.KnownPayment) -> documents.FoundPayment:
     """Serialize a payment with what the gateway knows about it, except for the parties' names."""
     uetr_id = parse_uetr_id(payment.id)

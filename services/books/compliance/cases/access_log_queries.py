@@ -43,7 +43,7 @@ class AccessQuery:
 
 
 @dataclass(frozen=True, slots=True)
-class AccessEntry:
+class AccessLogEntry:
     """An entry of the access log."""
 
     number: int
@@ -52,27 +52,28 @@ class AccessEntry:
     action: str
     subject: str
     digest: str
+    """The hash of the case event or export in hex, or empty."""
     hash: str
 
 
 @dataclass(frozen=True, slots=True)
-class AccessPage:
-    """One page of the access log."""
+class PageOfAccessLog:
+    """One page of the access log, newest first."""
 
-    entries: tuple[AccessEntry, ...]
+    entries: tuple[AccessLogEntry, ...]
     next: int | None
     head: str
-    """The number and hash of the last entry, as `NUMBER:HASH`."""
+    """The last entry as `NUMBER:HASH`. Store it elsewhere to detect a rewritten log."""
 
 
 @dataclass(frozen=True, slots=True)
-class LogVerification:
-    """The result of verifying an access log."""
+class AccessLogVerification:
+    """The result of verifying the access log and the history of all cases."""
 
     entries: int
     head: str
     error: str | None
-    """The first inconsistency, or None if the log is intact."""
+    """The first inconsistency, if there is one."""
 
 
 def require_log_institution(viewer: Viewer, *, compliance: bool) -> int:
@@ -90,7 +91,7 @@ def require_log_institution(viewer: Viewer, *, compliance: bool) -> int:
 
 def list_access_entries(
     connection: Connection, vault: Vault, institution: int, filters: AccessQuery
-) -> AccessPage:
+) -> PageOfAccessLog:
     """Return one page of an institution's log."""
     if not 1 <= filters.limit <= LIMIT_MAX:
         raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {LIMIT_MAX}.")
@@ -109,7 +110,7 @@ def list_access_entries(
     rows = connection.execute(query.order_by(log.number.desc()).limit(filters.limit + 1)).all()
     names = resolve_pseudonyms(vault, (row.author for row in rows))
     entries = tuple(
-        AccessEntry(
+        AccessLogEntry(
             row.number,
             row.time_ms,
             names[row.author],
@@ -121,12 +122,12 @@ def list_access_entries(
         for row in rows[: filters.limit]
     )
     next_cursor = entries[-1].number if len(rows) > len(entries) else None
-    return AccessPage(entries, next_cursor, _read_head(connection, institution))
+    return PageOfAccessLog(entries, next_cursor, _read_head(connection, institution))
 
 
 def verify_log(
     connection: Connection, vault: Vault, institution: int, earlier_head: str = ""
-) -> LogVerification:
+) -> AccessLogVerification:
     """Recompute an institution's hash chain, and compare each case event with its log entry.
 
     An attacker who can write to the database can recompute the whole chain. Only `earlier_head`, a
@@ -149,7 +150,7 @@ def verify_log(
             error = f"the log ends at entry {length}, before the given head"
         elif stored_hash.hex() != head_match[2]:
             error = f"entry {head_match[1]} does not match the given head; the log was rewritten"
-    return LogVerification(length, head, error)
+    return AccessLogVerification(length, head, error)
 
 
 def _read_head(connection: Connection, institution: int) -> str:

@@ -13,9 +13,11 @@ from tallystick.server.http.route import Route
 from tallystick.services.books.api.access_recorder import AccessRecorder
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer
 from tallystick.services.books.api.query_parameters import parse_time_parameter, read_query_params
-from tallystick.services.books.api.schemas import Model
+from tallystick.services.books.api.struct_models import derive_model
 from tallystick.services.books.api.table_export import EXPORTS
 from tallystick.services.books.compliance.cases.access_log_queries import (
+    AccessLogVerification,
+    PageOfAccessLog,
     list_access_entries,
     require_log_institution,
     verify_log,
@@ -42,37 +44,6 @@ PAGE_QUERY: Final = (
 NO_STORE: Final = {"Cache-Control": "no-store"}
 
 
-class AccessLogEntry(Model):
-    """An entry of the access log."""
-
-    number: int
-    time_ms: int
-    user: str
-    action: str
-    subject: str
-    digest: str
-    """The hash of the case event or export in hex, or empty."""
-    hash: str
-
-
-class PageOfAccessLog(Model):
-    """One page of the access log, newest first."""
-
-    entries: list[AccessLogEntry]
-    next: int | None
-    head: str
-    """The number and hash of the last entry. Store it elsewhere to detect a rewritten log."""
-
-
-class AccessLogVerification(Model):
-    """The result of verifying the access log and the history of all cases."""
-
-    entries: int
-    head: str
-    error: str | None
-    """The first inconsistency, or null if there is none."""
-
-
 ACCESS_LOG_ROUTES: Final = (
     Route(
         "access_log",
@@ -81,7 +52,7 @@ ACCESS_LOG_ROUTES: Final = (
         frozenset({Scope.COMPLIANCE}),
         "List your organization's sign-ins, views of personal data and decisions. Also requires "
         "read:own or read:all.",
-        PageOfAccessLog,
+        derive_model(PageOfAccessLog),
         query=(
             ("user", "The subject of a user's token."),
             ("action", "sign_in, view, export, change, decision or erasure."),
@@ -97,7 +68,7 @@ ACCESS_LOG_ROUTES: Final = (
         frozenset({Scope.COMPLIANCE}),
         "Verify your organization's access log and case history. Also requires read:own or "
         "read:all.",
-        AccessLogVerification,
+        derive_model(AccessLogVerification),
         query=(("head", "An earlier head, which the log must still contain."),),
         refusals=(RejectReason.BAD_REQUEST,),
     ),

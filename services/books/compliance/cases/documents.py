@@ -1,129 +1,187 @@
-"""Serializes cases to JSON for the API and for exports. `schemas` describes the fields."""
+"""The responses of the case routes. Each struct encodes its JSON and defines its OpenAPI schema."""
 
-from collections.abc import Sequence
-from dataclasses import asdict
-from typing import Any
+from typing import Annotated, TypeAlias
 
-from tallystick.services.books.api.serializers import payment_document
-from tallystick.services.books.compliance.cases.views import (
-    AlertView,
-    CaseEvent,
-    CaseFile,
-    CaseSummary,
-    Counterparty,
-    HitView,
-    LedgerEvent,
-)
+from msgspec import Struct
+
+from tallystick.network.proofs.history_entries import Hex, Minor, one_of
+from tallystick.services.books.api.documents import Payment
+from tallystick.services.books.compliance.alerts.store import AlertSide, AlertSource
+from tallystick.services.books.compliance.cases.store import EventKind
+from tallystick.services.books.compliance.cases.views import CaseOutcome, LedgerEventKind
+from tallystick.services.books.database.view_models import AsOf
+
+HitState: TypeAlias = Annotated[str, one_of("open", "cleared", "confirmed")]
 
 
-def serialize_case_summary(case: CaseSummary) -> dict[str, Any]:
-    """Serialize the current state of a case."""
-    return {
-        "number": case.number,
-        "account": None if case.customer is None else case.customer.account.hex(),
-        "opened_ms": case.opened_ms,
-        "version": case.version,
-        "owner": case.owner,
-        "deadline_ms": case.deadline_ms,
-        "outcome": case.outcome,
-        "closed_ms": case.closed_ms,
-        "counts": [asdict(count) for count in case.counts],
-        "screened_name": case.screened_name or None,
-    }
+class CaseAlertCount(Struct, frozen=True, kw_only=True):
+    """The number of a case's alerts that one rule, list or model raised."""
+
+    source: AlertSource
+    title: str
+    alerts: int
 
 
-def serialize_case_file(case: CaseFile) -> dict[str, Any]:
-    """Serialize a case in full."""
-    flow = case.flow
-    return serialize_case_summary(case.summary) | {
-        "accounts": [account.party.account.hex() for account in case.accounts],
-        "alerts": [_serialize_alert(alert) for alert in case.alerts],
-        "other_cases": [serialize_case_summary(other_case) for other_case in case.other_cases],
-        "history": [_serialize_event(event) for event in case.history],
-        "hits": [_serialize_hit(hit) for hit in case.hits],
-        "ledger_events": [_serialize_ledger_event(event) for event in case.ledger_events],
-        "flow": {
-            "from_ms": flow.from_ms,
-            "to_ms": flow.to_ms,
-            "is_partial": flow.is_partial,
-            "assets": [
-                {
-                    "asset": asset_flow.asset.code,
-                    "exponent": asset_flow.asset.exponent,
-                    "received": _serialize_counterparties(asset_flow.received),
-                    "sent": _serialize_counterparties(asset_flow.sent),
-                    "internal_minor": str(asset_flow.internal_minor),
-                }
-                for asset_flow in flow.assets
-            ],
-        },
-    }
+class CaseSummary(Struct, frozen=True, kw_only=True):
+    """The current state of a compliance case."""
+
+    number: int
+    account: Hex | None
+    """The account with which the case began. Null for a screened name without an account."""
+    opened_ms: int
+    version: int
+    """The number of the last event in its history."""
+    owner: str | None
+    deadline_ms: int
+    outcome: CaseOutcome | None
+    """Null while the case is open."""
+    closed_ms: int | None
+    counts: list[CaseAlertCount]
+    screened_name: str | None
+    """The name in the first hit of a case without an account."""
 
 
-def _serialize_alert(alert: AlertView) -> dict[str, Any]:
-    details = alert.details
-    return {
-        "id": alert.id,
-        "source": alert.source,
-        "title": alert.title,
-        "raised_ms": alert.raised_ms,
-        "account": None if alert.account is None else alert.account.hex(),
-        "side": alert.side,
-        "reasons": list(details.reasons),
-        "facts": [{"label": label, "value": value} for label, value in details.facts],
-        "screened_name": details.screened_name or None,
-        "hit": details.hit or None,
-        "hit_state": alert.hit_state,
-        "payment": None if alert.payment is None else payment_document(alert.payment),
-        "ended": None if alert.ended is None else payment_document(alert.ended),
-    }
+class PageOfCaseSummaries(Struct, frozen=True, kw_only=True):
+    """One page of cases. Open cases are sorted by deadline, and other lists newest first."""
+
+    cases: list[CaseSummary]
+    total: int
+    next: str | None
+    """Pass this as `cursor` to get the next page."""
+    as_of: AsOf
 
 
-def _serialize_hit(hit: HitView) -> dict[str, Any]:
-    return {
-        "id": hit.id,
-        "state": hit.state,
-        "screened_name": hit.party.display_name,
-        "found_ms": hit.found_ms,
-        "lists": [
-            {
-                "name": version.name,
-                "version": version.version,
-                "published": version.published,
-                "digest": version.digest.hex(),
-            }
-            for version in hit.lists
-        ],
-        "alerts": [alert.id for alert in hit.alerts],
-        "first_approver": hit.first_approver,
-        "accounts": [account.hex() for account in hit.accounts],
-        "unfrozen_accounts": [account.hex() for account in hit.unfrozen],
-        "is_freeze_declined": hit.freeze_state == "declined",
-    }
+class CaseAlertFact(Struct, frozen=True, kw_only=True):
+    """A labelled value that explains an alert."""
+
+    label: str
+    value: str
 
 
-def _serialize_ledger_event(event: LedgerEvent) -> dict[str, Any]:
-    return {
-        "kind": event.kind,
-        "time_ms": event.time_ms,
-        "place": str(event.place),
-        "asset": None if event.asset is None else event.asset.code,
-        "amount_minor": None if event.asset is None else str(event.amount_minor),
-    }
+class CaseAlert(Struct, frozen=True, kw_only=True):
+    """An alert from the fraud model, a monitoring rule or sanctions screening."""
+
+    id: str
+    source: AlertSource
+    title: str
+    raised_ms: int
+    account: Hex | None
+    side: AlertSide | None
+    reasons: list[str]
+    facts: list[CaseAlertFact]
+    screened_name: str | None
+    hit: Hex | None
+    """The id of the sanctions hit. Each payment that a hit stops raises another alert."""
+    hit_state: HitState | None
+    payment: Payment | None
+    ended: Payment | None
+    """The final outcome, if the payment was held and the hold has ended."""
 
 
-def _serialize_event(event: CaseEvent) -> dict[str, Any]:
-    return {name: value for name, value in asdict(event).items() if name != "case_number"}
+class CaseListVersion(Struct, frozen=True, kw_only=True):
+    """The version of a sanctions list that was in force when a hit was found."""
+
+    name: str
+    version: int
+    published: str
+    """The date that the list states, or empty."""
+    digest: Hex
 
 
-def _serialize_counterparties(counterparties: Sequence[Counterparty]) -> list[dict[str, Any]]:
-    return [
-        {
-            "account": None if counterparty.party is None else counterparty.party.account.hex(),
-            "accounts": counterparty.accounts,
-            "total_minor": str(counterparty.total_minor),
-            "payments": counterparty.payments,
-            "has_alert": counterparty.has_alert,
-        }
-        for counterparty in counterparties
-    ]
+class CaseHit(Struct, frozen=True, kw_only=True):
+    """A sanctions hit. Its alerts describe the party and the list entries."""
+
+    id: Hex
+    state: HitState
+    screened_name: str
+    found_ms: int
+    lists: list[CaseListVersion]
+    alerts: list[str]
+    first_approver: str | None
+    """The first of two officers who must clear the hit."""
+    accounts: list[Hex]
+    """The party's accounts at your bank."""
+    unfrozen_accounts: list[Hex]
+    """Those whose debits are not stopped."""
+    is_freeze_declined: bool
+
+
+class CaseLedgerEvent(Struct, frozen=True, kw_only=True):
+    """A freeze, seizure or release on the ledger that one of the case's hits caused."""
+
+    kind: LedgerEventKind
+    time_ms: int
+    place: str
+    asset: str | None
+    amount_minor: Minor | None
+
+
+class CaseEvent(Struct, frozen=True, kw_only=True):
+    """An entry of a case's history."""
+
+    number: int
+    kind: EventKind
+    time_ms: int
+    author: str | None
+    """Null if the service caused the event."""
+    value: str
+    """The new owner, the deadline in Unix milliseconds, or the outcome."""
+    alert: str
+    text: str
+
+
+class CaseCounterparty(Struct, frozen=True, kw_only=True):
+    """The settled payments with one counterparty, in one direction."""
+
+    account: Hex | None
+    """Null for issuances, and for a group of several accounts."""
+    accounts: int
+    total_minor: Minor
+    payments: int
+    has_alert: bool
+
+
+class CaseAssetFlow(Struct, frozen=True, kw_only=True):
+    """The customer's settled payments in one asset."""
+
+    asset: str
+    exponent: int
+    received: list[CaseCounterparty]
+    sent: list[CaseCounterparty]
+    internal_minor: Minor
+    """The total moved between the customer's own accounts."""
+
+
+class CaseMoneyFlow(Struct, frozen=True, kw_only=True):
+    """The customer's settled payments, from 30 days before the first alert."""
+
+    from_ms: int
+    to_ms: int
+    is_partial: bool
+    """Whether only the newest 5,000 entries were summed."""
+    assets: list[CaseAssetFlow]
+
+
+class CaseFile(CaseSummary, frozen=True, kw_only=True):
+    """A case with its alerts, history and money flow."""
+
+    accounts: list[Hex]
+    alerts: list[CaseAlert]
+    other_cases: list[CaseSummary]
+    history: list[CaseEvent]
+    hits: list[CaseHit]
+    ledger_events: list[CaseLedgerEvent]
+    flow: CaseMoneyFlow
+    as_of: AsOf
+
+
+class OpenedCase(Struct, frozen=True, kw_only=True):
+    """The number of a new case, or of the customer's case that was already open."""
+
+    number: int
+
+
+class CaseVersion(Struct, frozen=True, kw_only=True):
+    """The version of a case after a change."""
+
+    version: int

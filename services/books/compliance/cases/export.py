@@ -13,14 +13,14 @@ from datetime import UTC, datetime
 from hashlib import sha256
 from typing import Any, Final
 
+from msgspec import UNSET, structs, to_builtins
 from sqlalchemy import select
 
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.transactions import Seize
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
-from tallystick.services.books.api.serializers import payment_document
-from tallystick.services.books.compliance.cases.documents import serialize_case_file
+from tallystick.services.books.api.serializers import serialize_payment
 from tallystick.services.books.compliance.cases.export_verification import (
     CASE_FILE,
     FORMAT,
@@ -28,6 +28,7 @@ from tallystick.services.books.compliance.cases.export_verification import (
     receipt_path,
 )
 from tallystick.services.books.compliance.cases.queries import load_case_file
+from tallystick.services.books.compliance.cases.serializers import serialize_case_file
 from tallystick.services.books.compliance.cases.store import EventKind
 from tallystick.services.books.compliance.cases.views import (
     EVENT_NAMES,
@@ -95,10 +96,11 @@ def export_case(snapshot: ReadSnapshot, officer: Officer, number: int, now_ms: i
             receipt := redact_receipt(snapshot, officer.viewer, builder.at(payment.place))
         ) is not None:
             files[receipt_path(str(payment.place))] = receipt_to_bytes(receipt)
-            payment_documents.append(payment_document(payment))
+            payment_documents.append(serialize_payment(payment))
     bank = bank_name(snapshot, officer.bank)
+    case_document = to_builtins(structs.replace(serialize_case_file(case), as_of=UNSET))
     files[CASE_FILE] = _encode_json(
-        serialize_case_file(case) | {"bank": bank, "payments": payment_documents}
+        case_document | {"bank": bank, "payments": to_builtins(payment_documents)}
     )
     omitted_count = len(set(case.flow.positions) - payments.keys())
     files["summary.txt"] = (

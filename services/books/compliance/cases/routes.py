@@ -4,11 +4,10 @@ A case is released only after its access log entry is durable.
 """
 
 import asyncio
-from collections.abc import Mapping
-from dataclasses import asdict
-from typing import Any, Final
+from typing import Final
 
 from aiohttp import hdrs, web
+from msgspec import Struct
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
@@ -17,8 +16,9 @@ from tallystick.server.http.route import Route
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer
 from tallystick.services.books.api.query_parameters import parse_account_param, read_query_params
 from tallystick.services.books.api.request_bodies import parse_json_body
+from tallystick.services.books.api.serializers import json_text
 from tallystick.services.books.api.table_export import EXPORTS, XLSX_CONTENT_TYPE, send_table
-from tallystick.services.books.compliance.cases import schemas
+from tallystick.services.books.compliance.cases import documents, schemas
 from tallystick.services.books.compliance.cases.access_log_routes import (
     NO_STORE,
     PAGE_QUERY,
@@ -28,10 +28,6 @@ from tallystick.services.books.compliance.cases.access_log_routes import (
     parse_period,
 )
 from tallystick.services.books.compliance.cases.actions import CaseChange, change_case, open_case
-from tallystick.services.books.compliance.cases.documents import (
-    serialize_case_file,
-    serialize_case_summary,
-)
 from tallystick.services.books.compliance.cases.export import export_case
 from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.compliance.cases.filters import (
@@ -40,10 +36,13 @@ from tallystick.services.books.compliance.cases.filters import (
     parse_case_query,
 )
 from tallystick.services.books.compliance.cases.queries import list_cases, load_case_file
+from tallystick.services.books.compliance.cases.serializers import (
+    serialize_case_file,
+    serialize_case_summary,
+)
 from tallystick.services.books.compliance.cases.sheets import build_sheet
 from tallystick.services.books.database.officer import Officer, require_officer
 from tallystick.services.books.database.store.access_log import AccessAction
-from tallystick.services.books.database.view_models import AsOf
 
 _OFFICER_SCOPES: Final = frozenset({Scope.COMPLIANCE})
 _SCOPE_NOTE: Final = " Also requires read:own."
@@ -138,7 +137,11 @@ async def get_cases(request: web.Request) -> web.Response:
     page = await deps.books.ask(list_cases, officer, filters, now_ms)
     await request.app[RECORDER].view(officer.viewer, request.path, request.query_string, now_ms)
     cases = [serialize_case_summary(case) for case in page.cases]
-    return _json_response({"cases": cases, "total": page.total, "next": page.next}, page.as_of)
+    return _json_response(
+        documents.PageOfCaseSummaries(
+            cases=cases, total=page.total, next=page.next, as_of=page.as_of
+        )
+    )
 
 
 async def create_case(request: web.Request) -> web.Response:
@@ -148,7 +151,7 @@ async def create_case(request: web.Request) -> web.Response:
     body = await parse_json_body(request, schemas.NewCase)
     account = parse_account_param(body.account.strip())
     number = await open_case(deps.books, officer, account, body.reason, deps.now_ms())
-    return web.json_response({"number": number})
+    return _json_response(documents.OpenedCase(number=number))
 
 
 async def get_case(request: web.Request) -> web.Response:
@@ -159,7 +162,7 @@ async def get_case(request: web.Request) -> web.Response:
     number = parse_case_number(request.match_info["number"])
     case = await deps.books.ask(load_case_file, officer, number)
     await request.app[RECORDER].view(officer.viewer, f"/v1/cases/{number}", "", deps.now_ms())
-    return _json_response(serialize_case_file(case), case.as_of)
+    return _json_response(serialize_case_file(case))
 
 
 async def create_case_event(request: web.Request) -> web.Response:
@@ -169,7 +172,7 @@ async def create_case_event(request: web.Request) -> web.Response:
     number = parse_case_number(request.match_info["number"])
     case_change = CaseChange(**dict(await parse_json_body(request, schemas.NewCaseEvent)))
     version = await change_case(deps.books, officer, number, case_change, deps.now_ms())
-    return web.json_response({"version": version})
+    return _json_response(documents.CaseVersion(version=version))
 
 
 async def download_case(request: web.Request) -> web.Response:
@@ -225,5 +228,5 @@ def _require_officer(request: web.Request) -> Officer:
     return require_officer(get_viewer(request), compliance=has_compliance_scope(request))
 
 
-def _json_response(document: Mapping[str, Any], as_of: AsOf) -> web.Response:
-    return web.json_response({**document, "as_of": asdict(as_of)}, headers=NO_STORE)
+def _json_response(document: Struct) -> web.Response:
+    return web.json_response(text=json_text(document), headers=NO_STORE)

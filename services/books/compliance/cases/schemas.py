@@ -1,178 +1,20 @@
-"""Pydantic models of the case routes. `documents` builds the responses."""
+"""The pydantic models of the case routes."""
 
-from typing import Annotated, Literal
+from typing import Annotated
 
 from pydantic import Field, StrictInt
 
-from tallystick.server.http.schemas import Hex
-from tallystick.services.books.api.schemas import AsOf, Minor, Model, Payment
-from tallystick.services.books.compliance.alerts.store import AlertSide, AlertSource
+from tallystick.services.books.api.struct_models import Model, derive_model
+from tallystick.services.books.compliance.cases import documents
 from tallystick.services.books.compliance.cases.actions import CaseAction
-from tallystick.services.books.compliance.cases.store import EventKind
-from tallystick.services.books.compliance.cases.views import CaseOutcome, LedgerEventKind
+from tallystick.services.books.compliance.cases.views import CaseOutcome
 
 _Number = Annotated[StrictInt, Field(ge=0, lt=2**53)]
 
-
-class CaseAlertCount(Model):
-    """The number of a case's alerts that one rule, list or model raised."""
-
-    source: AlertSource
-    title: str
-    alerts: int
-
-
-class CaseSummary(Model):
-    """The current state of a compliance case."""
-
-    number: int
-    account: Hex | None
-    """The account with which the case began. Null for a screened name without an account."""
-    opened_ms: int
-    version: int
-    """The number of the last event in its history."""
-    owner: str | None
-    deadline_ms: int
-    outcome: CaseOutcome | None
-    """Null while the case is open."""
-    closed_ms: int | None
-    counts: list[CaseAlertCount]
-    screened_name: str | None
-    """The name in the first hit of a case without an account."""
-
-
-class PageOfCaseSummaries(Model):
-    """One page of cases. Open cases are sorted by deadline, and other lists newest first."""
-
-    cases: list[CaseSummary]
-    total: int
-    next: str | None
-    """Pass this as `cursor` to get the next page."""
-    as_of: AsOf
-
-
-class CaseAlertFact(Model):
-    """A labelled value that explains an alert."""
-
-    label: str
-    value: str
-
-
-class CaseAlert(Model):
-    """An alert from the fraud model, a monitoring rule or sanctions screening."""
-
-    id: str
-    source: AlertSource
-    title: str
-    raised_ms: int
-    account: Hex | None
-    side: AlertSide | None
-    reasons: list[str]
-    facts: list[CaseAlertFact]
-    screened_name: str | None
-    hit: Hex | None
-    """The id of the sanctions hit. Each payment that a hit stops raises another alert."""
-    hit_state: Literal["open", "cleared", "confirmed"] | None
-    payment: Payment | None
-    ended: Payment | None
-    """The final outcome, if the payment was held and the hold has ended."""
-
-
-class CaseListVersion(Model):
-    """The version of a sanctions list that was in force when a hit was found."""
-
-    name: str
-    version: int
-    published: str
-    """The date that the list states, or empty."""
-    digest: Hex
-
-
-class CaseHit(Model):
-    """A sanctions hit. Its alerts describe the party and the list entries."""
-
-    id: Hex
-    state: Literal["open", "cleared", "confirmed"]
-    screened_name: str
-    found_ms: int
-    lists: list[CaseListVersion]
-    alerts: list[str]
-    first_approver: str | None
-    """The first of two officers who must clear the hit."""
-    accounts: list[Hex]
-    """The party's accounts at your bank."""
-    unfrozen_accounts: list[Hex]
-    """Those whose debits are not stopped."""
-    is_freeze_declined: bool
-
-
-class CaseLedgerEvent(Model):
-    """A freeze, seizure or release on the ledger that one of the case's hits caused."""
-
-    kind: LedgerEventKind
-    time_ms: int
-    place: str
-    asset: str | None
-    amount_minor: Minor | None
-
-
-class CaseEvent(Model):
-    """An entry of a case's history."""
-
-    number: int
-    kind: EventKind
-    time_ms: int
-    author: str | None
-    """Null if the service caused the event."""
-    value: str
-    """The new owner, the deadline in Unix milliseconds, or the outcome."""
-    alert: str
-    text: str
-
-
-class CaseCounterparty(Model):
-    """The settled payments with one counterparty, in one direction."""
-
-    account: Hex | None
-    """Null for issuances, and for a group of several accounts."""
-    accounts: int
-    total_minor: Minor
-    payments: int
-    has_alert: bool
-
-
-class CaseAssetFlow(Model):
-    """The customer's settled payments in one asset."""
-
-    asset: str
-    exponent: int
-    received: list[CaseCounterparty]
-    sent: list[CaseCounterparty]
-    internal_minor: Minor
-    """The total moved between the customer's own accounts."""
-
-
-class CaseMoneyFlow(Model):
-    """The customer's settled payments, from 30 days before the first alert."""
-
-    from_ms: int
-    to_ms: int
-    is_partial: bool
-    """Whether only the newest 5,000 entries were summed."""
-    assets: list[CaseAssetFlow]
-
-
-class CaseFile(CaseSummary):
-    """A case with its alerts, history and money flow."""
-
-    accounts: list[Hex]
-    alerts: list[CaseAlert]
-    other_cases: list[CaseSummary]
-    history: list[CaseEvent]
-    hits: list[CaseHit]
-    ledger_events: list[CaseLedgerEvent]
-    flow: CaseMoneyFlow
-    as_of: AsOf
+PageOfCaseSummaries = derive_model(documents.PageOfCaseSummaries)
+CaseFile = derive_model(documents.CaseFile)
+OpenedCase = derive_model(documents.OpenedCase)
+CaseVersion = derive_model(documents.CaseVersion)
 
 
 class NewCase(Model):
@@ -200,15 +42,3 @@ class NewCaseEvent(Model):
     """For `decide`: the version that you read. The request fails if an alert was added since."""
     no_freeze_reason: str | None = None
     """For `confirm_hit`: why the customer's accounts are not to be frozen. By default they are."""
-
-
-class OpenedCase(Model):
-    """The number of a new case, or of the customer's case that was already open."""
-
-    number: int
-
-
-class CaseVersion(Model):
-    """The version of a case after a change."""
-
-    version: int

@@ -1,9 +1,10 @@
 """Routes and handlers for limit rows, restrictions, customers and the replay of a limit change."""
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from aiohttp import web
+from msgspec import Struct
 from msgspec.structs import asdict
 
 from tallystick.contracts.aml.measures import MEASURES
@@ -26,16 +27,20 @@ from tallystick.services.books.api.query_parameters import (
     read_query_params,
 )
 from tallystick.services.books.api.request_bodies import parse_json_body
-from tallystick.services.books.api.serializers import format_position, party_document
+from tallystick.services.books.api.serializers import (
+    format_position,
+    party_document,
+    serialize_party,
+)
 from tallystick.services.books.api.table_export import EXPORTS
-from tallystick.services.books.compliance.controls import schemas
+from tallystick.services.books.compliance.controls import documents, schemas
 from tallystick.services.books.compliance.controls.incoming_findings import list_incoming_findings
 from tallystick.services.books.compliance.controls.limit_replay import Difference, replay_change
 from tallystick.services.books.compliance.restrictions import queries as restrictions
 from tallystick.services.books.compliance.restrictions.customers import find_customer
 from tallystick.services.books.database.cursor import parse_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import AsOf, Asset, Page
+from tallystick.services.books.database.view_models import Page
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import limit_rows
 from tallystick.services.books.queries.limit_findings import finding_document, flag_names
@@ -158,17 +163,15 @@ CONTROL_ROUTES: Final = (
 def _make_list_handler(
     find_page: Callable[[ReadSnapshot, Viewer, ControlQuery], Page[T]],
     parameters: tuple[tuple[str, str], ...],
-    field: str,
-    serialize: Callable[[T], dict[str, Any]],
+    serialize: Callable[[Page[T]], Struct],
 ) -> Handler:
-    """Return a handler that responds with one page of a query's results, under `field`."""
+    """Return a handler that responds with one page of a query's results."""
 
     async def handle(request: web.Request) -> web.Response:
         page = await run_query(
             request, find_page, get_viewer(request), _parse_control_query(request, parameters)
         )
-        document = {field: list(map(serialize, page.lines)), "next": format_position(page.next)}
-        return etag_response(request, document, page.as_of)
+        return etag_response(request, serialize(page), page.as_of)
 
     return handle
 
@@ -194,40 +197,48 @@ async def _list_incoming_findings(request: web.Request) -> web.Response:
         _parse_control_query(request, _FINDING_PARAMS),
     )
     findings = [
-        {
-            "height": finding.height,
-            "time_ms": finding.time_ms,
-            "participant": finding.participant,
-            "bank": finding.bank,
-            "account": finding.account.hex(),
-            "digest": finding.digest.hex(),
-            "place": format_position(finding.place),
-            **_serialize_asset(finding.asset),
-            "amount_minor": str(finding.amount_minor),
-            "finding": finding_document(finding.finding),
-        }
+        documents.IncomingFinding(
+            height=finding.height,
+            time_ms=finding.time_ms,
+            participant=finding.participant,
+            bank=finding.bank,
+            account=finding.account.hex(),
+            digest=finding.digest.hex(),
+            place=format_position(finding.place),
+            asset=finding.asset.code,
+            exponent=finding.asset.exponent,
+            amount_minor=str(finding.amount_minor),
+            finding=finding_document(finding.finding),
+        )
         for finding in page.lines
     ]
-    paging = {"next": format_position(page.next), "complete_through": page.complete_through}
-    return etag_response(request, {"findings": findings, **paging}, page.as_of)
+    document = documents.IncomingFindings(
+        findings=findings,
+        next=format_position(page.next),
+        complete_through=page.complete_through,
+        as_of=page.as_of,
+    )
+    return etag_response(request, document, page.as_of)
 
 
 async def _get_customer(request: web.Request) -> web.Response:
     account = parse_path_bytes(request, "account", 20)
     read_query_params(request, frozenset({MIN_HEIGHT}))
 
-    def load_customer(snapshot: ReadSnapshot, viewer: Viewer) -> tuple[dict[str, Any], AsOf]:
+    def load_customer(snapshot: ReadSnapshot, viewer: Viewer) -> documents.Customer:
         require_readable_account(snapshot, viewer, account)
         customer = find_customer(snapshot, viewer, account)
         accounts = [
             account_id.hex() for account_id in (customer.accounts if customer else (account,))
         ]
-        return {
-            "customer": customer and customer.pseudonym.hex(),
-            "accounts": accounts,
-        }, snapshot.as_of
+        return documents.Customer(
+            customer=None if customer is None else customer.pseudonym.hex(),
+            accounts=accounts,
+            as_of=snapshot.as_of,
+        )
 
-    return etag_response(request, *await run_query(request, load_customer, get_viewer(request)))
+    document = await run_query(request, load_customer, get_viewer(request))
+    return etag_response(request, document, document.as_of)
 
 
 async def _replay_limit_change(request: web.Request) -> web.Response:
@@ -240,26 +251,29 @@ async def _replay_limit_change(request: web.Request) -> web.Response:
             request,
             lambda snapshot: (replay_change(snapshot, viewer, change, body.days), snapshot.as_of),
         )
-    document = {
-        "first_height": replay.first_height,
-        "last_height": replay.last_height,
-        "is_partial": replay.is_partial,
-        "payments": replay.payments,
-        "not_replayed": [
-            {"measure": name, "payments": count} for name, count in replay.not_replayed
+    document = documents.LimitReplay(
+        first_height=replay.first_height,
+        last_height=replay.last_height,
+        is_partial=replay.is_partial,
+        payments=replay.payments,
+        not_replayed=[
+            documents.LimitReplayOmission(measure=name, payments=count)
+            for name, count in replay.not_replayed
         ],
-        "totals": [
-            {
-                **_serialize_asset(total.asset),
-                "before": DECISIONS[total.before],
-                "after": DECISIONS[total.after],
-                "payments": total.payments,
-                "amount_minor": str(total.amount_minor),
-            }
+        totals=[
+            documents.LimitReplayTotal(
+                asset=total.asset.code,
+                exponent=total.asset.exponent,
+                before=DECISIONS[total.before],
+                after=DECISIONS[total.after],
+                payments=total.payments,
+                amount_minor=str(total.amount_minor),
+            )
             for total in replay.totals
         ],
-        "differences": list(map(_serialize_difference, replay.differences)),
-    }
+        differences=list(map(_serialize_difference, replay.differences)),
+        as_of=as_of,
+    )
     return etag_response(request, document, as_of)
 
 
@@ -276,113 +290,136 @@ def _decode_change(text: str) -> ChangePolicy:
     return change
 
 
-def _serialize_difference(difference: Difference) -> dict[str, Any]:
+def _serialize_difference(difference: Difference) -> documents.LimitReplayDifference:
     payment, before, after = difference.payment, difference.before, difference.after
+    asset = require_present(payment.asset, "a replayed payment has no asset")
     cause = after if after.action else before
-    return {
-        "place": str(payment.place),
-        "time_ms": payment.time_ms,
-        "id": payment.id.hex(),
-        "payer": party_document(payment.payer),
-        "payee": party_document(payment.payee),
-        **_serialize_asset(payment.asset),
-        "amount_minor": str(difference.amount_minor),
-        "before": DECISIONS[before.action],
-        "after": DECISIONS[after.action],
-        "may_wait": difference.may_wait,
-        "account": cause.account.hex(),
-        "finding": finding_document(
-            require_present(cause.finding, "a row acted without a finding")
-        ),
-    }
+    return documents.LimitReplayDifference(
+        place=str(payment.place),
+        time_ms=payment.time_ms,
+        id=payment.id.hex(),
+        payer=serialize_party(payment.payer),
+        payee=party_document(payment.payee),
+        asset=asset.code,
+        exponent=asset.exponent,
+        amount_minor=str(difference.amount_minor),
+        before=DECISIONS[before.action],
+        after=DECISIONS[after.action],
+        may_wait=difference.may_wait,
+        account=cause.account.hex(),
+        finding=finding_document(require_present(cause.finding, "a row acted without a finding")),
+    )
 
 
-def _serialize_asset(asset: Asset | None) -> dict[str, Any]:
-    return {"asset": asset and asset.code, "exponent": asset and asset.exponent}
+def _format_optional_hex(value: bytes | None) -> str | None:
+    return None if value is None else value.hex()
 
 
-def _serialize_limit_row(row: LimitRow) -> dict[str, Any]:
+def _serialize_limit_row(row: LimitRow) -> documents.LimitRow:
     measure = MEASURES[row.measure]
-    return {
-        "measure": measure.name,
-        "unit": measure.unit.name.lower(),
-        "period": Period(row.period).name.lower(),
-        "per_customer": row.per_customer,
-        "threshold": str(row.threshold),
-        "action": DECISIONS[row.action],
-        "if_missing": DECISIONS[row.if_missing],
-        "wait_ms": row.wait_ms,
-        "visible": row.visible,
-    }
+    return documents.LimitRow(
+        measure=measure.name,
+        unit=measure.unit.name.lower(),
+        period=Period(row.period).name.lower(),
+        per_customer=row.per_customer,
+        threshold=str(row.threshold),
+        action=DECISIONS[row.action],
+        if_missing=DECISIONS[row.if_missing],
+        wait_ms=row.wait_ms,
+        visible=row.visible,
+    )
 
 
-def _serialize_limit_set(limit_set: limit_rows.KnownLimitSet) -> dict[str, Any]:
+def _serialize_limit_set(limit_set: limit_rows.KnownLimitSet) -> documents.LimitSet:
     change = limit_set.change
-    return {
-        "source": limit_set.source.name.lower(),
-        "participant": limit_set.participant,
-        **_serialize_asset(limit_set.asset),
-        "tier": limit_set.tier,
-        "account": limit_set.account and limit_set.account.hex(),
-        "rows": list(map(_serialize_limit_row, limit_set.rows)),
-        "change": change
-        and {
-            "place": str(change.place),
-            "time_ms": change.time_ms,
-            "signed_by": party_document(change.actor),
-            "rows_before": list(map(_serialize_limit_row, change.rows_before)),
-        },
-    }
+    return documents.LimitSet(
+        source=limit_set.source.name.lower(),
+        participant=limit_set.participant,
+        asset=limit_set.asset.code,
+        exponent=limit_set.asset.exponent,
+        tier=limit_set.tier,
+        account=_format_optional_hex(limit_set.account),
+        rows=list(map(_serialize_limit_row, limit_set.rows)),
+        change=None
+        if change is None
+        else documents.LimitSetChange(
+            place=str(change.place),
+            time_ms=change.time_ms,
+            signed_by=serialize_party(change.actor),
+            rows_before=list(map(_serialize_limit_row, change.rows_before)),
+        ),
+    )
 
 
-def _serialize_role_change(change: limit_rows.BankRoleChange) -> dict[str, Any]:
-    return {
-        "place": str(change.place),
-        "time_ms": change.time_ms,
-        "participant": change.participant,
-        "role": change.role,
-        "holder": change.holder and change.holder.hex(),
-        "holder_before": change.holder_before and change.holder_before.hex(),
-        "is_current": change.is_current,
-    }
+def _serialize_role_change(change: limit_rows.BankRoleChange) -> documents.BankRoleChange:
+    return documents.BankRoleChange(
+        place=str(change.place),
+        time_ms=change.time_ms,
+        participant=change.participant,
+        role=change.role,
+        holder=_format_optional_hex(change.holder),
+        holder_before=_format_optional_hex(change.holder_before),
+        is_current=change.is_current,
+    )
 
 
-def _serialize_restriction(restriction: restrictions.KnownRestriction) -> dict[str, Any]:
-    return {
-        "place": str(restriction.place),
-        "time_ms": restriction.time_ms,
-        "cause": restriction.cause.value,
-        "signed_by": party_document(restriction.actor),
-        "participant": restriction.participant,
-        "bank": restriction.bank,
-        "customer": restriction.customer and restriction.customer.hex(),
-        "accounts": [account.hex() for account in restriction.accounts],
-        "by_authority": restriction.by_authority,
-        "reference": restriction.reference.hex(),
-        "flags": flag_names(restriction.flags),
-        "flags_before": flag_names(restriction.flags_before),
-        **_serialize_asset(restriction.asset),
-        "amount_minor": str(restriction.amount_minor),
-        "payee": party_document(restriction.payee),
-    }
+def _serialize_restriction(restriction: restrictions.KnownRestriction) -> documents.Restriction:
+    asset = restriction.asset
+    return documents.Restriction(
+        place=str(restriction.place),
+        time_ms=restriction.time_ms,
+        cause=restriction.cause.value,
+        signed_by=party_document(restriction.actor),
+        participant=restriction.participant,
+        bank=restriction.bank,
+        customer=_format_optional_hex(restriction.customer),
+        accounts=[account.hex() for account in restriction.accounts],
+        by_authority=restriction.by_authority,
+        reference=restriction.reference.hex(),
+        flags=flag_names(restriction.flags),
+        flags_before=flag_names(restriction.flags_before),
+        asset=None if asset is None else asset.code,
+        exponent=None if asset is None else asset.exponent,
+        amount_minor=str(restriction.amount_minor),
+        payee=party_document(restriction.payee),
+    )
+
+
+def _serialize_limit_sets(page: Page[limit_rows.KnownLimitSet]) -> documents.LimitSets:
+    sets = list(map(_serialize_limit_set, page.lines))
+    return documents.LimitSets(sets=sets, next=format_position(page.next), as_of=page.as_of)
+
+
+def _serialize_role_changes(page: Page[limit_rows.BankRoleChange]) -> documents.BankRoleChanges:
+    changes = list(map(_serialize_role_change, page.lines))
+    return documents.BankRoleChanges(
+        changes=changes, next=format_position(page.next), as_of=page.as_of
+    )
+
+
+def _serialize_restrictions(page: Page[restrictions.KnownRestriction]) -> documents.Restrictions:
+    entries = list(map(_serialize_restriction, page.lines))
+    return documents.Restrictions(
+        restrictions=entries, next=format_position(page.next), as_of=page.as_of
+    )
 
 
 CONTROL_HANDLERS: Final[Mapping[str, Handler]] = {
     "limits": _make_list_handler(
-        limit_rows.list_active_limit_sets, _LIMIT_SET_PARAMS, "sets", _serialize_limit_set
+        limit_rows.list_active_limit_sets, _LIMIT_SET_PARAMS, _serialize_limit_sets
     ),
     "limit_changes": _make_list_handler(
-        limit_rows.list_limit_set_changes, _LIMIT_SET_PARAMS, "sets", _serialize_limit_set
+        limit_rows.list_limit_set_changes, _LIMIT_SET_PARAMS, _serialize_limit_sets
     ),
     "bank_role_changes": _make_list_handler(
-        limit_rows.list_bank_role_changes, _PAGE_PARAMS[1:], "changes", _serialize_role_change
+        limit_rows.list_bank_role_changes, _PAGE_PARAMS[1:], _serialize_role_changes
     ),
     "limit_replay": _replay_limit_change,
     "restrictions": _make_list_handler(
-        restrictions.list_active_restrictions, _PAGE_PARAMS, "restrictions", _serialize_restriction
+        restrictions.list_active_restrictions, _PAGE_PARAMS, _serialize_restrictions
     ),
     "restriction_changes": _make_list_handler(
-        restrictions.list_restriction_history, _PAGE_PARAMS, "restrictions", _serialize_restriction
+        restrictions.list_restriction_history, _PAGE_PARAMS, _serialize_restrictions
     ),
     "incoming_findings": _list_incoming_findings,
     "customer": _get_customer,

@@ -1,152 +1,19 @@
-"""Pydantic models for limit rows, restrictions, customers and replays."""
+"""The pydantic models of the control routes."""
 
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated
 
 from pydantic import StringConstraints
 
 from tallystick.network.wire.bounds import TRANSACTION_BYTES_MAX
-from tallystick.server.http.schemas import Hex
-from tallystick.services.books.api.schemas import AsOf, Finding, Minor, Model, Party, PlaceText
+from tallystick.services.books.api.struct_models import Model, derive_model
+from tallystick.services.books.compliance.controls import documents
 
-Action: TypeAlias = Literal["ALLOW", "REPORT", "HOLD", "REJECT"]
-
-
-class LimitRow(Model):
-    """One limit."""
-
-    measure: str
-    unit: str
-    """The unit of `threshold`: `minor`, `count` or `basis_points`."""
-    period: Literal["payment", "hour", "day", "week", "month"]
-    per_customer: bool
-    threshold: Minor
-    action: Action
-    if_missing: Action
-    wait_ms: int
-    visible: bool
-
-
-class LimitSetChange(Model):
-    """The change that produced a set of limit rows."""
-
-    place: PlaceText
-    time_ms: int
-    signed_by: Party
-    rows_before: list[LimitRow]
-
-
-class LimitSet(Model):
-    """The limit rows of the network or a bank for one asset and one tier or account."""
-
-    source: Literal["network", "bank", "account"]
-    participant: int | None
-    asset: str
-    exponent: int
-    tier: int | None
-    account: Hex | None
-    rows: list[LimitRow]
-    change: LimitSetChange | None
-    """Null for a token that is bound to accounts."""
-
-
-class LimitSets(Model):
-    """One page of limit sets, most recently changed first."""
-
-    sets: list[LimitSet]
-    next: PlaceText | None
-    """Pass this as `before` to get the next page; null on the last page."""
-    as_of: AsOf
-
-
-class BankRoleChange(Model):
-    """An assignment of a bank's role. A holder is null while the role is vacant."""
-
-    place: PlaceText
-    time_ms: int
-    participant: int
-    role: str
-    holder: Hex | None
-    holder_before: Hex | None
-    is_current: bool
-
-
-class BankRoleChanges(Model):
-    """One page of changes to bank roles, newest first."""
-
-    changes: list[BankRoleChange]
-    next: PlaceText | None
-    """Pass this as `before` to get the next page; null on the last page."""
-    as_of: AsOf
-
-
-class Restriction(Model):
-    """A restriction after one change. It has no flags if that change lifted it."""
-
-    place: PlaceText
-    time_ms: int
-    cause: Literal["restrict", "screening_hit", "seizure"]
-    signed_by: Party | None
-    participant: int
-    bank: str
-    customer: Hex | None
-    accounts: list[Hex]
-    by_authority: bool
-    reference: Hex
-    flags: list[str]
-    flags_before: list[str]
-    asset: str | None
-    exponent: int | None
-    amount_minor: Minor
-    """With `asset`, the blocked amount."""
-    payee: Party | None
-    """For a screening hit, the payee of the rejected payment."""
-
-
-class Restrictions(Model):
-    """One page of restrictions, most recently changed first."""
-
-    restrictions: list[Restriction]
-    next: PlaceText | None
-    """Pass this as `before` to get the next page; null on the last page."""
-    as_of: AsOf
-
-
-class IncomingFinding(Model):
-    """A limit row of a payee that reported or rejected a payment."""
-
-    height: int
-    time_ms: int
-    participant: int
-    bank: str
-    account: Hex
-    """The payee."""
-    digest: Hex
-    place: PlaceText | None
-    """The position of the settled payment; null if it was rejected."""
-    asset: str
-    exponent: int
-    amount_minor: Minor
-    finding: Finding
-
-
-class IncomingFindings(Model):
-    """One page of findings on incoming payments, newest first."""
-
-    findings: list[IncomingFinding]
-    next: PlaceText | None
-    """Pass this as `before` to get the next page; null on the last page."""
-    complete_through: int
-    """Every finding up to this block is listed. Later ones may still be missing."""
-    as_of: AsOf
-
-
-class Customer(Model):
-    """The customer that an account belongs to."""
-
-    customer: Hex | None
-    """The customer's pseudonym; null if the account is not linked."""
-    accounts: list[Hex]
-    as_of: AsOf
+LimitSets = derive_model(documents.LimitSets)
+BankRoleChanges = derive_model(documents.BankRoleChanges)
+Restrictions = derive_model(documents.Restrictions)
+IncomingFindings = derive_model(documents.IncomingFindings)
+Customer = derive_model(documents.Customer)
+LimitReplay = derive_model(documents.LimitReplay)
 
 
 class LimitReplayRequest(Model):
@@ -155,58 +22,3 @@ class LimitReplayRequest(Model):
     change: Annotated[str, StringConstraints(max_length=2 * TRANSACTION_BYTES_MAX)]
     """An encoded `Change` or `ChangePolicy` in hex. It need not be signed."""
     days: int = 30
-
-
-class LimitReplayTotal(Model):
-    """The payments in one asset whose result changes from `before` to `after`."""
-
-    asset: str
-    exponent: int
-    before: Action
-    after: Action
-    payments: int
-    amount_minor: Minor
-
-
-class LimitReplayDifference(Model):
-    """A payment with a different result under the proposed rows."""
-
-    place: PlaceText
-    time_ms: int
-    id: Hex
-    payer: Party
-    payee: Party | None
-    asset: str
-    exponent: int
-    amount_minor: Minor
-    before: Action
-    after: Action
-    may_wait: bool | None
-    """If false, a hold would have declined the payment. Null if that is unknown."""
-    account: Hex
-    """The account whose row produced the finding."""
-    finding: Finding
-    """The finding under the proposed rows or, if they allow the payment, under today's."""
-
-
-class LimitReplayOmission(Model):
-    """The payments for which the proposed rows on one measure were left out."""
-
-    measure: str
-    payments: int
-
-
-class LimitReplay(Model):
-    """How a change of limit rows would have affected past payments."""
-
-    first_height: int
-    last_height: int
-    is_partial: bool
-    """True if the period had too many payments, so that the replay begins later."""
-    payments: int
-    not_replayed: list[LimitReplayOmission]
-    """The payments without a recorded score, screening or monitoring result, by measure."""
-    totals: list[LimitReplayTotal]
-    differences: list[LimitReplayDifference]
-    """The first 200 payments that `totals` counts."""
-    as_of: AsOf

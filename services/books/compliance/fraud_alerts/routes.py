@@ -1,12 +1,13 @@
-"""Schemas, routes and handlers for fraud alerts and their dispositions. Customer tokens cannot
+"""Routes and handlers for fraud alerts and their dispositions. Customer tokens cannot
 access these routes.
 """
 
 from dataclasses import asdict
-from typing import Any, Final
+from typing import Final
 from zoneinfo import ZoneInfo
 
 from aiohttp import web
+from msgspec import structs
 from pydantic import StrictBool
 
 from tallystick.network.wire.errors import Refused
@@ -14,7 +15,6 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.middleware import PRINCIPAL, Handler
 from tallystick.server.http.route import Route
-from tallystick.server.http.schemas import Hex
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.etag_responses import etag_response
 from tallystick.services.books.api.query_parameters import (
@@ -23,8 +23,9 @@ from tallystick.services.books.api.query_parameters import (
     read_query_params,
 )
 from tallystick.services.books.api.request_bodies import parse_json_body
-from tallystick.services.books.api.schemas import AsOf, Model, Payment, PlaceText
-from tallystick.services.books.api.serializers import format_position, payment_document
+from tallystick.services.books.api.serializers import format_position, serialize_payment
+from tallystick.services.books.api.struct_models import Model, derive_model
+from tallystick.services.books.compliance.fraud_alerts import documents
 from tallystick.services.books.compliance.fraud_alerts import views as fraud_views
 from tallystick.services.books.compliance.fraud_alerts.dispositions import record_disposition
 from tallystick.services.books.compliance.fraud_alerts.queries import (
@@ -40,70 +41,9 @@ class NewVerdict(Model):
     is_fraud: StrictBool
 
 
-class Verdict(Model):
-    """A disposition: an officer's decision on whether a payment was fraud."""
-
-    is_fraud: bool
-    author: str
-    said_ms: int
-
-
-class Notice(Model):
-    """A fraud alert: the model's assessment of a payment, and any officers' decisions on whether it
-    was fraud."""
-
-    payment: Payment
-    ended: Payment | None
-    """The final outcome, if the payment was held and the hold has ended."""
-    score: int
-    """Fraud score in basis points. 1 in 100 legitimate payments reaches 5000, 1 in 1,000 reaches
-    7500, and 1 in 10,000 reaches 10000.
-    """
-    is_high: bool
-    model: Hex
-    reasons: list[str]
-    """Human-readable reasons for the score, strongest first."""
-    verdict: Verdict | None
-    """Your organization's disposition."""
-    bank_verdict: Verdict | None
-    """The disposition recorded by the payer's bank. For supervisors only."""
-    earlier_verdicts: list[Verdict] = []
-    """The dispositions that `verdict` replaced, newest first; at most 100."""
-    earlier_bank_verdicts: list[Verdict] = []
-    """The dispositions that `bank_verdict` replaced, newest first; at most 100."""
-
-
-class OneNotice(Notice):
-    """The fraud alert for a single payment."""
-
-    as_of: AsOf
-
-
-class Scoring(Model):
-    """Status of the fraud service. Fraud alerts may be missing while the fraud service is not
-    reporting or lags behind the ledger."""
-
-    height: int
-    """All payments up to this block have been scored."""
-    model: str
-    is_approved: bool
-    is_silent: bool
-    is_behind: bool
-    is_score_drift: bool
-    drifted: list[str]
-    """Features whose distribution differs from the training data, largest drift first."""
-
-
-class PageOfNotices(Model):
-    """One page of high-scoring fraud alerts, newest first."""
-
-    notices: list[Notice]
-    next: PlaceText | None
-    """Pass this as `before` to get the next page, even if this page is empty."""
-    scoring: Scoring | None
-    """Null if the fraud service has never run."""
-    as_of: AsOf
-
+Verdict = derive_model(fraud_views.Verdict)
+OneNotice = derive_model(documents.OneNotice)
+PageOfNotices = derive_model(documents.PageOfNotices)
 
 _INSTITUTION_SCOPES: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL})
 _REFUSALS: Final = (RejectReason.BAD_REQUEST, RejectReason.NOT_READY)
@@ -185,11 +125,12 @@ async def list_fraud_alerts(request: web.Request) -> web.Response:
             get_fraud_service_status(snapshot, viewer, now_ms),
         ),
     )
-    document = {
-        "notices": [_alert_document(alert) for alert in page.lines],
-        "next": format_position(page.next),
-        "scoring": None if service_status is None else _service_status_document(service_status),
-    }
+    document = documents.PageOfNotices(
+        notices=[_serialize_alert(alert) for alert in page.lines],
+        next=format_position(page.next),
+        scoring=None if service_status is None else _serialize_status(service_status),
+        as_of=page.as_of,
+    )
     return etag_response(request, document, page.as_of)
 
 
@@ -201,7 +142,8 @@ async def get_fraud_alert(request: web.Request) -> web.Response:
     alert, as_of = await run_query(
         request, lambda snapshot: (require_fraud_alert(snapshot, viewer, position), snapshot.as_of)
     )
-    return etag_response(request, _alert_document(alert), as_of)
+    document = documents.OneNotice(**structs.asdict(_serialize_alert(alert)), as_of=as_of)
+    return etag_response(request, document, as_of)
 
 
 async def put_disposition(request: web.Request) -> web.Response:
@@ -239,31 +181,29 @@ def _parse_alert_query(query: dict[str, str], zone: ZoneInfo) -> FraudAlertQuery
     )
 
 
-def _alert_document(alert: fraud_views.FraudAlertView) -> dict[str, Any]:
-    """Serialize a fraud alert with the fields of the `FraudAlertView` schema."""
-    return {
-        "payment": payment_document(alert.payment),
-        "ended": None if alert.ended is None else payment_document(alert.ended),
-        "score": alert.score,
-        "is_high": alert.is_high,
-        "model": alert.model.hex(),
-        "reasons": alert.reasons,
-        "verdict": alert.verdict,
-        "bank_verdict": alert.bank_verdict,
-        "earlier_verdicts": alert.earlier_verdicts,
-        "earlier_bank_verdicts": alert.earlier_bank_verdicts,
-    }
+def _serialize_alert(alert: fraud_views.FraudAlertView) -> documents.Notice:
+    return documents.Notice(
+        payment=serialize_payment(alert.payment),
+        ended=None if alert.ended is None else serialize_payment(alert.ended),
+        score=alert.score,
+        is_high=alert.is_high,
+        model=alert.model.hex(),
+        reasons=list(alert.reasons),
+        verdict=alert.verdict,
+        bank_verdict=alert.bank_verdict,
+        earlier_verdicts=list(alert.earlier_verdicts),
+        earlier_bank_verdicts=list(alert.earlier_bank_verdicts),
+    )
 
 
-def _service_status_document(status: fraud_views.FraudServiceStatus) -> dict[str, Any]:
-    """Serialize the fraud service's status with the fields of the `FraudServiceStatus` schema."""
+def _serialize_status(status: fraud_views.FraudServiceStatus) -> documents.Scoring:
     health = status.health
-    return {
-        "height": health.height,
-        "model": health.model,
-        "is_approved": health.is_approved,
-        "is_silent": status.is_silent,
-        "is_behind": status.is_behind,
-        "is_score_drift": health.is_score_drift,
-        "drifted": [drift.feature for drift in health.drifted],
-    }
+    return documents.Scoring(
+        height=health.height,
+        model=health.model,
+        is_approved=health.is_approved,
+        is_silent=status.is_silent,
+        is_behind=status.is_behind,
+        is_score_drift=health.is_score_drift,
+        drifted=[drift.feature for drift in health.drifted],
+    )

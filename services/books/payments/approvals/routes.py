@@ -4,8 +4,7 @@ A response contains signatures only once the approval has all of them. The clien
 transaction to the nodes and verifies the receipt itself.
 """
 
-from dataclasses import asdict
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 from aiohttp import hdrs, web
 from pydantic import Field
@@ -21,6 +20,7 @@ from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_qu
 from tallystick.services.books.api.query_parameters import parse_int_param, read_query_params
 from tallystick.services.books.api.request_bodies import parse_json_body
 from tallystick.services.books.api.schemas import AsOf, Model
+from tallystick.services.books.api.serializers import serialize_as_of
 from tallystick.services.books.database.store.approvals import StepAction
 from tallystick.services.books.payments.approvals.actions import (
     SIGNING_RULES,
@@ -166,12 +166,12 @@ async def get_approvals(request: web.Request) -> web.Response:
     is_open = query.get("ended") != "true"
     now_ms = request.app[BOOKS].now_ms()
     page = await run_query(request, list_approvals, get_viewer(request), is_open, cursor, now_ms)
-    document = {
-        "approvals": [_serialize_approval(view) for view in page.approvals],
-        "next": None if page.next is None else str(page.next),
-        "as_of": asdict(page.as_of),
-    }
-    return web.json_response(document, headers=_NO_STORE)
+    document = PageOfApprovals(
+        approvals=[_serialize_approval(view) for view in page.approvals],
+        next=None if page.next is None else str(page.next),
+        as_of=serialize_as_of(page.as_of),
+    )
+    return web.json_response(text=document.model_dump_json(), headers=_NO_STORE)
 
 
 async def get_approval(request: web.Request) -> web.Response:
@@ -228,29 +228,29 @@ def _build_actions(request: web.Request) -> ApprovalActions:
 
 
 def _approval_response(view: ApprovalView) -> web.Response:
-    return web.json_response(_serialize_approval(view), headers=_NO_STORE)
+    return web.json_response(text=_serialize_approval(view).model_dump_json(), headers=_NO_STORE)
 
 
-def _serialize_approval(view: ApprovalView) -> dict[str, Any]:
+def _serialize_approval(view: ApprovalView) -> Approval:
     stored = view.stored
     raw = encode(build_signed_transaction(stored)) if stored.is_complete else stored.raw
-    return {
-        "id": view.id,
-        "state": view.state,
-        "transaction": raw.hex(),
-        "keys": [key.hex() for key in stored.keys],
-        "threshold": stored.threshold,
-        "missing": stored.threshold - len(stored.signing_steps),
-        "history": [
-            {
-                "action": step.action,
-                "user": view.author_names[step.author],
-                "time_ms": step.time_ms,
-                "key": step.key.hex() or None,
-                "reason": step.reason or None,
-            }
+    return Approval(
+        id=view.id,
+        state=view.state,
+        transaction=raw.hex(),
+        keys=[key.hex() for key in stored.keys],
+        threshold=stored.threshold,
+        missing=stored.threshold - len(stored.signing_steps),
+        history=[
+            ApprovalStep(
+                action=step.action,
+                user=view.author_names[step.author],
+                time_ms=step.time_ms,
+                key=step.key.hex() or None,
+                reason=step.reason or None,
+            )
             for step in stored.steps
         ],
-        "payee_credential": (stored.payee_credential or None) if stored.is_complete else None,
-        "place": None if view.payment is None else str(view.payment.place),
-    }
+        payee_credential=(stored.payee_credential or None) if stored.is_complete else None,
+        place=None if view.payment is None else str(view.payment.place),
+    )

@@ -14,6 +14,7 @@ from tallystick.services.books.api.dependencies import get_viewer, run_query
 from tallystick.services.books.api.etag_responses import etag_response
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, read_query_params
 from tallystick.services.books.api.schemas import AsOf, Minor, Model
+from tallystick.services.books.api.serializers import serialize_as_of
 from tallystick.services.books.database.cursor import parse_position
 from tallystick.services.books.payments.returns import queries as returns
 
@@ -56,5 +57,9 @@ async def get_returned_amounts(request: web.Request) -> web.Response:
     settled_minor, pending_minor, as_of = await run_query(
         request, returns.fetch_return_totals, get_viewer(request), account, position
     )
-    document = {"settled_minor": str(settled_minor), "pending_minor": str(pending_minor)}
+    document = Returned(
+        settled_minor=str(settled_minor),
+        pending_minor=str(pending_minor),
+        as_of=serialize_as_of(as_of),
+    )
     return etag_response(request, document, as_of)

@@ -18,7 +18,7 @@ from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT
 from tallystick.network.wire.errors import InvariantError
 from tallystick.services.books.api import schemas
 from tallystick.services.books.api.events import StreamSubscription, encode_event_page
-from tallystick.services.books.api.serializers import payment_document
+from tallystick.services.books.api.serializers import json_text, serialize_payment
 from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.cursor import Place
 from tallystick.services.books.database.read_snapshot import Books
@@ -148,11 +148,11 @@ async def test_webhooks_continue_past_unknown_entry(unknown_entry: Scenario) -> 
 
 
 async def test_lookup_shows_unknown_status(unknown_entry: Scenario) -> None:
-    document = payment_document(
+    document = serialize_payment(
         await unknown_entry.books.ask(get_payment, SUPERVISOR, unknown_entry.place)
     )
-    assert schemas.Payment.model_validate_json(json.dumps(document)).status == "unknown"
-    assert "Do not send the payment again" in document["advice"]
+    assert schemas.Payment.model_validate_json(json_text(document)).status == "unknown"
+    assert "Do not send the payment again" in document.advice
 
 
 async def test_statements_continue_past_unknown_entry(unknown_entry: Scenario) -> None:

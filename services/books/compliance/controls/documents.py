@@ -1,0 +1,206 @@
+"""The responses of the control routes. Each struct encodes its JSON and defines its OpenAPI
+schema.
+"""
+
+from typing import Annotated, TypeAlias
+
+from msgspec import Struct
+
+from tallystick.network.proofs.aml_findings import DECISIONS
+from tallystick.network.proofs.history_entries import Finding, Hex, Minor, Party, PlaceText, one_of
+from tallystick.services.books.database.view_models import AsOf
+
+Action: TypeAlias = Annotated[str, one_of(*DECISIONS)]
+
+
+class LimitRow(Struct, frozen=True, kw_only=True):
+    """One limit."""
+
+    measure: str
+    unit: str
+    """The unit of `threshold`: `minor`, `count` or `basis_points`."""
+    period: Annotated[str, one_of("payment", "hour", "day", "week", "month")]
+    per_customer: bool
+    threshold: Minor
+    action: Action
+    if_missing: Action
+    wait_ms: int
+    visible: bool
+
+
+class LimitSetChange(Struct, frozen=True, kw_only=True):
+    """The change that produced a set of limit rows."""
+
+    place: PlaceText
+    time_ms: int
+    signed_by: Party
+    rows_before: list[LimitRow]
+
+
+class LimitSet(Struct, frozen=True, kw_only=True):
+    """The limit rows of the network or a bank for one asset and one tier or account."""
+
+    source: Annotated[str, one_of("network", "bank", "account")]
+    participant: int | None
+    asset: str
+    exponent: int
+    tier: int | None
+    account: Hex | None
+    rows: list[LimitRow]
+    change: LimitSetChange | None
+    """Null for a token that is bound to accounts."""
+
+
+class LimitSets(Struct, frozen=True, kw_only=True):
+    """One page of limit sets, most recently changed first."""
+
+    sets: list[LimitSet]
+    next: PlaceText | None
+    """Pass this as `before` to get the next page; null on the last page."""
+    as_of: AsOf
+
+
+class BankRoleChange(Struct, frozen=True, kw_only=True):
+    """An assignment of a bank's role. A holder is null while the role is vacant."""
+
+    place: PlaceText
+    time_ms: int
+    participant: int
+    role: str
+    holder: Hex | None
+    holder_before: Hex | None
+    is_current: bool
+
+
+class BankRoleChanges(Struct, frozen=True, kw_only=True):
+    """One page of changes to bank roles, newest first."""
+
+    changes: list[BankRoleChange]
+    next: PlaceText | None
+    """Pass this as `before` to get the next page; null on the last page."""
+    as_of: AsOf
+
+
+class Restriction(Struct, frozen=True, kw_only=True):
+    """A restriction after one change. It has no flags if that change lifted it."""
+
+    place: PlaceText
+    time_ms: int
+    cause: Annotated[str, one_of("restrict", "screening_hit", "seizure")]
+    signed_by: Party | None
+    participant: int
+    bank: str
+    customer: Hex | None
+    accounts: list[Hex]
+    by_authority: bool
+    reference: Hex
+    flags: list[str]
+    flags_before: list[str]
+    asset: str | None
+    exponent: int | None
+    amount_minor: Minor
+    """With `asset`, the blocked amount."""
+    payee: Party | None
+    """For a screening hit, the payee of the rejected payment."""
+
+
+class Restrictions(Struct, frozen=True, kw_only=True):
+    """One page of restrictions, most recently changed first."""
+
+    restrictions: list[Restriction]
+    next: PlaceText | None
+    """Pass this as `before` to get the next page; null on the last page."""
+    as_of: AsOf
+
+
+class IncomingFinding(Struct, frozen=True, kw_only=True):
+    """A limit row of a payee that reported or rejected a payment."""
+
+    height: int
+    time_ms: int
+    participant: int
+    bank: str
+    account: Hex
+    """The payee."""
+    digest: Hex
+    place: PlaceText | None
+    """The position of the settled payment; null if it was rejected."""
+    asset: str
+    exponent: int
+    amount_minor: Minor
+    finding: Finding
+
+
+class IncomingFindings(Struct, frozen=True, kw_only=True):
+    """One page of findings on incoming payments, newest first."""
+
+    findings: list[IncomingFinding]
+    next: PlaceText | None
+    """Pass this as `before` to get the next page; null on the last page."""
+    complete_through: int
+    """Every finding up to this block is listed. Later ones may still be missing."""
+    as_of: AsOf
+
+
+class Customer(Struct, frozen=True, kw_only=True):
+    """The customer that an account belongs to."""
+
+    customer: Hex | None
+    """The customer's pseudonym; null if the account is not linked."""
+    accounts: list[Hex]
+    as_of: AsOf
+
+
+class LimitReplayTotal(Struct, frozen=True, kw_only=True):
+    """The payments in one asset whose result changes from `before` to `after`."""
+
+    asset: str
+    exponent: int
+    before: Action
+    after: Action
+    payments: int
+    amount_minor: Minor
+
+
+class LimitReplayDifference(Struct, frozen=True, kw_only=True):
+    """A payment with a different result under the proposed rows."""
+
+    place: PlaceText
+    time_ms: int
+    id: Hex
+    payer: Party
+    payee: Party | None
+    asset: str
+    exponent: int
+    amount_minor: Minor
+    before: Action
+    after: Action
+    may_wait: bool | None
+    """If false, a hold would have declined the payment. Null if that is unknown."""
+    account: Hex
+    """The account whose row produced the finding."""
+    finding: Finding
+    """The finding under the proposed rows or, if they allow the payment, under today's."""
+
+
+class LimitReplayOmission(Struct, frozen=True, kw_only=True):
+    """The payments for which the proposed rows on one measure were left out."""
+
+    measure: str
+    payments: int
+
+
+class LimitReplay(Struct, frozen=True, kw_only=True):
+    """How a change of limit rows would have affected past payments."""
+
+    first_height: int
+    last_height: int
+    is_partial: bool
+    """True if the period had too many payments, so that the replay begins later."""
+    payments: int
+    not_replayed: list[LimitReplayOmission]
+    """The payments without a recorded score, screening or monitoring result, by measure."""
+    totals: list[LimitReplayTotal]
+    differences: list[LimitReplayDifference]
+    """The first 200 payments that `totals` counts."""
+    as_of: AsOf
