@@ -92,6 +92,8 @@ def start_services(pod: Pod, servers: ExitStack, port: int) -> None:
     servers.enter_context(pod.serve("books", "run", "--config", BOOKS_CONFIG))
     servers.enter_context(pod.serve("web3", "run", "--config", BOOKS_CONFIG, "--port", port))
     (pod.volume / "iso.toml").write_text(f'{GATEWAY_SETTINGS}listen = "127.0.0.1:{port + 1}"\n')
+    address = f"https://127.0.0.1:{port + 1}"
+    pod.run_checked("iso", "descriptor", "--config", "iso.toml", "--address", address)
     servers.enter_context(pod.serve("iso", "run", "--config", "iso.toml"))
     fraud_settings = f'books = "{BOOKS_CONFIG}"\nlisten = "127.0.0.1:{port + 2}"\n'
     (pod.volume / "fraud.toml").write_text(fraud_settings)
