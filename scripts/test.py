@@ -29,6 +29,8 @@ CAMPAIGNS_UNTIL = "TALLYSTICK_CAMPAIGNS_UNTIL"
 """The environment variable that gives `tests/conftest.py` the Unix time after which no campaign may
 start.
 """
+FAILURE_LOG = "TALLYSTICK_FAILURE_LOG"
+"""The environment variable that gives `tests/conftest.py` a file in which to list failed tests."""
 
 CHECKS: tuple[tuple[str, tuple[str, ...]], ...] = (
     ("style", ("ruff", "check", "--quiet", ".")),
@@ -171,7 +173,12 @@ def main() -> int:
     if options.services:
         return 0 if run_in_foreground(WITH_SERVICES, [LIFECYCLE, *extra_args]) else 1
     start_s = time.monotonic()
-    failed = [name for name, passed in run_all_checks(options, extra_args).items() if not passed]
+    # Repeat the failures at the end, because a CI system may keep only the last lines.
+    with tempfile.NamedTemporaryFile("r", errors="replace") as failure_log:
+        os.environ[FAILURE_LOG] = failure_log.name
+        results = run_all_checks(options, extra_args)
+        print(failure_log.read(), end="")
+    failed = [name for name, passed in results.items() if not passed]
     duration = f"{(time.monotonic() - start_s) / 60:.1f} minutes"
     print(
         f"FAILED: {'; '.join(failed)} ({duration})" if failed else f"everything passed ({duration})"
@@ -221,7 +228,10 @@ def run_static_check(name: str, command: tuple[str, ...]) -> bool:
     status = "ok" if result.returncode == 0 else "FAILED"
     print(f"\n{name:8} {status} ({time.monotonic() - start_s:.1f} s)", flush=True)
     if result.returncode != 0:
-        print(result.stdout + result.stderr, flush=True)
+        output = result.stdout + result.stderr
+        print(output, flush=True)
+        with Path(os.environ[FAILURE_LOG]).open("a") as failure_log:
+            print(f"{name}:", *output.splitlines()[-10:], sep="\n", file=failure_log)
     return result.returncode == 0
 
 

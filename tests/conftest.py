@@ -102,6 +102,17 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         pytest.skip(f"{item.path.name}: the time for campaigns is over, --minutes gives more")
 
 
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """List the failed tests for `./scripts/test`, which repeats them at the end of its output."""
+    path = os.environ.get("TALLYSTICK_FAILURE_LOG")
+    if path and "PYTEST_XDIST_WORKER" not in os.environ:
+        stats = terminalreporter.stats
+        with Path(path).open("a") as failure_log:
+            for report in (*stats.get("failed", ()), *stats.get("error", ())):
+                errors = [line for line in report.longreprtext.splitlines() if line[:2] == "E "]
+                print("FAILED", report.nodeid, "".join(errors[:1])[:200], file=failure_log)
+
+
 def silence_logs() -> None:
     """Silence the logs of in-process nodes, regardless of what an earlier test configured.
 

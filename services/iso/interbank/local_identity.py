@@ -50,10 +50,7 @@ class LocalGateway:
         try:
             card = decode_descriptor(card_file.read_bytes())
         except OSError as error:
-            raise OperationalError(
-                f"{card_file}: {error.strerror}; other banks need a gateway descriptor to "
-                f"reach this gateway: {CREATE_DESCRIPTOR_HINT}"
-            ) from None
+            raise OperationalError(f"{card_file}: {error.strerror}") from None
         except Refused as invalid:
             raise OperationalError(f"{card_file}: {invalid.detail}") from None
         keys = GatewayKeys.load(keys_file)
@@ -72,6 +69,9 @@ class LocalGateway:
             try:
                 stat = file.stat()
             except OSError as error:
-                raise OperationalError(f"{file}: {error.strerror}") from None
+                raise OperationalError(
+                    f"{file}: {error.strerror}; other banks need a gateway descriptor to reach this "
+                    f"gateway: {CREATE_DESCRIPTOR_HINT}"
+                ) from None
             stamps.append((stat.st_mtime_ns, stat.st_ino, stat.st_size))
         return tuple(stamps)
