@@ -16,7 +16,7 @@ from localnet.network import (
     tallystick_command,
 )
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
-from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.services.books.app.processes import open_books
 from tallystick.services.books.config import load_config
 from tallystick.services.books.database.store.migration_runner import migrate
@@ -103,9 +103,9 @@ class LocalGateway:
         database = open_books(config, self.books)
         genesis = NetworkFile.load(self.network.folder).genesis
         terms = Terms.of(genesis)
-        bank_ids = {participant.name: participant.id for participant in genesis.participants}
+        bank_ids = self.network.bank_ids
         banks = [
-            build_payee(name, terms.root_account(bank_ids[name]), bic=bic)
+            build_payee(name, terms.root_account(ParticipantId(bank_ids[name])), bic=bic)
             for name, bic in BICS.items()
             if name in bank_ids
         ]

@@ -192,6 +192,11 @@ class LocalNetwork:
     def members(self) -> list[str]:
         return sorted(path.name for path in (self.folder / "nodes").iterdir())
 
+    @property
+    def bank_ids(self) -> dict[str, int]:
+        """The participant ids, by name."""
+        return {bank["name"]: bank["id"] for bank in self.document["participants"]}
+
     def node_folder(self, name: str) -> Path:
         if name == BOOKS:
             return self.folder / BOOKS

@@ -26,7 +26,7 @@ from tallystick.testing import free_base_port
 from tests.books.process import start_process, stop_process
 from tests.books.visitor import PageClient
 from tests.lifecycle.histories import ASSET
-from tests.lifecycle.scene import TIMEOUT_S, LifecycleHarness, wait_until
+from tests.lifecycle.scene import TIMEOUT_S, LifecycleHarness, Site, open_site_books, wait_until
 from tests.lifecycle.views import Account
 
 Document = dict[str, Any]
@@ -41,7 +41,7 @@ class JavaScriptDriver:
             "node",
             Path(__file__).with_name("driver.mjs"),
             module,
-            scene.net.folder,
+            json.dumps({bank: str(site.folder) for bank, site in scene.sites.items()}),
         ]
         node = subprocess.Popen(args, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self._node = scene.stack.enter_context(node)
@@ -59,7 +59,7 @@ def connect_erc20(scene: LifecycleHarness, bank: str, payer: AccountId | None = 
     """Return the asset's web3.py contract. It can pay if a `payer` is given."""
     signer = scene.signer if payer else None
     provider = tallystick.web3.Provider(
-        scene.net.file, signer, scene.net.token(bank), account=payer
+        scene.sites[bank].net.file, signer, scene.get_token(bank), account=payer
     )
     w3 = Web3(scene.stack.enter_context(provider))
     return w3.eth.contract(provider.assets[ASSET], abi=tallystick.web3.ERC20)
@@ -67,7 +67,9 @@ def connect_erc20(scene: LifecycleHarness, bank: str, payer: AccountId | None = 
 
 def open_browser_session(scene: LifecycleHarness, bank: str) -> PageClient:
     """Return a browser session on the books' pages."""
-    return PageClient(SimpleNamespace(edge=scene.indexer)).sign_in(scene.net.token(bank))
+    return PageClient(SimpleNamespace(edge=scene.sites[bank].indexer)).sign_in(
+        scene.get_token(bank)
+    )
 
 
 class WebhookReceiver(ThreadingHTTPServer):
@@ -106,11 +108,13 @@ def fetch_webhook_events(scene: LifecycleHarness, bank: str) -> list[Document]:
     receiver, path = scene.webhook_receiver, f"/{bank}/"
     body = json.dumps({"url": f"https://{receiver.address}{path}", "after": "0-0"}).encode()
     headers = {"Content-Type": "application/json"}
-    reply = scene.indexer.call("POST", "/v1/webhooks", body, scene.net.token(bank), headers)
+    reply = scene.sites[bank].indexer.call(
+        "POST", "/v1/webhooks", body, scene.get_token(bank), headers
+    )
     assert reply.status == 200, reply.body
 
     def is_delivered() -> bool:
-        (webhook,) = json.loads(scene.get(scene.indexer, "/v1/webhooks", bank))["webhooks"]
+        (webhook,) = json.loads(scene.get_from_books("/v1/webhooks", bank))["webhooks"]
         return (
             parse_position(webhook["told_up_to"]).height > scene.height and not webhook["waiting"]
         )
@@ -120,11 +124,12 @@ def fetch_webhook_events(scene: LifecycleHarness, bank: str) -> list[Document]:
     return sorted(events, key=lambda event: (parse_position(event["place"]), event.get("leg", 0)))
 
 
-def fetch_kafka_events(scene: LifecycleHarness) -> list[Document]:
+def fetch_kafka_events(scene: LifecycleHarness, site: Site) -> list[Document]:
     """Return the relay's events: through a real broker in the services stage, else as encoded."""
     if "TALLYSTICK_SERVICES" not in os.environ:
         event_filter, headers = EventFilter(None, for_bank=True), common_headers("lifecycle")
-        batch = scene.run(scene.books.ask(read_events_after, event_filter, Place(0, 0), 100_000))
+        books = scene.get_or_create(open_site_books, site)
+        batch = scene.run(books.ask(read_events_after, event_filter, Place(0, 0), 100_000))
         return [json.loads(encode_event(event, headers).value) for event in batch.events]
     folder = Path(mkdtemp(prefix="tallystick-services-"))
     folder.chmod(0o755)  # the broker runs as another user
@@ -133,7 +138,7 @@ def fetch_kafka_events(scene: LifecycleHarness) -> list[Document]:
     scene.stack.callback(server_dir.stop)
     broker = start_broker(server_dir, free_base_port(3))
     settings = broker.write_relay_settings(
-        folder, scene.books_config, 'listen = ""', 'readers = "bank"'
+        folder, site.books_config, 'listen = ""', 'readers = "bank"'
     )
     relay = start_process("relay", "run", "--config", str(settings), "--once")
     scene.stack.callback(stop_process, relay)

@@ -2,7 +2,7 @@
 
 import re
 import ssl
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
@@ -11,6 +11,7 @@ import pytest
 
 import javascript
 import verifier
+from localnet.network import LocalNetwork
 from tallystick.network.wire.genesis import Parameters
 from tallystick.services.books.webhooks import delivery
 from tallystick.testing import running_network
@@ -18,7 +19,7 @@ from tests.lifecycle.clients import WebhookReceiver
 from tests.lifecycle.gateway import PacsSender
 from tests.lifecycle.histories import History
 from tests.lifecycle.readers import READERS, http_books_balance
-from tests.lifecycle.scene import LifecycleHarness
+from tests.lifecycle.scene import ISSUER, PAYEE_BANK, PAYER_BANK, LifecycleHarness, Site
 from tests.lifecycle.senders import CliSender, Erc20Sender, HttpSender, NpmSender, SdkSender
 
 SENDERS = {
@@ -38,26 +39,33 @@ def run_histories(folder: Path, histories: Sequence[History]) -> Iterator[Lifecy
     """Start a network in `folder`, and play every history through every sender that supports it."""
     with ExitStack() as stack:
         parameters = Parameters(window_ms=1_000)
-        net = stack.enter_context(running_network(folder, members=1, parameters=parameters))
-        keys, config = folder / "books" / "keys", folder / "books" / "books.toml"
-        receiver = stack.enter_context(WebhookReceiver(keys))
-        settings = re.sub(r"(?m)^webhooks\b.*", "", config.read_text())
-        config.write_text(f'webhooks = ["{receiver.address}"]\n{settings}')
-        patch = stack.enter_context(pytest.MonkeyPatch.context())
-        patch.setattr(
-            delivery,
-            "DEFAULT_TLS_VERIFICATION",
-            ssl.create_default_context(cafile=keys / "tls.crt"),
-        )
-        net.start_books()
-        scene = LifecycleHarness(net, stack, receiver)
-        names = [
-            name for name in SENDERS if not (name == "javascript" and _npm_unavailable_reason())
-        ]
-        scene.run_histories(
-            histories, {name: SENDERS[name](scene) for name in names}, READER_SENDER
-        )
-        yield scene
+        net = stack.enter_context(running_network(folder, 1, "pbft", parameters, latest_level=True))
+        sites = dict.fromkeys((PAYER_BANK, PAYEE_BANK, ISSUER), Site(net, LocalNetwork(folder)))
+        yield play_histories(stack, sites, histories)
+
+
+def play_histories(
+    stack: ExitStack,
+    sites: Mapping[str, Site],
+    histories: Sequence[History],
+    has_short_holds: bool = False,
+) -> LifecycleHarness:
+    """Start the sites' books services, and play the histories on their running network."""
+    keys = sites[PAYER_BANK].folder / "books" / "keys"
+    receiver = stack.enter_context(WebhookReceiver(keys))
+    patch = stack.enter_context(pytest.MonkeyPatch.context())
+    patch.setattr(
+        delivery, "DEFAULT_TLS_VERIFICATION", ssl.create_default_context(cafile=keys / "tls.crt")
+    )
+    for site in set(sites.values()):
+        settings = re.sub(r"(?m)^webhooks\b.*", "", site.books_config.read_text())
+        site.books_config.write_text(f'webhooks = ["{receiver.address}"]\n{settings}')
+        site.net.start_books()
+    scene = LifecycleHarness(sites, stack, receiver)
+    names = [name for name in SENDERS if not (name == "javascript" and _npm_unavailable_reason())]
+    senders = {name: SENDERS[name](scene) for name in names}
+    scene.run_histories(histories, senders, READER_SENDER, has_short_holds)
+    return scene
 
 
 def sender_cases(histories: Sequence[History]) -> list[tuple[str, str]]:

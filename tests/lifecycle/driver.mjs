@@ -4,12 +4,14 @@
 import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 
-const [module, folder] = process.argv.slice(2);
+const module = process.argv[2];
+const folders = JSON.parse(process.argv[3]);
 const { open, verdictOf } = await import(module);
-const genesis = readFileSync(`${folder}/genesis.json`);
 const secrets = new Map();
 
 async function call([bank, account, method, ...rest]) {
+  const folder = folders[bank];
+  const genesis = readFileSync(`${folder}/genesis.json`);
   if (method === "verdictOf") {
     const { genuine, status, reason, legs, paid, reserved } = verdictOf(Buffer.from(rest[0]), genesis);
     return { genuine, status, reason, legs, paid, reserved };

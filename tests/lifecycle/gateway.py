@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import ClassVar
 
 from localnet.gateway import LocalGateway
-from localnet.network import LocalNetwork
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.app.processes import open_books
 from tallystick.services.books.config import load_config
@@ -99,14 +98,15 @@ class PacsSender(Sender):
 
 def _create_template_gateway(scene: LifecycleHarness) -> Path:
     """Return the folder of a gateway that has never run, and whose books have all accounts."""
-    gateway = LocalGateway(LocalNetwork(scene.net.folder), passes=False)
+    site = scene.sites[PAYER_BANK]
+    gateway = LocalGateway(site.files, PAYER_BANK, passes=False)
     gateway.create_config()
-    height = scene.net.node(scene.net.running[0]).driver.status().height
+    height = scene.reviewer.balance(confirmed=True).height
 
     async def catch_up() -> None:
         config = load_config(gateway.books)
         database, stopping = open_books(config, gateway.books), asyncio.Event()
-        books = Books(database, scene.net.file.genesis)
+        books = Books(database, site.net.file.genesis)
         follow_task = asyncio.create_task(follow(config, database, stopping))
         await _wait_for_height(books, height)
         stopping.set()
@@ -129,9 +129,6 @@ def _create_gateway_dir(scene: LifecycleHarness, payee: bytes) -> Path:
     """Return the folder of a new gateway whose directory maps `PAYEE_IBAN` to this account."""
     template = scene.get_or_create(_create_template_gateway)
     gateway_dir = Path(shutil.copytree(template, template.with_name(payee.hex())))
-    banks = {
-        participant.name: participant.id for participant in scene.net.file.genesis.participants
-    }
 
     async def register_payee() -> None:
         source = gateway_dir / "books.toml"
@@ -139,7 +136,7 @@ def _create_gateway_dir(scene: LifecycleHarness, payee: bytes) -> Path:
         vault, database = open_vault(config, source), open_books(config, source)
         entries = [build_payee("Boulangerie Petit", payee, iban=PAYEE_IBAN)]
         await database.write_durably(
-            add_payees, vault, banks[PAYER_BANK], entries, [], "lifecycle", 1
+            add_payees, vault, scene.bank_ids[PAYER_BANK], entries, [], "lifecycle", 1
         )
         await database.close()
         vault.close()

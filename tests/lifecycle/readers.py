@@ -177,12 +177,12 @@ def _entries_from_json(lines: Iterable[Document], account: Account) -> list[Entr
 
 
 def _get_account_resource(scene: LifecycleHarness, account: Account, path: str) -> bytes:
-    return scene.get(scene.indexer, f"/v1/accounts/{account.id.hex()}/{path}", account.bank)
+    return scene.get_from_books(f"/v1/accounts/{account.id.hex()}/{path}", account.bank)
 
 
 def _get_indexed_payment(scene: LifecycleHarness, payment: Payment) -> Document:
     path = f"/v1/payments/{payment.sender.id.hex()}/{payment.id.hex()}"
-    return json.loads(scene.get(scene.indexer, path, payment.sender.bank))
+    return json.loads(scene.get_from_books(path, payment.sender.bank))
 
 
 @register_reader("outcome")
@@ -245,8 +245,10 @@ def statement_csv(scene: LifecycleHarness, account: Account) -> Statement:
 
 
 def _read_stream_entries(scene: LifecycleHarness, account: Account, path: str) -> list[Entry]:
-    token, events = scene.net.token(account.bank), []
-    with EventStreamClient(scene.indexer, path, token, timeout_s=TIMEOUT_S) as listener:
+    token, events = scene.get_token(account.bank), []
+    with EventStreamClient(
+        scene.sites[account.bank].indexer, path, token, timeout_s=TIMEOUT_S
+    ) as listener:
         while True:
             event = listener.read_data_event().document
             if (event["account"], event["asset"]) == (account.id.hex(), MARKER_ASSET):
@@ -273,7 +275,9 @@ def webhook(scene: LifecycleHarness, account: Account) -> list[Entry]:
 
 @register_reader("entries")
 def kafka(scene: LifecycleHarness, account: Account) -> list[Entry]:
-    return _entries_from_json(scene.get_or_create(fetch_kafka_events), account)
+    return _entries_from_json(
+        scene.get_or_create(fetch_kafka_events, scene.sites[account.bank]), account
+    )
 
 
 # Proofs
@@ -281,13 +285,14 @@ def kafka(scene: LifecycleHarness, account: Account) -> list[Entry]:
 
 def _get_receipt(scene: LifecycleHarness, payment: Payment) -> bytes:
     path = f"/v1/receipts/{payment.sender.id.hex()}/{payment.id.hex()}"
-    return scene.get(scene.indexer, path, payment.sender.bank)
+    return scene.get_from_books(path, payment.sender.bank)
 
 
 @register_reader("verdict")
 def python_verifier(scene: LifecycleHarness, payment: Payment) -> Verdict:
     verdict = verify_receipt(
-        receipt_from_bytes(_get_receipt(scene, payment)), scene.net.file.genesis
+        receipt_from_bytes(_get_receipt(scene, payment)),
+        scene.sites[payment.sender.bank].net.file.genesis,
     )
     assert verdict.ok, verdict.failed
     paid = [leg.amount_minor for leg in verdict.legs] if verdict.paid else []
@@ -312,7 +317,8 @@ def sdk_answers(scene: LifecycleHarness, payment: Payment) -> PaymentFlags:
 @register_reader("answers")
 def python_verifier_answers(scene: LifecycleHarness, payment: Payment) -> PaymentFlags:
     verdict = verify_receipt(
-        receipt_from_bytes(_get_receipt(scene, payment)), scene.net.file.genesis
+        receipt_from_bytes(_get_receipt(scene, payment)),
+        scene.sites[payment.sender.bank].net.file.genesis,
     )
     return PaymentFlags(verdict.paid, verdict.reserved)
 
@@ -335,10 +341,11 @@ def javascript_answers(scene: LifecycleHarness, payment: Payment) -> PaymentFlag
 @register_reader("answers")
 def cli_answers(scene: LifecycleHarness, payment: Payment) -> PaymentFlags:
     """`receipt show` and `receipt verify` must agree, in text and in JSON."""
-    file = scene.net.folder / f"{payment.id.hex()}.receipt.json"
+    site = scene.sites[payment.sender.bank]
+    file = site.folder / f"{payment.id.hex()}.receipt.json"
     file.write_bytes(_get_receipt(scene, payment))
     show = "receipt", "show", payment.sender.id.hex(), payment.id.hex()
-    verify = ["receipt", "verify", str(file), "--genesis", str(scene.net.genesis_file)]
+    verify = ["receipt", "verify", str(file), "--genesis", str(site.net.genesis_file)]
     answers = set()
     for result in (
         scene.run_cli(payment.sender, *show),
@@ -360,7 +367,7 @@ def cli_answers(scene: LifecycleHarness, payment: Payment) -> PaymentFlags:
 @register_reader("statement", lambda statement: statement[:3])
 def proven_statement(scene: LifecycleHarness, account: Account) -> tuple[int, int, int]:
     """The books service stores a proof only twice a day, so the test supplies both."""
-    wallet, database = scene.get_wallet(account), scene.books.database
+    wallet, database = scene.get_wallet(account), scene.get_books(account.bank).database
     records = scene.opening_records[account.id], wallet.record(f"account/{account.id.hex()}")
     first, last = (proof_record.block.header.height for proof_record in records)
     scene.wait_for_books(last)
@@ -369,13 +376,13 @@ def proven_statement(scene: LifecycleHarness, account: Account) -> tuple[int, in
         scene.run(database.write_durably(store_proof, record))
 
     async def download() -> Any:
-        async with scene.net.wallet(account.bank) as bank:
+        async with scene.connect(account.bank) as bank:
             return await bank.books.proven(
                 account.id, {"first_height": first + 1, "last_height": last}
             )
 
     statement = scene.run(download())
-    assert verify_statement(statement, scene.net.file.genesis).ok
+    assert verify_statement(statement, scene.sites[account.bank].net.file.genesis).ok
     for totals in compute_asset_totals(statement):
         if totals.asset == ASSET:
             change = totals.in_minor - totals.out_minor - totals.reserved_change_minor
@@ -494,10 +501,8 @@ def account_page(scene: LifecycleHarness, account: Account) -> list[tuple[str, i
 
 
 def _build_reporter(scene: LifecycleHarness, account: Account) -> Reporter:
-    banks = {
-        participant.name: participant.id for participant in scene.net.file.genesis.participants
-    }
-    return Reporter(scene.books, banks[account.bank], WRITER, load_time_zone("UTC"))
+    books, bank_id = scene.get_books(account.bank), scene.bank_ids[account.bank]
+    return Reporter(books, bank_id, WRITER, load_time_zone("UTC"))
 
 
 @register_reader("report")

@@ -1,10 +1,10 @@
-"""One network with its books service, on which every history is played once through each sender."""
+"""One network with its books services, on which each history is played once through each sender."""
 
 import asyncio
 import json
 import time
 import uuid
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import ExitStack
 from datetime import UTC, date, datetime
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -12,16 +12,19 @@ from urllib.parse import urlsplit
 
 from typer.testing import CliRunner, Result
 
+from localnet.network import LocalNetwork
 from tallystick import LocalSigner, Wallet
 from tallystick.__main__ import app
+from tallystick.cli.bootstrap.network_runner import NetworkRunner
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.books.app.processes import open_books
 from tallystick.services.books.config import load_config
 from tallystick.services.books.database.read_snapshot import Books
-from tallystick.testing import RunningNetwork
 from tallystick.wallet.blocking import BlockingWallet
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.transport.connection import Connecting
 from tests.lifecycle.actions import lift_restrictions, perform_action
 from tests.lifecycle.histories import ASSET, POLICY, History, received_steps
 from tests.lifecycle.views import Account, Payment, format_decimal
@@ -41,18 +44,31 @@ and a reader that stops earlier never reaches it."""
 TIMEOUT_S = 90
 
 
+class Site:
+    """The folder, node and books service that a bank uses. Banks may share a site."""
+
+    def __init__(self, runner: NetworkRunner, files: LocalNetwork) -> None:
+        self.net, self.files, self.folder = runner, files, runner.folder
+        self.books_config = self.folder / "books" / "books.toml"
+        self.node, self.indexer = self._make_edge(files.members[0]), self._make_edge("books")
+
+    def _make_edge(self, name: str) -> RawHttpsClient:
+        url, certificate = self.files.get_endpoint(name)
+        return RawHttpsClient("127.0.0.1", urlsplit(url).port, certificate.read_text(), TIMEOUT_S)
+
+
 class LifecycleHarness:
     """The running network, and the clients that the adapters share."""
 
     def __init__(
-        self, network: RunningNetwork, stack: ExitStack, receiver: "WebhookReceiver"
+        self, sites: Mapping[str, Site], stack: ExitStack, receiver: "WebhookReceiver"
     ) -> None:
-        self.net, self.stack, self.webhook_receiver = network, stack, receiver
+        self.sites, self.stack, self.webhook_receiver = sites, stack, receiver
+        self.bank_ids = sites[PAYER_BANK].files.bank_ids
+        self.is_pruned = False
+        """Whether the nodes have pruned the blocks of all histories."""
         self.senders: dict[str, Sender] = {}
-        self.books_config = network.folder / "books" / "books.toml"
-        self.node = self._make_edge(network.file.endpoints[0].url, f"nodes/{network.running[0]}")
-        self.indexer = self._make_edge(network.file.books[0].url, "books")
-        self.signer = network.signer(PAYER_BANK)
+        self.signer = sites[PAYER_BANK].net.signer(PAYER_BANK)
         """The key of the payers' accounts. Every account has the key of its bank's root account."""
         self.opening_records: dict[bytes, ProvenRecord] = {}
         """The proof of each account before it was funded."""
@@ -65,8 +81,6 @@ class LifecycleHarness:
         self._first_day = self._last_day = datetime.now(UTC).date()
         self._runner = stack.enter_context(asyncio.Runner())
         self._cache: dict[object, Any] = {}
-        self.books = self.run(self._open_books())
-        """The books' database, as the relay and the gateway open it."""
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         return self._runner.run(asyncio.wait_for(work, TIMEOUT_S))
@@ -82,16 +96,37 @@ class LifecycleHarness:
         return self.get_or_create(_open_wallet, account.bank, account.id)
 
     def get_root_account(self, bank: str) -> Account:
-        return Account(self.net.account(bank), bank, ())
+        terms = Terms.of(self.sites[bank].net.file.genesis)
+        return Account(terms.root_account(self.bank_ids[bank]), bank, ())
+
+    def get_token(self, bank: str) -> str:
+        return self.sites[bank].net.token(bank)
+
+    def get_books(self, bank: str) -> Books:
+        """Return the database of the bank's books, as the relay and the gateway open it."""
+        return self.get_or_create(open_site_books, self.sites[bank])
+
+    def connect(self, bank: str) -> "Connecting[Wallet]":
+        """Connect an asynchronous wallet for the bank's root account."""
+        return self.sites[bank].net.wallet(bank)
 
     def run_cli(self, account: Account, *args: object, as_json: bool = True) -> Result:
         """Run `tallystick WORDS` as the account's bank."""
         mount_all_commands()
-        common_args = "--network", self.net.folder, "--as", account.bank, *["--json"] * as_json
+        folder = self.sites[account.bank].folder
+        common_args = "--network", folder, "--as", account.bank, *["--json"] * as_json
         return CliRunner().invoke(app, [str(arg) for arg in (*args, *common_args)])
 
-    def get(self, server: RawHttpsClient, path: str, bank: str = PAYER_BANK) -> bytes:
-        reply = server.call("GET", path, token=self.net.token(bank))
+    def get_from_books(self, path: str, bank: str) -> bytes:
+        reply = self.sites[bank].indexer.call("GET", path, token=self.get_token(bank))
+        assert reply.status == 200, reply.body
+        return reply.body
+
+    def get_from_node(self, path: str, bank: str) -> bytes:
+        """Query the bank's node. Once that has pruned, it must refer the client to the books."""
+        reply = self.sites[bank].node.call("GET", path, token=self.get_token(bank))
+        if self.is_pruned and reply.status == 410:
+            return self.get_from_books(path, bank)
         assert reply.status == 200, reply.body
         return reply.body
 
@@ -101,10 +136,14 @@ class LifecycleHarness:
         return sorted({self._first_day, self._last_day})
 
     def run_histories(
-        self, histories: Sequence[History], senders: "dict[str, Sender]", reader_source: str
+        self,
+        histories: Sequence[History],
+        senders: "dict[str, Sender]",
+        reader_source: str,
+        has_short_holds: bool = False,
     ) -> None:
         """Play each history through each sender that supports it. Readers use those of
-        `reader_source`.
+        `reader_source`. With `has_short_holds`, a held payment is decided before the next is sent.
         """
         self.senders = senders
         self._prepare_network()
@@ -128,9 +167,16 @@ class LifecycleHarness:
             for item in histories
             if item.order.kind == "queue" and "expire" not in item.actions
         ]
-        self._run_round(
-            [(name, history) for name, history in plan if history not in queued_histories]
-        )
+        held_histories = [
+            item
+            for item in histories
+            if has_short_holds and item.order.may_wait and "expire" not in item.actions
+        ]
+        separate_histories = (*queued_histories, *held_histories)
+        self._run_round([turn for turn in plan if turn[1] not in separate_histories])
+        for turn in plan:
+            if turn[1] in held_histories:
+                self._run_round([turn])
         for queued_history in sorted(queued_histories, key=lambda candidate: not candidate.actions):
             self._run_round(
                 [(name, history) for name, history in plan if history == queued_history]
@@ -159,20 +205,20 @@ class LifecycleHarness:
                 perform_action(self, action, self.senders[name], self.payments[name, history.name])
 
     def _prepare_network(self) -> None:
-        network, key = self.net, LocalSigner.generate()
-        network.raise_to_latest_level()
+        network, key = self.sites[PAYER_BANK].net, LocalSigner.generate()
+        bank = self.get_wallet(self.get_root_account(PAYER_BANK))
         assert self.get_wallet(self.get_root_account(ISSUER)).change(POLICY)
-        reviewer_account = network.open_account(PAYER_BANK, key)
-        assert self.get_wallet(self.get_root_account(PAYER_BANK)).appoint([reviewer_account])
+        reviewer_account = bank.open_account([key.key], tier=1).opened
+        assert bank.appoint([reviewer_account])
         self.reviewer = self.stack.enter_context(
             network.blocking_wallet(PAYER_BANK, reviewer_account, key)
         )
 
     async def _open_accounts(self, histories: list[History]) -> list[Payment]:
         async with (
-            self.net.wallet(PAYER_BANK) as payer_bank,
-            self.net.wallet(PAYEE_BANK) as payee_bank,
-            self.net.wallet(ISSUER) as issuer,
+            self.connect(PAYER_BANK) as payer_bank,
+            self.connect(PAYEE_BANK) as payee_bank,
+            self.connect(ISSUER) as issuer,
         ):
             banks = {PAYER_BANK: payer_bank, PAYEE_BANK: payee_bank}
             redemptions = [history for history in histories if history.order.kind == "redemption"]
@@ -222,23 +268,19 @@ class LifecycleHarness:
             return await _gather_in_turns(map(prepare_payment, histories))
 
     async def _issue_markers(self, accounts: list[Account]) -> int:
-        async with self.net.wallet("central-bank") as issuer:
+        async with self.connect(ISSUER) as issuer:
             issues = (issuer.issue(account.id, "0.01", MARKER_ASSET) for account in accounts)
             outcomes = await _gather_in_turns(issues)
         assert all(outcomes)
         return max(outcome.height for outcome in outcomes)
 
-    async def _open_books(self) -> Books:
-        database = open_books(load_config(self.books_config), self.books_config)
-        self.stack.callback(lambda: self.run(database.close()))
-        return Books(database, self.net.file.genesis)
-
     def wait_for_books(self, height: int) -> None:
-        wait_until(lambda: json.loads(self.get(self.indexer, "/v1/status"))["height"] >= height)
+        """Wait until every bank's books, and thus its node, have block `height`."""
 
-    def _make_edge(self, url: str, folder: str) -> RawHttpsClient:
-        certificate = (self.net.folder / folder / "keys" / "tls.crt").read_text()
-        return RawHttpsClient("127.0.0.1", urlsplit(url).port, certificate, TIMEOUT_S)
+        def fetch_height(bank: str) -> int:
+            return json.loads(self.get_from_books("/v1/status", bank))["height"]
+
+        wait_until(lambda: min(map(fetch_height, self.sites)) >= height)
 
 
 def wait_until(condition: Callable[[], object]) -> None:
@@ -253,13 +295,19 @@ async def _fetch_account_record(wallet: Wallet, account: AccountId) -> ProvenRec
     return await wallet.record(f"account/{account.hex()}")
 
 
+def open_site_books(scene: LifecycleHarness, site: Site) -> Books:
+    database = open_books(load_config(site.books_config), site.books_config)
+    scene.stack.callback(lambda: scene.run(database.close()))
+    return Books(database, site.net.file.genesis)
+
+
 def _load_signer(scene: LifecycleHarness, bank: str) -> LocalSigner:
-    return scene.net.signer(bank)
+    return scene.sites[bank].net.signer(bank)
 
 
 def _open_wallet(scene: LifecycleHarness, bank: str, account: AccountId) -> BlockingWallet:
     signer = scene.get_or_create(_load_signer, bank)
-    return scene.stack.enter_context(scene.net.blocking_wallet(bank, account, signer))
+    return scene.stack.enter_context(scene.sites[bank].net.blocking_wallet(bank, account, signer))
 
 
 async def _gather_in_turns(calls):

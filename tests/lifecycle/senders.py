@@ -235,17 +235,17 @@ class HttpSender(Sender):
     def outcome(self, payment: Payment) -> Outcome:
         scene, payment_path = self.scene, f"{payment.sender.id.hex()}/{payment.id.hex()}"
         state, receipt = (
-            json.loads(scene.get(scene.node, f"/v1/{route}/{payment_path}", payment.sender.bank))
+            json.loads(scene.get_from_node(f"/v1/{route}/{payment_path}", payment.sender.bank))
             for route in ("transactions", "receipts")
         )
         return self._convert_outcome(state, receipt)
 
     def _submit(self, account: Account, draft: Transaction) -> Document:
         token, raw = (
-            self.scene.net.token(account.bank),
+            self.scene.get_token(account.bank),
             self.scene.get_wallet(account).sign(draft).raw,
         )
-        reply = self.scene.node.submit(token, raw, wait="final")
+        reply = self.scene.sites[account.bank].node.submit(token, raw, wait="final")
         assert reply.status == 200, reply.body
         return reply.document["results"][0]
 
