@@ -158,11 +158,9 @@ class Wallet(
         genesis = self.network.genesis
         self.terms = Terms.of(genesis)
         self.digester = Digester(Domain(self.terms.chain, genesis_hash(genesis)))
-        self.checker = Checker(genesis)
         self.signer = signer
         """The key that signs transactions, or None for a read-only wallet."""
         self.now_ms = now_ms
-        self.own_account = self._find_account(account)
         chain, key = certificate or (None, None)
         self.endpoints = Endpoints(
             self.network.balancers or self.network.endpoints,
@@ -171,6 +169,8 @@ class Wallet(
             watched=self.network.observers,
             behind=self.network.endpoints if self.network.balancers else (),
         )
+        self.checker = Checker(genesis, self.endpoints)
+        self.own_account = self._find_account(account)
         books_instances = self.network.books_instances
         self.books = BooksClient(books_instances, self.endpoints, self.checker, self.terms)
         """The client for the books service."""

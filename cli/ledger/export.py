@@ -17,9 +17,12 @@ from tallystick.network.proofs.checkpoints import (
     document_from_bytes,
     verify_checkpoint,
 )
+from tallystick.network.proofs.epoch_steps import EPOCH_PAGE, EpochPage, get_start_epoch
+from tallystick.network.proofs.json_format import from_document, parse_proof_json
 from tallystick.network.proofs.log_tiles import ENTRY_BYTES, LINK_BYTES, WIDTH, Tile, iter_tiles
 from tallystick.network.proofs.merkle import Log, leaf_hash
 from tallystick.network.proofs.signed_notes import SignedNote, parse_note
+from tallystick.network.proofs.trust import Trust, get_trust
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis
@@ -45,7 +48,7 @@ def export_tiles(folder: Path, client: NodeClient, genesis: Genesis) -> ExportRe
     """
     path = "/v1/checkpoints/latest"
     encoded = client.read(path)
-    document = _verify_checkpoint_document(encoded, genesis)
+    document = _verify_checkpoint_document(encoded, genesis, client)
     height = document.checkpoint.statement.height
     note = parse_note(client.read(f"/v1/checkpoints/{height}?form=note"))
     head = document.checkpoint.statement.head(genesis)
@@ -54,7 +57,7 @@ def export_tiles(folder: Path, client: NodeClient, genesis: Genesis) -> ExportRe
             "the node returned inconsistent copies of one checkpoint: the signed text form "
             "does not match the JSON form; try another node"
         )
-    block_hashes, previous_size = _read_exported_hashes(folder, genesis)
+    block_hashes, previous_size = _read_exported_hashes(folder, genesis, client)
     if previous_size > head.size:
         raise OperationalError(
             f"the export directory already has {previous_size} block hashes, but the node's latest "
@@ -121,9 +124,12 @@ def _merge_existing_signatures(folder: Path, note: SignedNote) -> SignedNote:
     return SignedNote(note.head, note.lines + extra_lines)
 
 
-def _verify_checkpoint_document(encoded: bytes, genesis: Genesis) -> CheckpointDocument:
+def _verify_checkpoint_document(
+    encoded: bytes, genesis: Genesis, client: NodeClient
+) -> CheckpointDocument:
     try:
         document = document_from_bytes(encoded)
+        _fetch_epoch_steps(client, get_trust(genesis), get_start_epoch(document.epochs))
     except Refused as error:
         raise OperationalError(f"the node's checkpoint cannot be read: {error.detail}") from None
     verdict = verify_checkpoint(document, genesis)
@@ -132,6 +138,15 @@ def _verify_checkpoint_document(encoded: bytes, genesis: Genesis) -> CheckpointD
             f"the node's checkpoint failed verification: {verdict.failed.sentence}"
         )
     return document
+
+
+def _fetch_epoch_steps(client: NodeClient, trust: Trust, needed: int) -> None:
+    """Extend `trust` up to epoch `needed`, or as far as the node can."""
+    while (known := trust.epoch) < needed:
+        document = parse_proof_json(client.read(f"/v1/epochs?from={known + 1}"))
+        trust.extend(from_document(EpochPage, EPOCH_PAGE, document).epochs)
+        if trust.epoch == known:
+            return
 
 
 def _fetch_block_hashes(client: NodeClient, first: int, size: int) -> list[bytes]:
@@ -145,7 +160,9 @@ def _fetch_block_hashes(client: NodeClient, first: int, size: int) -> list[bytes
     return block_hashes[: size - first]
 
 
-def _read_exported_hashes(folder: Path, genesis: Genesis) -> tuple[list[bytes], int]:
+def _read_exported_hashes(
+    folder: Path, genesis: Genesis, client: NodeClient
+) -> tuple[list[bytes], int]:
     """Return the previously exported block hashes and their count. Raise `OperationalError` if they
     are damaged or incomplete.
     """
@@ -155,7 +172,7 @@ def _read_exported_hashes(folder: Path, genesis: Genesis) -> tuple[list[bytes], 
     try:
         head = parse_note(file.read_bytes()).head
         statement = _verify_checkpoint_document(
-            (folder / CHECKPOINT_JSON_FILE).read_bytes(), genesis
+            (folder / CHECKPOINT_JSON_FILE).read_bytes(), genesis, client
         ).checkpoint.statement
         size = min(head.size, statement.height + 1)
         block_hashes = [

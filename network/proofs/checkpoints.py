@@ -94,7 +94,7 @@ class CheckpointDocument(Struct, array_like=True, frozen=True, forbid_unknown_fi
     version: Literal[1]
     checkpoint: Checkpoint
     epochs: Annotated[tuple[EpochStep, ...], Meta(max_length=bounds.EPOCHS_PROVEN_MAX)] = ()
-    """The validator set changes from genesis to the checkpoint's epoch."""
+    """The validator set changes up to the checkpoint's epoch, as in a receipt."""
 
 
 def is_checkpoint_due(

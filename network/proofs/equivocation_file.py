@@ -1,6 +1,6 @@
 """The file format for equivocation evidence, verifiable with only the genesis document.
 
-As in a receipt, the file includes the validator set changes from genesis to the evidence's epoch.
+As in a receipt, the file includes the validator set changes that lead to the evidence's epoch.
 They establish which validator had the signer's id and vote key in that epoch; an id has no meaning
 without them. The conflict rules are in `tallystick.network.proofs.equivocation`, and
 `tallystick.network.proofs.verifier` checks the changes.
@@ -32,7 +32,7 @@ class EvidenceFile(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 
     evidence: Evidence
     epochs: Annotated[tuple[EpochStep, ...], Meta(max_length=bounds.EPOCHS_PROVEN_MAX)] = ()
-    """The validator set changes from genesis to the evidence's epoch. Empty in epoch 0."""
+    """The validator set changes that lead to the evidence's epoch. Empty in epoch 0."""
 
 
 EVIDENCE_FILE: Final = Codec(EvidenceFile, bytes_max=bounds.RECEIPT_BYTES_MAX)

@@ -218,7 +218,9 @@ class BlockProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
     """The quorum certificate for this block or, if there is an anchor, for the anchor block."""
     anchor: Anchor | None = None
     epochs: Annotated[tuple[EpochStep, ...], Meta(max_length=bounds.EPOCHS_PROVEN_MAX)] = ()
-    """The validator set changes from genesis to the certificate's epoch. Empty in epoch 0."""
+    """The validator set changes up to the certificate's epoch: all of them up to epoch 64, and
+    then the last four.
+    """
 
     __repr__ = format_repr
 

@@ -13,6 +13,7 @@ from typing import Annotated, Final, Literal, TypeVar
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
+from tallystick.network.proofs.epoch_steps import select_newest_steps
 from tallystick.network.proofs.postings import Posting, derive_postings
 from tallystick.network.proofs.receipts import (
     OUTCOME,
@@ -88,7 +89,7 @@ class ProvenStatement(Struct, array_like=True, frozen=True, forbid_unknown_field
     version: Literal[1]
     account: Bytes20
     epochs: Annotated[tuple[EpochStep, ...], Meta(max_length=bounds.EPOCHS_PROVEN_MAX)]
-    """The validator set changes up to the newest certificate. Epoch e needs the first e of them."""
+    """The validator set changes that a proof of the newest block would carry."""
     records: Annotated[tuple[StatementRecord, ...], Meta(min_length=2, max_length=RECORDS_MAX)]
     """The account's records, by ascending height."""
     blocks: Annotated[tuple[StatementBlock, ...], Meta(max_length=BLOCKS_MAX)]
@@ -165,7 +166,7 @@ def build_statement(
     """
     receipts = list(receipts)
     proofs = [record.block for record in records] + [receipt.block for receipt in receipts]
-    epochs = max((proof.epochs for proof in proofs), key=len, default=())
+    epochs = select_newest_steps(proofs)
     blocks = []
     for _, group in groupby(receipts, key=lambda receipt: receipt.outcome.height):
         block_receipts = list(group)

@@ -18,8 +18,7 @@ from collections.abc import Iterator, Mapping
 from itertools import pairwise
 from typing import Final, NamedTuple, TypeAlias, TypeVar
 
-from msgspec.structs import replace
-
+from tallystick.network.proofs.epoch_steps import get_start_epoch
 from tallystick.network.proofs.outcome_checks import resolves_pending_payment
 from tallystick.network.proofs.postings import Posting
 from tallystick.network.proofs.receipts import (
@@ -139,7 +138,7 @@ class _StatementChecker:
         )
         newest_epoch = max(proof.certificate.epoch for proof in proofs)
         require_proof(
-            len(statement.epochs) == newest_epoch,
+            get_start_epoch(statement.epochs) + len(statement.epochs) == newest_epoch,
             "the number of validator set changes does not match the blocks' epochs",
         )
         for record in statement.records:
@@ -294,7 +293,7 @@ class _StatementChecker:
 
         A statement stores those changes only once for all of its blocks.
         """
-        return replace(block, epochs=self._statement.epochs[: block.certificate.epoch])
+        return self._verifier.attach_steps(block, self._statement.epochs)
 
     def _iter_intervals(self) -> Iterator[tuple[int, int, list[TimedMovement]]]:
         """Yield each interval of the statement: the indexes of two account snapshots and the

@@ -10,12 +10,16 @@ in `tests/vectors/receipts.json` and repeated by the JavaScript verifier.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from decimal import Decimal
 from hashlib import sha256
 from itertools import pairwise
 from typing import Final, TypeVar
 
+from msgspec.structs import replace as replace_fields
+
+from tallystick.network.proofs.epoch_steps import get_start_epoch, list_proven_epochs
 from tallystick.network.proofs.inclusion_checks import build_inclusion_steps
 from tallystick.network.proofs.merkle import leaf_hash, verify_inclusion
 from tallystick.network.proofs.outcome_checks import (
@@ -33,7 +37,6 @@ from tallystick.network.proofs.payment_details import (
     decode_legs_by_side,
     find_closest_leg,
 )
-from tallystick.network.proofs.quorum_certificates import Certificate, check_certificate
 from tallystick.network.proofs.receipts import (
     BLOCK_PROOF,
     INTERIM_STATUSES,
@@ -46,6 +49,7 @@ from tallystick.network.proofs.receipts import (
 )
 from tallystick.network.proofs.state_proof import NO_BLIND, StateProof, verify_state_proof
 from tallystick.network.proofs.state_proof import leaf_hash as state_leaf
+from tallystick.network.proofs.trust import get_trust
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.proofs.verification_result import (
     EXIT_INTERIM,
@@ -59,13 +63,13 @@ from tallystick.network.proofs.verification_result import (
     run_checks,
 )
 from tallystick.network.wire import bounds
-from tallystick.network.wire.blocks import VERSION, Header, compute_link
+from tallystick.network.wire.blocks import Header, compute_link
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import PaymentId
-from tallystick.network.wire.keys import is_low_s, verify_spend, verify_vote
-from tallystick.network.wire.membership import EpochMembers, members_digest
+from tallystick.network.wire.keys import is_low_s, verify_spend
+from tallystick.network.wire.membership import EpochMembers
 from tallystick.network.wire.reason_codes import reason_from_number
 from tallystick.network.wire.transactions import (
     SUITE_SECP256K1_EIP712,
@@ -167,11 +171,12 @@ class Verifier:
         "_digester",
         "_epochs",
         "_exponents",
-        "_genesis_members",
         "_members",
         "_newest_members",
         "chain",
         "genesis",
+        "missing_epoch",
+        "trust",
     )
 
     def __init__(self, genesis: Genesis) -> None:
@@ -183,7 +188,10 @@ class Verifier:
         self.chain = chain_of(genesis_digest)
         self._digester = Digester(Domain(self.chain, genesis_digest))
         self._exponents = {asset.code: asset.exponent for asset in genesis.assets}
-        self._genesis_members = self._members = MemberSet.from_genesis(genesis)
+        self.trust = get_trust(genesis)
+        self.missing_epoch = 0
+        """The latest epoch that a proof needed and `trust` lacked, or 0."""
+        self._members = MemberSet.from_genesis(genesis)
         keys = tuple(checkpoint_key.key for checkpoint_key in genesis.checkpoint_keys)
         self._newest_members = EpochMembers(0, genesis.members, keys)
         self._epochs: tuple[EpochStep, ...] | None = ()
@@ -195,8 +203,23 @@ class Verifier:
 
     @property
     def newest(self) -> EpochMembers:
-        """The validator set of the latest epoch seen in any verified proof."""
+        """The validator set of the latest epoch seen in any verified proof or known to `trust`."""
+        if self.trust.epoch > self._newest_members.epoch:
+            with suppress(Refused):  # reported when a proof needs the invalid step
+                self._newest_members = self.trust.get_step(self.trust.epoch).members
         return self._newest_members
+
+    def attach_steps(self, block: BlockProof, shared: tuple[EpochStep, ...]) -> BlockProof:
+        """Return a block proof of a statement or batch with its own validator set changes.
+
+        They come from the `shared` ones or from `trust`. Raises `Refused` if any is in neither.
+        """
+        start_epoch = get_start_epoch(shared)
+        if not start_epoch:
+            return replace_fields(block, epochs=shared[: block.certificate.epoch])
+        self._check_epoch_chain(shared)
+        epochs = list_proven_epochs(block.certificate.epoch)
+        return replace_fields(block, epochs=tuple(map(self._get_known_step, epochs)))
 
     def digest(self, transaction: Transaction) -> bytes:
         """Return the 32-byte EIP-712 digest of a transaction on this network."""
@@ -269,7 +292,7 @@ class Verifier:
     ) -> Verdict:
         """Verify that the validators of a given epoch signed a statement, such as a checkpoint.
 
-        `epochs` lists the validator set changes from genesis to that epoch, and `height` is the
+        `epochs` holds the validator set changes that lead to that epoch, and `height` is the
         block that the statement is about. `check_signatures` checks the signatures, and returns a
         message or raises `Refused`. Its result is reported as the check `name`.
         """
@@ -340,47 +363,40 @@ class Verifier:
                     ("certificate", lambda: self._check_certificate(block)),
                 ]
             )
-            self._block = block
+            # A proof that failed for lack of a validator set change may verify later.
+            self._block = block if self._block_checks[-1].ok else None
         return self._block_checks
 
     def _check_header(self, header: Header) -> str:
-        require_proof(header.version == VERSION, f"header version {header.version} is not known")
-        require_proof(header.chain == self.chain, "the block belongs to another network")
-        require_proof(header.lane == self.genesis.lane, "the block belongs to another lane")
-        require_proof(header.height >= 1, "height 0 is the genesis document and has no header")
-        require_proof(
-            header.epoch == self._members.epoch, f"the members of epoch {header.epoch} are unknown"
-        )
-        return f"the block is at height {header.height} of network {self.chain}, lane {header.lane}"
+        return self.trust.check_header(header, self._members)
 
     def _check_epoch_chain(self, epochs: tuple[EpochStep, ...]) -> str:
-        """Verify the chain of validator set changes from genesis. Each epoch's quorum certifies the
-        next.
-        """
+        """Verify a proof's validator set changes, starting from genesis or from a known change."""
         if epochs == self._epochs:
             return f"the validator set of epoch {self._members.epoch} is derived from the genesis document"
-        self._epochs, self._members, closing_height = None, self._genesis_members, 0
+        self._epochs, start_epoch = None, get_start_epoch(epochs)
+        require_proof(
+            not start_epoch or len(epochs) == bounds.EPOCHS_RECENT,
+            f"a proof after epoch {bounds.EPOCHS_PROVEN_MAX} must carry exactly the last "
+            f"{bounds.EPOCHS_RECENT} validator set changes",
+        )
+        previous = self._get_known_step(start_epoch) if start_epoch else None
         for step in epochs:
-            header, epoch = step.header, self._members.epoch
-            self._check_header(header)
-            require_proof(
-                header.height > closing_height,
-                f"the last block of epoch {epoch} is not after the end of the previous epoch",
-            )
-            closing_height = header.height
-            require_proof(
-                step.result.next_epoch == members_digest(step.members)
-                and step.members.epoch == epoch + 1,
-                f"the block that closes epoch {epoch} names other members",
-            )
-            link = compute_link(header, step.result)
-            require_proof(link == step.certificate.link, "the certificate is about another link")
-            self._check_quorum_signatures(step.certificate, header)
-            self._members = MemberSet.of(step.members, self.genesis.engine)
+            self.trust.check_step(step, previous)
+            self.trust.check_consistency(step)
             if step.members.epoch > self._newest_members.epoch:
                 self._newest_members = step.members
-        self._epochs = epochs
-        return f"{len(epochs)} certified changes lead from genesis to the validator set of epoch {len(epochs)}"
+            previous = step
+        if start_epoch:
+            self.trust.extend(epochs[self.trust.epoch - start_epoch :])
+        self._epochs, self._members = epochs, self.trust.get_members(previous)
+        epoch = self._members.epoch
+        return f"{epoch} certified changes lead from genesis to the validator set of epoch {epoch}"
+
+    def _get_known_step(self, epoch: int) -> EpochStep:
+        if epoch > self.trust.epoch:
+            self.missing_epoch = max(self.missing_epoch, epoch)
+        return self.trust.get_step(epoch)
 
     def _check_block_hash(self, block: BlockProof) -> str:
         link = compute_link(block.header, block.result)
@@ -405,24 +421,7 @@ class Verifier:
         header = block.header if block.anchor is None else block.anchor.header
         epoch_boundary = self._epochs[-1].header.height if self._epochs else 0
         require_proof(block.header.height > epoch_boundary, "the block is older than its epoch")
-        return self._check_quorum_signatures(block.certificate, header)
-
-    def _check_quorum_signatures(self, certificate: Certificate, header: Header) -> str:
-        """Check that a quorum of validators signed COMMIT votes for this header's epoch, height and
-        parent.
-        """
-        require_proof(certificate.commits, "the certificate does not commit, it only prepares")
-        require_proof(certificate.epoch == header.epoch, "the certificate is of another epoch")
-        require_proof(certificate.height == header.height, "the certificate is of another height")
-        require_proof(
-            certificate.parent_link == header.parent_link, "the certificate names another parent"
-        )
-        keys = self._members.vote_keys
-        quorum = self._members.quorum
-        check_certificate(certificate, self.chain, self.genesis.lane, keys, verify_vote, quorum)
-        signers = ", ".join(str(vote.signer) for vote in certificate.votes)
-        requirement = f"{self._members.quorum} of {len(self._members)}"
-        return f"validators {signers} committed block {header.height}; the quorum is {requirement}"
+        return self.trust.check_quorum_signatures(block.certificate, header, self._members)
 
     # Receipt checks: the sender signed the transaction, the block includes it, and the quorum
     # certified its outcome.

@@ -125,10 +125,7 @@ MEMBERS_BFT_MIN = 4
 """The smallest validator set that tolerates one Byzantine fault (n > 3f)."""
 
 MEMBER_ID_MAX = 999
-"""The highest validator id. Ids from 1,000 belong to observers.
-
-Ids are never reused, so this also limits the number of former validators.
-"""
+"""The highest validator id. Ids from 1,000 belong to observers."""
 
 MEMBERS_CHANGED_MAX = 20
 """The maximum removals, additions and spare ids (each) in one validator set change.
@@ -140,7 +137,13 @@ SPARES_MAX = 256
 """The maximum number of unused spare ids: four per validator."""
 
 EPOCHS_PROVEN_MAX = 64
-"""The maximum number of validator set changes that a receipt can prove since genesis."""
+"""The maximum number of validator set changes in one proof or one response.
+
+Up to this epoch, a proof carries every change since genesis.
+"""
+
+EPOCHS_RECENT = 4
+"""The number of validator set changes that a proof carries after epoch `EPOCHS_PROVEN_MAX`."""
 
 LIMITS_CHANGED_MAX = 64
 """The maximum AML limits in one change: two rules for four tiers of eight assets.

@@ -87,7 +87,8 @@ class Parameters(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
     """The checkpoint interval in block time, so that an idle network also produces checkpoints."""
 
 
-class Genesis(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+# The instance dictionary holds what verifiers have learned since (`network.proofs.trust`).
+class Genesis(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, dict=True):
     """The genesis document, which defines a network and is the root of trust for its receipts.
 
     Load one with `genesis_from_json`, and check its consistency with `validate_genesis`.

@@ -50,6 +50,7 @@ HANDLERS: Final[Mapping[str, Handler]] = MappingProxyType(
         "checkpoint_latest": checkpoints.get_latest_checkpoint,
         "checkpoint": checkpoints.get_checkpoint,
         "consistency": checkpoints.get_consistency_proof,
+        "epochs": checkpoints.get_epoch_steps,
         "links": checkpoints.get_block_hashes,
         "status": status_handlers.status,
         "clients": status_handlers.list_clients,

@@ -1,4 +1,4 @@
-"""Serves checkpoints, consistency proofs and block hashes to monitors, witnesses and auditors.
+"""Serves checkpoints, consistency proofs, block hashes and validator set changes to verifiers.
 
 Any authorized client may read them, because hashes reveal nothing about accounts. Verification is
 in `network.proofs.checkpoints` and `network.proofs.merkle`.
@@ -6,9 +6,11 @@ in `network.proofs.checkpoints` and `network.proofs.merkle`.
 
 from typing import Final
 
+import msgspec
 from aiohttp import web
 
 from tallystick.network.proofs.checkpoints import document_to_bytes
+from tallystick.network.proofs.json_format import to_document
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
@@ -97,3 +99,17 @@ async def get_block_hashes(request: web.Request) -> web.Response:
         text = schemas.LinksResponse(first=first_height, links=hex_hashes).model_dump_json()
         return web.Response(text=text, content_type="application/json")
     return web.Response(body=packed_hashes, content_type="application/octet-stream")
+
+
+async def get_epoch_steps(request: web.Request) -> web.Response:
+    """Respond with one page of validator set changes."""
+    first_epoch = parse_height("from", request.query.get("from", "1"))
+    if first_epoch == 0:
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            "The parameter `from` must be at least 1. The genesis document defines epoch 0.",
+        )
+    async with request.app[CPU_THROTTLE].acquire():
+        page = request.app[PARTS].node.reader.read_epoch_page(first_epoch)
+        body = msgspec.json.encode(to_document(page))
+    return web.Response(body=body, content_type="application/json")

@@ -11,6 +11,7 @@ from typing import Protocol
 from tallystick.consensus.stall_status import WaitStatus
 from tallystick.contracts.aml.rolling_window import Window
 from tallystick.network.proofs.checkpoints import CheckpointDocument
+from tallystick.network.proofs.epoch_steps import EpochPage
 from tallystick.network.proofs.equivocation_file import EvidenceFile
 from tallystick.network.proofs.non_inclusion import AbsenceProof
 from tallystick.network.proofs.pending_records import PendingRecord
@@ -196,6 +197,10 @@ class Ledger(Protocol):
         """Return the checkpoint at `height`, or the latest if it is None. May raise
         `Refused(NOT_FOUND)`.
         """
+        ...
+
+    def read_epoch_page(self, first: int, /) -> EpochPage:
+        """Return the validator set changes that opened epoch `first` and the following ones."""
         ...
 
     def prove_consistency(self, first: int, second: int, /) -> tuple[bytes, bytes, Sequence[bytes]]:

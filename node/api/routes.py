@@ -263,6 +263,17 @@ ROUTES: tuple[Route, ...] = (
         refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND, RejectReason.BELOW_SNAPSHOT),
     ),
     Route(
+        "epochs",
+        "GET",
+        "/v1/epochs",
+        ANYBODY_KNOWN | {Scope.READ_ACCOUNTS},  # every client that verifies proofs needs them
+        "Get up to 64 consecutive validator set changes, each certified by the validators that it "
+        "replaces. A node keeps all of them, even if it prunes blocks.",
+        schemas.EpochsResponse,
+        query=(("from", "The epoch that the first change opens. The default is 1."),),
+        refusals=(RejectReason.BAD_REQUEST,),
+    ),
+    Route(
         "status",
         "GET",
         "/v1/status",

@@ -293,6 +293,15 @@ class LinksResponse(_Model):
     links: list[Hex]
 
 
+class EpochsResponse(_Model):
+    """Consecutive validator set changes, in order."""
+
+    epoch: int
+    """The node's current epoch. If the last change opens an earlier one, request the next page."""
+    epochs: list[dict[str, Any]]
+    """The changes, in the same format as in a receipt."""
+
+
 class BackupResponse(_Model):
     """The ledger state that a backup started now would contain."""
 

@@ -101,10 +101,22 @@ class HorizonRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
 
 class HorizonResponse(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=13):
     """Reports the highest block that the sender has pruned, or None if it has pruned nothing.
-    Includes the validator set changes needed to verify the blocks after it.
+    Includes the first 64 validator set changes needed to verify the blocks after it.
     """
 
     horizon: PruningBoundary | None
+    epochs: Annotated[tuple[EpochStep, ...], Meta(max_length=bounds.EPOCHS_PROVEN_MAX)]
+
+
+class EpochsRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=14):
+    """Requests the validator set changes that opened epoch `first` and the following ones."""
+
+    first: Annotated[int, Meta(ge=1, lt=2**62)]
+
+
+class EpochsResponse(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=15):
+    """Consecutive validator set changes, as many as fit in one response."""
+
     epochs: Annotated[tuple[EpochStep, ...], Meta(max_length=bounds.EPOCHS_PROVEN_MAX)]
 
 
@@ -227,6 +239,8 @@ CatchUpMessage: TypeAlias = (
     | BlockDataResponse
     | HorizonRequest
     | HorizonResponse
+    | EpochsRequest
+    | EpochsResponse
     | OutlinesRequest
     | Outlines
     | StateRequest

@@ -20,6 +20,8 @@ from tallystick.node.core.messages import (
     Blocks,
     BlocksRequest,
     CatchUpMessage,
+    EpochsRequest,
+    EpochsResponse,
     HorizonRequest,
     HorizonResponse,
     Outlines,
@@ -57,6 +59,11 @@ def is_response_to(request: CatchUpMessage, message: CatchUpMessage) -> bool:
     match request:
         case BlocksRequest(height):
             return isinstance(message, Blocks | BelowSnapshot) and message.height == height
+        case EpochsRequest(first):
+            return isinstance(message, RetryLater) or (
+                isinstance(message, EpochsResponse)
+                and all(step.members.epoch == first for step in message.epochs[:1])
+            )
         case HorizonRequest():
             return isinstance(message, HorizonResponse | RetryLater)
         case OutlinesRequest(height, _):

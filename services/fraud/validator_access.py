@@ -75,7 +75,9 @@ class ValidatorAccess:
         previous = self.endpoints
         self.endpoints = self.endpoints.like(network.endpoints)
         digester = Digester(Domain(chain_of(network_hash), network_hash))
-        self._credential_checker = Badges(self.endpoints, Checker(self._genesis), digester, unix_ms)
+        self._credential_checker = Badges(
+            self.endpoints, Checker(self._genesis, self.endpoints), digester, unix_ms
+        )
         await previous.close()
 
     async def verify_payee_credential(self, text: str, now_ms: int) -> PayeeCredential | None:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from tallystick.consensus.accountability import equivocation_evidence as weighing
 from tallystick.consensus.pbft import equivocation, normal_case
 from tallystick.network.proofs import equivocation as evidence
-from tallystick.network.proofs import equivocation_file, verifier
+from tallystick.network.proofs import equivocation_file, trust
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import Epoch, View
@@ -117,7 +117,7 @@ def validator_set_changes_are_not_verified(patch: pytest.MonkeyPatch) -> None:
     """Follow validator set changes without verifying their certificates, so that an attacker can
     put their own key under an honest id.
     """
-    patch.setattr(verifier.Verifier, "_check_quorum_signatures", lambda *_: "")
+    patch.setattr(trust.Trust, "check_quorum_signatures", lambda *_: "")
 
 
 @mutant(

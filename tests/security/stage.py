@@ -30,6 +30,7 @@ from tallystick.consensus.stall_status import Phase, WaitStatus
 from tallystick.contracts.deadlines import find_deadline_error
 from tallystick.contracts.state import Account
 from tallystick.network.proofs.checkpoints import Checkpoint, CheckpointDocument, Statement
+from tallystick.network.proofs.epoch_steps import EpochPage
 from tallystick.network.proofs.equivocation_file import EvidenceFile
 from tallystick.network.proofs.expiry_windows import WINDOWS_KEY, WindowsMark, window_key
 from tallystick.network.proofs.non_inclusion import AbsenceProof
@@ -257,6 +258,9 @@ class FakeLedger:
             statement.head(NETWORK.genesis), (SignatureLine("a", bytes(4), bytes(64)),)
         )
         return CheckpointDocument("tallystick/checkpoint", 1, checkpoint), note
+
+    def read_epoch_page(self, first: int, /) -> EpochPage:
+        return EpochPage(0, ())
 
     def read_block_hashes(self, first: int, count: int, /) -> bytes:
         return self.link * 2

@@ -198,6 +198,8 @@ def iter_get_requests(network: RealNetwork) -> Iterator[tuple[str, str]]:
             "/v1/checkpoints/latest?form=x",
             "/v1/checkpoints/999999",
             "/v1/checkpoints/x",
+            "/v1/epochs",
+            "/v1/epochs?from=0",
             "/v1/history/links",
             "/v1/history/links?from=0",
             "/v1/history/links?from=999999",

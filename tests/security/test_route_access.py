@@ -132,6 +132,7 @@ LEDGER_READS = {
         "GET /v1/genesis",
     ),
     "GET /v1/status": allow(NETWORK | CUSTOMER),
+    "GET /v1/epochs": allow(NETWORK | CUSTOMER),
     **for_routes(
         allow(SUPERVISORS),
         "GET /v1/blocks",

@@ -153,7 +153,7 @@ class BooksQueries:
                 lines = await self._attach_receipts(lines)
             for line in lines:
                 entry = (
-                    verify_history_line(self._checker, account, line)
+                    await self._checker.run(verify_history_line, self._checker, account, line)
                     if receipts
                     else line_to_entry(line)
                 )
@@ -194,7 +194,7 @@ class BooksQueries:
             lines = [decode_line(raw_line) for raw_line in page.lines]
             for line in await self._attach_receipts(lines) if receipts else lines:
                 entry = (
-                    verify_history_line(self._checker, account, line)
+                    await self._checker.run(verify_history_line, self._checker, account, line)
                     if receipts
                     else line_to_entry(line)
                 )

@@ -130,7 +130,7 @@ async def stream_incoming(
             if entry.status in STATUSES and not _is_wanted(entry, asset):
                 continue
             if receipts:
-                entry = verify_history_line(checker, account, line)
+                entry = await checker.run(verify_history_line, checker, account, line)
             position = entry_sort_key(entry)
             if position <= last:
                 continue

@@ -68,7 +68,7 @@ async def stream_verified_events(
     last = parse_cursor(after)
     async with aclosing(stream.stream_documents(path, after, ("pending",))) as documents:
         async for document in documents:
-            event = _verify_event(checker, account, document)
+            event = await checker.run(_verify_event, checker, account, document)
             if (cursor := parse_cursor(event.cursor)) > last:
                 last = cursor
                 yield event

@@ -469,7 +469,7 @@ class Reader:
             started_s = self._endpoints.asked(endpoint, request_type)
             try:
                 response = await self._endpoints.call(endpoint, "GET", path, timeout_s=timeout_s)
-                result = read(endpoint, response)
+                result = await self._checker.run(read, endpoint, response)
             except Silent as failure:
                 self._endpoints.silent(endpoint, failure)
                 last_failure = str(failure)

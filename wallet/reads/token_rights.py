@@ -25,7 +25,8 @@ async def can_read_ledger(endpoints: Endpoints, checker: Checker) -> bool:
             async with endpoints.open_fresh_connection(endpoint) as connection:
                 response = await endpoints.call(connection, "GET", "/v1/records?name=members")
             if response.status == 200:
-                checker.record(response.node, response.body, parse_record_name("members"))
+                key = parse_record_name("members")
+                await checker.run(checker.record, response.node, response.body, key)
                 return True
             if isinstance(error_from_http_response(response), Denied | NotFound):
                 refusing_keys.add(response.key)

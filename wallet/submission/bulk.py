@@ -190,8 +190,8 @@ class BulkSubmission:
             endpoint.transactions_max = response.transactions_max
         at_capacity = False
         try:
-            at_capacity = self._record_bulk_response(
-                chunk, endpoint, response.key, read_bulk(response)
+            at_capacity = await self._checker.run(
+                self._record_bulk_response, chunk, endpoint, response.key, read_bulk(response)
             )
         except NotAccepted as refusal:
             limit = refusal.transactions_max

@@ -123,7 +123,7 @@ class SubmissionMerger:
             return [failed] * len(batch.seal() if batch.sealed is None else batch.sealed)
         if http_response.transactions_max is not None:
             endpoint.transactions_max = http_response.transactions_max
-        results = self._verify_response(attempts, http_response, timed_out)
+        results = await self._verify_response(attempts, http_response, timed_out)
         if not all(result.resend for result in results):
             self._endpoints.well(endpoint)
             done = any(result.outcome is not None for result in results)
@@ -148,7 +148,7 @@ class SubmissionMerger:
         # The node's timer has a resolution of one millisecond and may fire early.
         return http_response, time.monotonic() - started_s >= limit_s - 0.002
 
-    def _verify_response(
+    async def _verify_response(
         self, attempts: Sequence[Attempt], http_response: HttpAnswer, timed_out: bool
     ) -> list[MergedResult]:
         """Verify a response and return one result for each attempt."""
@@ -159,7 +159,10 @@ class SubmissionMerger:
             response = read_bulk(http_response)
             if len(response.results) != len(attempts) or len(response.bundles) > len(attempts):
                 return unusable
-            bundles = [self._checker.bundle(endpoint.name, raw) for raw in response.bundles]
+            bundles = [
+                await self._checker.run(self._checker.bundle, endpoint.name, raw)
+                for raw in response.bundles
+            ]
         except (NotAccepted, Denied) as error:
             if isinstance(error, NotAccepted) and error.transactions_max is not None:
                 endpoint.transactions_max = error.transactions_max

@@ -126,8 +126,13 @@ class OutcomePoller:
             document = read_json(response, dict)
         except NotFound:
             return None
-        outcome = self._checker.receipt_of_id(
-            endpoint.name, document, reference.account, reference.id, reference.digest
+        outcome = await self._checker.run(
+            self._checker.receipt_of_id,
+            endpoint.name,
+            document,
+            reference.account,
+            reference.id,
+            reference.digest,
         )
         if isinstance(outcome, Interim):
             raise NotFound(outcome.sentence)
@@ -165,7 +170,7 @@ async def fetch_non_inclusion_proof(
         if error.reason is RejectReason.ALREADY_ORDERED:
             raise _parse_already_ordered(response) from None
         raise
-    return checker.absence(endpoint.name, document, transaction, reference)
+    return await checker.run(checker.absence, endpoint.name, document, transaction, reference)
 
 
 def _parse_already_ordered(response: HttpAnswer) -> Exception:

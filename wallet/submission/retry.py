@@ -297,7 +297,7 @@ class RetryingSubmission:
             return None
         finally:
             self._attempts += 1
-        outcome = self._handle_response(endpoint, response)
+        outcome = await self._handle_response(endpoint, response)
         # Refusals are fast, so they do not count towards the node's latency.
         if self._tracker.sent:
             self._endpoints.took(endpoint, self._wait, started_s, done=outcome is not None)
@@ -320,10 +320,10 @@ class RetryingSubmission:
                 return response
         return await post(body=msgspec.json.encode(fields))
 
-    def _handle_response(self, endpoint: Endpoint, response: HttpAnswer) -> Outcome | None:
+    async def _handle_response(self, endpoint: Endpoint, response: HttpAnswer) -> Outcome | None:
         self._reached_any_node = True
         try:
-            return self._parse_response(endpoint, response)
+            return await self._checker.run(self._parse_response, endpoint, response)
         except Untrusted as error:
             self._tracker.sent = True  # A malicious node may have forwarded the bytes.
             self._tracker.untrusted_error = error
@@ -460,9 +460,8 @@ async def prove_expired(
                 response = await endpoints.call(
                     pinned_endpoint, "GET", f"/v1/accounts/{signed.reference.account.hex()}"
                 )
-                header = checker.account(
-                    response.node, read_json(response, AccountAnswer), signed.reference.account
-                ).header
+                proof, account = read_json(response, AccountAnswer), signed.reference.account
+                header = (await checker.run(checker.account, response.node, proof, account)).header
                 if header.time_ms <= signed.valid_until_ms:
                     continue
                 outcome = await find_receipt(endpoints, checker, pinned_endpoint, signed)
@@ -503,7 +502,7 @@ async def find_receipt(
             document = read_json(response, dict)
         except NotFound:
             continue
-        return checker.receipt_document(endpoint.name, document, signed)
+        return await checker.run(checker.receipt_document, endpoint.name, document, signed)
     return None
 
 

@@ -374,7 +374,7 @@ class _ValidatorLookup:
             else:
                 response = await self._send_request(endpoint)
             self.responded = True
-            outcome = self._handle_response(response)
+            outcome = await self._checker.run(self._handle_response, response)
         except Silent as no_response:
             self._endpoints.silent(endpoint, no_response)
             self.last_failure = str(no_response)

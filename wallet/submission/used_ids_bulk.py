@@ -85,7 +85,9 @@ async def _fetch_settled_batch(
                 endpoints, endpoint, account, ids, "?receipts=yes"
             )
             response = read_json(http_response, UsedIdsAnswer)
-            if settled := _verify_settled(endpoint.name, checker, digester, account, response):
+            if settled := await checker.run(
+                _verify_settled, endpoint.name, checker, digester, account, response
+            ):
                 return {id_: outcome for id_, outcome in settled.items() if id_ in ids}
     return {}
 

@@ -19,6 +19,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, genesis_from_json, validate_genesis
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.tabular.text_encoding import to_utf8
+from tallystick.wallet.transport.trust_file import attach_trust_file
 
 FILE_BYTES_MAX = 1024 * 1024
 """Maximum size of network.json. 64 nodes and 4,096 participants need about 600 kB."""
@@ -257,7 +258,9 @@ def _build_balancers(
 
 
 def load_genesis(path: Path | str) -> Genesis:
-    """Load and validate a genesis file.
+    """Load and validate a genesis file, and the `trust.json` in its folder if there is one.
+
+    After the 64th validator set change, proofs are verified with the changes in `trust.json`.
 
     Args:
         path: The path of `genesis.json`.
@@ -275,6 +278,7 @@ def load_genesis(path: Path | str) -> Genesis:
         raise BadFile(f"{path} is not a genesis file: {error.detail}") from None
     if errors := validate_genesis(genesis):
         raise BadFile(f"{path} is not a valid genesis file: {'; '.join(errors[:5])}")
+    attach_trust_file(genesis, path)
     return genesis
 
 

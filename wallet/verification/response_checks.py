@@ -83,7 +83,9 @@ from tallystick.wallet.core.outcomes import (
 )
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import Denied, NotAccepted, Untrusted, from_problem
+from tallystick.wallet.transport.endpoints import Endpoints
 from tallystick.wallet.transport.responses import AccountAnswer, SubmitResult
+from tallystick.wallet.verification.epoch_download import EpochFetcher
 
 T = TypeVar("T")
 
@@ -103,11 +105,14 @@ class Checker:
     same block verify it only once.
     """
 
-    def __init__(self, genesis: Genesis) -> None:
+    def __init__(self, genesis: Genesis, nodes: Endpoints | None = None) -> None:
+        """Create a checker that fetches missing validator set changes from `nodes`."""
         self.genesis = genesis
         self.banks = list_known_banks(genesis)
         """The founding banks, and the admitted banks that have been verified so far."""
         self._verifier = Verifier(genesis)
+        self.run = EpochFetcher(self._verifier, nodes).run_check
+        """Calls a function that verifies proofs, and fetches the validator sets that it lacks."""
         self._exponents = {asset.code: asset.exponent for asset in genesis.assets}
         self.height = 0
         """The highest block height that any response has proven."""
@@ -210,7 +215,9 @@ class Checker:
         """
         proofs = _parse_or_raise(node, "proofs", lambda: PAYMENT_PROOFS.decode(data))
         outcomes = []
-        for receipt in unpack_receipts(proofs):
+        for receipt in _parse_or_raise(
+            node, "proofs", lambda: [*unpack_receipts(proofs, self._verifier)]
+        ):
             self._require_verified(node, self._verifier.receipt(receipt))
             outcomes.append(outcome_from_receipt(receipt, self._exponents))
         return outcomes
@@ -220,7 +227,8 @@ class Checker:
         blocks. Raise `Untrusted` if verification fails.
         """
         proofs = _parse_or_raise(node, "proofs", lambda: PAYMENT_PROOFS.decode(data))
-        block_proofs = [build_standalone_block_proof(proofs, block) for block in proofs.blocks]
+        attach_steps = partial(build_standalone_block_proof, proofs, verifier=self._verifier)
+        block_proofs = _parse_or_raise(node, "proofs", lambda: [*map(attach_steps, proofs.blocks)])
         for block in block_proofs:
             self._require_verified(node, self._verifier.block(block))
         return block_proofs
@@ -257,6 +265,7 @@ class Checker:
         for holder in result.holders:
             key = members.vote_keys.get(NodeId(holder.node))
             if key is None or not verify_vote(key, message, bytes.fromhex(holder.signature)):
+                self._verifier.missing_epoch = members.epoch + 1  # the key may be a newer one
                 raise Untrusted(
                     f"{node} reported the transaction as accepted, but the signature of "
                     f"validator {holder.node} is invalid"

@@ -63,7 +63,10 @@ class Proofs:
         for batch in _split_into_batches(sorted(set(heights)), BATCH_SIZE_MAX):
             encoded_proofs = await self._fetch_encoded_proofs([], batch)
             if encoded_proofs is not None:
-                for block_proof in self._wallet.checker.blocks("the books service", encoded_proofs):
+                checker = self._wallet.checker
+                for block_proof in await checker.run(
+                    checker.blocks, "the books service", encoded_proofs
+                ):
                     header = block_proof.header
                     link = compute_link(header, block_proof.result)
                     blocks[header.height] = Block(
@@ -75,7 +78,8 @@ class Proofs:
         encoded_proofs = await self._fetch_encoded_proofs(positions, [])
         if encoded_proofs is None:
             return await self._fetch_individually(positions)
-        outcomes = self._wallet.checker.payments("the books service", encoded_proofs)
+        checker = self._wallet.checker
+        outcomes = await checker.run(checker.payments, "the books service", encoded_proofs)
         return {
             _outcome_position(outcome): outcome
             for outcome in outcomes
@@ -120,7 +124,8 @@ class Proofs:
             document = read_json(response, dict[str, Any])
         except (Denied, NotFound):
             return None
-        outcome = self._wallet.checker.receipt_of_place(response.node, document)
+        checker = self._wallet.checker
+        outcome = await checker.run(checker.receipt_of_place, response.node, document)
         if _outcome_position(outcome) != position:
             raise Untrusted(
                 "the books service returned a receipt for another position in the ledger than the "

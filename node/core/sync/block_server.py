@@ -25,6 +25,7 @@ from tallystick.node.core.messages import (
     Blocks,
     BlocksRequest,
     CatchUpMessage,
+    EpochsRequest,
     FinalBlock,
     HorizonRequest,
     OutlinesRequest,
@@ -61,7 +62,7 @@ class CatchUpServer:
         """Respond to one catch-up request, unless the peer is over its rate limit. Messages that
         are not requests are ignored.
         """
-        if isinstance(request, HorizonRequest | OutlinesRequest | StateRequest):
+        if isinstance(request, EpochsRequest | HorizonRequest | OutlinesRequest | StateRequest):
             snapshot_response = self.snapshots.handle_request(
                 request, peer, ledger, now_ms, catch_up.RANGE_BYTES_MAX
             )

@@ -7,6 +7,7 @@ history root.
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from hashlib import sha256
 
 from msgspec import Raw
@@ -20,6 +21,7 @@ from tallystick.network.proofs.checkpoints import (
     CheckpointDocument,
     to_signed_note,
 )
+from tallystick.network.proofs.epoch_steps import EpochPage, list_page_epochs, list_proven_epochs
 from tallystick.network.proofs.equivocation_file import EvidenceFile
 from tallystick.network.proofs.hold_records import select_waiting_codec, waiting_key
 from tallystick.network.proofs.merkle import Tree
@@ -45,6 +47,7 @@ from tallystick.network.proofs.state_records import FORMAT as RECORD_FORMAT
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX
+from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import Header, Result
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused, require_present
@@ -106,8 +109,7 @@ class LedgerReader:
         """
         self._proven: dict[int, _ProvenBlock] = {}
         self._absence_prover = AbsenceProver(ledger)
-        self._epoch_steps: list[EpochStep] = []
-        """The epoch transitions since genesis, loaded on demand."""
+        self._get_epoch_step = lru_cache(2 * bounds.EPOCHS_PROVEN_MAX)(ledger.get_epoch_step)
 
     def cache_block(self, layer: Layer) -> None:
         """Cache a newly final block and its Merkle trees, because clients are about to request its
@@ -377,6 +379,12 @@ class LedgerReader:
         document = CheckpointDocument(FORMAT, 1, stored_checkpoint.checkpoint, epochs)
         return document, to_signed_note(stored_checkpoint, ledger.genesis, members)
 
+    def read_epoch_page(self, first: int, /) -> EpochPage:
+        """Return the validator set changes that opened epoch `first` and the following ones."""
+        epoch = self._ledger.members.epoch
+        steps = map(self._ledger.get_epoch_step, list_page_epochs(first, epoch))
+        return EpochPage(epoch, tuple(steps))
+
     def prove_consistency(
         self, first: int, second: int, /
     ) -> tuple[bytes, bytes, tuple[bytes, ...]]:
@@ -451,10 +459,8 @@ class LedgerReader:
         return BlockProof(record.header, record.result, certificate, anchor, epochs)
 
     def _get_epoch_steps(self, epoch: int) -> tuple[EpochStep, ...]:
-        """Return the validator set changes from genesis up to `epoch`."""
-        while len(self._epoch_steps) < epoch:
-            self._epoch_steps.append(self._ledger.get_epoch_step(len(self._epoch_steps) + 1))
-        return tuple(self._epoch_steps[:epoch])
+        """Return the validator set changes that a proof from `epoch` carries."""
+        return tuple(map(self._get_epoch_step, list_proven_epochs(epoch)))
 
     def _pruned_error(self, message: str) -> Refused:
         return Refused(

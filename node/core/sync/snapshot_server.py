@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import Final
 
+from tallystick.network.proofs.epoch_steps import list_page_epochs
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import Height, NodeId
@@ -21,6 +22,8 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.messages import (
     CatchUpMessage,
+    EpochsRequest,
+    EpochsResponse,
     HorizonRequest,
     HorizonResponse,
     OutlinesRequest,
@@ -101,7 +104,7 @@ class SnapshotServer:
 
     def handle_request(
         self,
-        request: HorizonRequest | OutlinesRequest | StateRequest,
+        request: EpochsRequest | HorizonRequest | OutlinesRequest | StateRequest,
         peer: NodeId,
         ledger: Ledger,
         now_ms: int,
@@ -118,6 +121,10 @@ class SnapshotServer:
         self._early_counts[peer] = 0
         if isinstance(request, HorizonRequest):
             return _build_horizon_response(ledger)
+        if isinstance(request, EpochsRequest):
+            epochs = list_page_epochs(request.first, ledger.members.epoch)
+            self._charge_budget(ROW_BYTES * len(epochs) * len(ledger.members), peer, now_ms)
+            return EpochsResponse(tuple(map(ledger.get_epoch_step, epochs)))
         if isinstance(request, OutlinesRequest):
             outlines, bytes_read = build_outlines_response(ledger, request, run_bytes_max)
             self._charge_budget(bytes_read // BYTE_COST_DIVISOR, peer, now_ms)
@@ -200,7 +207,5 @@ class SnapshotServer:
 
 def _build_horizon_response(ledger: Ledger) -> HorizonResponse:
     horizon = ledger.blocks.horizon
-    epoch_count = 0 if horizon is None else horizon.epoch
-    return HorizonResponse(
-        horizon, tuple([ledger.get_epoch_step(epoch + 1) for epoch in range(epoch_count)])
-    )
+    epochs = list_page_epochs(1, 0 if horizon is None else horizon.epoch)
+    return HorizonResponse(horizon, tuple(map(ledger.get_epoch_step, epochs)))

@@ -16,7 +16,9 @@ import structlog
 
 from tallystick.network.proofs.quorum_certificates import Certificate, Verify
 from tallystick.network.proofs.receipts import EpochStep
+from tallystick.network.proofs.trust import Trust
 from tallystick.network.proofs.validator_set import MemberSet
+from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import NodeId
@@ -25,6 +27,8 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.messages import (
     BelowSnapshot,
     CatchUpMessage,
+    EpochsRequest,
+    EpochsResponse,
     HorizonRequest,
     HorizonResponse,
     Outlines,
@@ -160,9 +164,29 @@ class SnapshotFetcher:
             candidates.append(steps)
         for peer in await self.sources.list_validators() if epoch else []:
             response = await self._request_with_retry(peer, HorizonRequest())
-            if isinstance(response, HorizonResponse) and len(response.epochs) >= epoch:
-                candidates.append(response.epochs[:epoch])
+            if isinstance(response, HorizonResponse):
+                with suppress(Refused):
+                    steps = await self._complete_epoch_steps(peer, response.epochs, epoch)
+                    if len(steps) >= epoch:
+                        candidates.append(steps[:epoch])
         return candidates
+
+    async def _complete_epoch_steps(
+        self, peer: NodeId, first_steps: Sequence[EpochStep], epoch: int
+    ) -> list[EpochStep]:
+        """Return `first_steps` and the peer's later validator set changes, up to `epoch`.
+
+        Raises `Refused` for a forged change, so that a peer cannot send pages forever.
+        """
+        steps, verified = list(first_steps), Trust(self.genesis)
+        while bounds.EPOCHS_PROVEN_MAX <= len(steps) < epoch:
+            verified.extend(steps[verified.epoch :])
+            response = await self._request_with_retry(peer, EpochsRequest(len(steps) + 1))
+            has_no_repeats = verified.epoch == len(steps)
+            if not (has_no_repeats and isinstance(response, EpochsResponse) and response.epochs):
+                break
+            steps += response.epochs[: epoch - len(steps)]
+        return steps
 
     def _load_local_blocks(self, builder: SnapshotBuilder, first_available: int) -> bool:
         """Load blocks that a peer has pruned from this node's old ledger or archive instead. Return
@@ -202,7 +226,9 @@ class SnapshotFetcher:
             candidates[start_index:] + candidates[:start_index][::-1]
         ):
             try:
-                builder.set_starting_point(response.horizon, response.epochs)
+                epoch = 0 if response.horizon is None else response.horizon.epoch
+                steps = await self._complete_epoch_steps(peer, response.epochs, epoch)
+                builder.set_starting_point(response.horizon, steps)
                 outlines = await self._request_with_retry(
                     peer, OutlinesRequest(first_height, HEIGHT_MAX)
                 )

@@ -18,7 +18,6 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.block_range import BLOCK_RUN
-from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError, Refused, require_present
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.config import BooksConfig
@@ -231,7 +230,7 @@ class BlockFollower:
             self._genesis,
             state.height,
             state.link,
-            load_epoch_steps(connection, bounds.EPOCHS_PROVEN_MAX),
+            load_epoch_steps(connection),
         )
 
     def _index_stored_blocks(self, connection: Connection) -> bool:

@@ -109,7 +109,7 @@ class NodeConnections:
 
     def _open_endpoints(self) -> Endpoints:
         endpoints = Endpoints(self._entries, Credentials(token=self._token), _TIMEOUTS)
-        self._reader = Reader(endpoints, Checker(self._genesis), Terms.of(self._genesis))
+        self._reader = Reader(endpoints, Checker(self._genesis, endpoints), Terms.of(self._genesis))
         return endpoints
 
     async def close(self) -> None:

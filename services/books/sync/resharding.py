@@ -14,7 +14,6 @@ from sqlalchemy import Connection, MetaData, Table, delete, insert, select
 
 from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
-from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.database.connections import Database
@@ -66,7 +65,7 @@ async def rebuild_for_shard(
         if covers(recorded, shard):
             source = _iter_stored_ranges(database, generation.height)
         else:
-            steps = await database.write_durably(load_epoch_steps, bounds.EPOCHS_PROVEN_MAX)
+            steps = await database.write_durably(load_epoch_steps)
             source = _iter_node_ranges(
                 await stack.enter_async_context(open_nodes()), generation, steps
             )

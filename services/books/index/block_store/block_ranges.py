@@ -110,9 +110,11 @@ def load_blocks_from(connection: Connection, height: int) -> tuple[Block, ...]:
     return stored.blocks()[height - stored.first :]
 
 
-def load_epoch_steps(connection: Connection, epoch: int) -> tuple[EpochStep, ...]:
-    """Return the validator set changes from genesis up to this epoch."""
-    rows = connection.execute(
-        select(EPOCHS.c.step).where(EPOCHS.c.epoch <= epoch).order_by(EPOCHS.c.epoch)
-    )
-    return tuple(EPOCH_STEP.decode_trusted(step) for (step,) in rows)
+def load_epoch_steps(
+    connection: Connection, last: int | None = None, first: int = 1
+) -> tuple[EpochStep, ...]:
+    """Return the validator set changes that opened the epochs `first` to `last`, by default all."""
+    query = select(EPOCHS.c.step).where(EPOCHS.c.epoch >= first).order_by(EPOCHS.c.epoch)
+    if last is not None:
+        query = query.where(EPOCHS.c.epoch <= last)
+    return tuple(EPOCH_STEP.decode_trusted(step) for step in connection.scalars(query))

@@ -12,6 +12,7 @@ from functools import partial
 from sqlalchemy import Connection, select
 
 from tallystick.network.proofs.block_range import BlockRun
+from tallystick.network.proofs.epoch_steps import list_proven_epochs
 from tallystick.network.proofs.merkle import Log, Tree, leaf_hash
 from tallystick.network.proofs.receipts import (
     OUTCOME,
@@ -94,7 +95,8 @@ class ReceiptBuilder:
         ):
             stored_range = self._stored = load_stored_range(self._connection, height)
         block_range = stored_range.run
-        epochs = load_epoch_steps(self._connection, block_range.certificate.epoch)
+        epoch = block_range.certificate.epoch
+        epochs = load_epoch_steps(self._connection, epoch, list_proven_epochs(epoch).start)
         block = block_range.blocks[height - _first_height(block_range)]
         proof = BlockProof(
             block.header,

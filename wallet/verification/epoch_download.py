@@ -1,0 +1,119 @@
+"""Downloads validator set changes from the nodes. `network.proofs.trust` verifies each of them."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final, ParamSpec, TypeVar
+
+from tallystick.network.proofs.epoch_steps import EPOCH_PAGE, EpochPage
+from tallystick.network.proofs.json_format import from_document
+from tallystick.network.proofs.trust import Trust
+from tallystick.network.proofs.verifier import Verifier
+from tallystick.network.wire import bounds
+from tallystick.network.wire.errors import Refused
+from tallystick.wallet.errors import BadFile, Unreachable, Untrusted, WalletError
+from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent
+from tallystick.wallet.transport.responses import read_json
+from tallystick.wallet.transport.trust_file import save_trust
+
+PAGE_TIMEOUT_S: Final = 10.0
+"""Timeout for one page, which has up to 2.5 MB with 64 validators."""
+RATE_LIMITED_RETRIES_MAX: Final = 5
+"""How often a page is requested again from a node whose rate limit refused it."""
+
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class EpochFetcher:
+    """Keeps one verifier supplied with validator set changes, and its `trust.json` up to date."""
+
+    def __init__(self, verifier: Verifier, nodes: Endpoints | None) -> None:
+        self._verifier, self._nodes = verifier, nodes
+        self._saved_epoch = max(verifier.trust.epoch, bounds.EPOCHS_PROVEN_MAX)
+        self._download_lock = asyncio.Lock()
+
+    async def run_check(self, check: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Return `check(*args)`. If it lacked a validator set, fetch that and call it again.
+
+        Raises `Untrusted` if the set cannot be fetched, because the response then proves nothing.
+        """
+        verifier = self._verifier
+        verifier.missing_epoch = 0
+        try:
+            result = check(*args, **kwargs)
+        except Untrusted:
+            if not verifier.missing_epoch:
+                raise
+        if verifier.missing_epoch:
+            await self._fetch_steps(verifier.missing_epoch)
+            result = check(*args, **kwargs)
+        if verifier.trust.epoch > self._saved_epoch:
+            self._saved_epoch = verifier.trust.epoch
+            with suppress(BadFile):  # in a read-only folder, the next process fetches them again
+                await asyncio.to_thread(save_trust, verifier.genesis)
+        return result
+
+    async def _fetch_steps(self, epoch: int) -> None:
+        trust = self._verifier.trust
+        async with self._download_lock:
+            if self._nodes is None or trust.epoch >= epoch:
+                return
+            try:
+                await download_epoch_steps(self._nodes, trust, epoch)
+            except WalletError as error:
+                raise Untrusted(f"a proof cannot be verified: {error.message}") from None
+
+
+async def download_epoch_steps(endpoints: Endpoints, trust: Trust, needed: int | None) -> None:
+    """Extend `trust` from one node after another, until it knows epoch `needed`.
+
+    With None, every node is asked, because any of them may lag. Returning does not imply that the
+    nodes had the epoch.
+
+    Raises:
+        Untrusted: A node returned a forged or contradicting step, and no node had `needed`. With
+            None, no node returned valid steps.
+        WalletError: No node responded.
+    """
+    errors: list[WalletError] = []
+    candidates = endpoints.ordered()
+    for endpoint in candidates:
+        try:
+            await _download_from_node(endpoints, endpoint, trust)
+        except Silent as error:
+            endpoints.silent(endpoint, error)
+            errors.append(Unreachable(f"cannot fetch the validator set changes: {error}"))
+        except WalletError as error:
+            errors.append(error)
+        if needed is not None and trust.epoch >= needed:
+            return
+    forgeries = [error for error in errors if isinstance(error, Untrusted)]
+    if len(errors) == len(candidates) or (forgeries and needed is not None):
+        raise (forgeries or errors)[0]
+
+
+async def _download_from_node(endpoints: Endpoints, endpoint: Endpoint, trust: Trust) -> None:
+    while True:
+        # Request the last known step again, to detect a node that follows another history.
+        first = max(1, trust.epoch)
+        try:
+            page = await _fetch_page(endpoints, endpoint, first)
+            trust.extend(page.epochs)
+        except Refused as error:
+            message = f"{endpoint.name} returned an invalid validator set change: {error.detail}"
+            endpoints.failed(endpoint, message)
+            raise Untrusted(message) from None
+        if trust.epoch >= page.epoch or trust.epoch <= first:
+            return
+
+
+async def _fetch_page(endpoints: Endpoints, endpoint: Endpoint, first: int) -> EpochPage:
+    path = f"/v1/epochs?from={first}"
+    for _ in range(1 + RATE_LIMITED_RETRIES_MAX):
+        response = await endpoints.call(endpoint, "GET", path, timeout_s=PAGE_TIMEOUT_S)
+        if response.status != 429:
+            break
+        await asyncio.sleep(min(response.retry_after_s or 1.0, endpoints.patience.pause_s_max))
+    return from_document(EpochPage, EPOCH_PAGE, read_json(response, dict[str, Any]))
