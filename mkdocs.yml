@@ -94,6 +94,7 @@ nav:
       - operations/run-a-node.md
       - operations/containers.md
       - operations/join-a-network.md
+      - operations/admit-and-suspend-banks.md
       - operations/validators.md
       - operations/authentication.md
       - operations/keys.md

@@ -50,6 +50,15 @@ BOOKS_ALARMS: Final = (
         "bank's held payments and their deadlines.",
     ),
     AlertRule(
+        "RootKeyRecovery",
+        Severity.PAGE,
+        "tallystick_books_root_key_recovery > 0",
+        0,
+        "The governor has proposed new root keys for {{ $labels.bank }}",
+        "The governor can install them 7 days after the proposal. If the bank did not ask for "
+        "this, it must run `tallystick bank recovery object`.",
+    ),
+    AlertRule(
         "WebhooksGivenUp",
         Severity.TICKET,
         "tallystick_books_webhook_events_given_up > 0",

@@ -1,5 +1,5 @@
-"""The `tallystick record changes` command, which lists past changes to limits, tiers, assets and
-roles.
+"""The `tallystick record changes` command, which lists past changes to limits, tiers, assets,
+roles and banks.
 """
 
 from contextlib import suppress
@@ -48,7 +48,7 @@ def changes(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """List changes to limits, rules, tiers, assets and roles, newest first.
+    """List changes to limits, rules, tiers, assets, roles and banks, newest first.
 
     Shows the signer, the old and new values, and the block from which each change applies. The data
     comes from the books service.
@@ -144,12 +144,16 @@ def _build_change_rows(change: "ChangeAnswer") -> list[tuple[object, ...]]:
 
 
 def _describe_decision(decision: "DecisionAnswer") -> str:
+    if decision.setting is not None:
+        return escape_controls(decision.setting)
     match decision.kind:
         case "limit":
             rule = int((decision.rule or "R0")[1:])
             return f"{decision.asset}, tier {decision.tier}, {RULE_SCOPES.get(rule, escape_controls(decision.rule))}"
         case "tier":
             return f"tier of {'' if decision.account is None else decision.account}"
+        case "asset" if decision.before is not None:
+            return f"supply cap of {escape_controls(decision.asset)}"
         case "asset":
             return f"new asset {escape_controls(decision.asset)}, at most"
     return f"{escape_controls(decision.kind)} {escape_controls(decision.role)}"

@@ -101,6 +101,36 @@ const buildReferenceRow = ({ by_authority: byAuthority, reference }) => [
 const buildFlagRows = (label, bits) =>
   bits === 0n ? [] : [[label, FLAG_LABELS.filter((_, index) => (bits >> BigInt(index)) & 1n).join(", ")]];
 
+const BANK_ACTION_LABELS = {
+  1: "admit the bank",
+  2: "suspend the bank",
+  3: "reinstate the bank",
+  4: "start the bank's departure",
+  5: "cancel the bank's departure",
+  6: "remove the bank permanently",
+  7: "propose new root keys",
+  8: "withdraw the proposed root keys",
+  9: "install the proposed root keys",
+  10: "object to any recovery of the root keys",
+  11: "withdraw the objection to a recovery",
+  12: "appoint the endorser of a recovery",
+  13: "endorse the proposed root keys",
+};
+const APPOINT_ENDORSER = 12;
+
+function buildBankChangeRows({ action, bank, name, keys, threshold, endorser }) {
+  const keyRows =
+    keys.length === 0 ? [] : [[`root keys (${threshold} of ${keys.length} must sign)`, keys.map(toHex).join("\n")]];
+  const endorserRows =
+    Number(action) === APPOINT_ENDORSER ? [["endorser", isZero(endorser) ? "none" : toHex(endorser)]] : [];
+  return [
+    ["action", BANK_ACTION_LABELS[action]],
+    ["bank", name === "" ? `participant ${bank}` : `${name} (participant ${bank})`],
+    ...keyRows,
+    ...endorserRows,
+  ];
+}
+
 /** The rows of the kinds that pay no account. Their receipts do not prove a payment. */
 const DETAIL_ROW_BUILDERS = {
   DECIDE: ({ payment: digest, creditor, verdict, amount_minor: amountMinor }, formatMinor) => [
@@ -149,6 +179,12 @@ const DETAIL_ROW_BUILDERS = {
           `one key alone can pay in ${asset}`,
           `${formatMinor(perPayment, asset)} per payment, ${formatMinor(perDay, asset)} in 24 hours`,
         ]),
+  CHANGE_BANK: buildBankChangeRows,
+  CHANGE_ASSET: ({ asset, issuer, supply_cap_minor: capMinor }, formatMinor) => [
+    ["asset", asset],
+    ["issuer", `participant ${issuer}`],
+    ["supply cap", formatMinor(capMinor)],
+  ],
   LINK_CUSTOMER: ({ customer, holders }) => [
     ["customer", toHex(customer)],
     ["accounts", holders.map(toHex).join("\n")],

@@ -85,6 +85,7 @@ class DecisionAnswer(Struct, frozen=True):
     tier: int | None = None
     account: HexText | None = None
     role: Text | None = None
+    setting: Text | None = None
 
 
 class ChangeAnswer(Struct, frozen=True):

@@ -129,9 +129,9 @@ class Statement(Model):
 
 
 class Decision(Model):
-    """A change to one limit, tier, asset or role."""
+    """A change to one limit, tier, asset, role or bank."""
 
-    kind: Literal["limit", "tier", "asset", "role"]
+    kind: Literal["limit", "tier", "asset", "role", "bank"]
     from_height: int
     """The first block in which the change applies."""
     asset: str | None
@@ -146,7 +146,11 @@ class Decision(Model):
     before: str | None
     """The previous limit in minor units, tier, or role holder's account; null if there was none."""
     after: str
-    """The new value, in the same format as `before`. For a new asset, its supply cap."""
+    """The new value, in the same format as `before`. For an asset, its supply cap."""
+    setting: str | None = None
+    """For a change of a bank or of an asset's issuer, what changed, such as "bank-a: status".
+    `before` and `after` are then text.
+    """
 
 
 class SignedChange(Model):

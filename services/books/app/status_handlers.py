@@ -30,6 +30,7 @@ from tallystick.services.books.database import view_models
 from tallystick.services.books.database.connections import Database, SqliteDatabase
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.bank_history import load_bank_history
 from tallystick.services.books.queries.governance_changes import get_current_roles
 from tallystick.services.books.sync.alerts import BooksAlertKind
 from tallystick.services.books.webhooks.subscriptions import count_abandoned_deliveries
@@ -87,6 +88,13 @@ class BooksGauges:
             "Held payments that expire before the next working day.",
             registry=registry,
         )
+        self.key_recoveries = Gauge(
+            "tallystick_books_root_key_recovery",
+            "1 for each bank whose root keys the governor has proposed to replace, unless the "
+            "bank's objection blocks that.",
+            ["bank"],
+            registry=registry,
+        )
 
 
 def register_disk_gauge(registry: CollectorRegistry, database: Database) -> None:
@@ -114,6 +122,16 @@ def _read_status(
     snapshot: ReadSnapshot, viewer: Viewer
 ) -> tuple[view_models.AsOf, tuple[view_models.OpenAlert, ...]]:
     return snapshot.as_of, queries.list_open_alerts(snapshot, viewer)
+
+
+def _list_banks_in_recovery(snapshot: ReadSnapshot) -> list[str]:
+    """Return the names of this database's banks whose root keys are about to be replaced."""
+    return [
+        bank.entry.name
+        for bank_id, bank in load_bank_history(snapshot).banks.items()
+        if bank.get_unopposed_proposal(snapshot.as_of.time_ms)
+        and (snapshot.shard is None or bank_id in snapshot.shard)
+    ]
 
 
 def _read_metrics(
@@ -227,6 +245,10 @@ async def get_metrics(request: web.Request) -> web.Response:
         counts_by_kind = Counter(alert.kind for alert in alerts)
         for kind in BooksAlertKind:
             gauges.open_alarms.labels(kind.value).set(counts_by_kind[kind.value])
+        banks_in_recovery = await deps.books.ask(_list_banks_in_recovery)
+        gauges.key_recoveries.clear()
+        for bank in banks_in_recovery:
+            gauges.key_recoveries.labels(bank).set(1)
     except (OperationalError, Refused):
         gauges.up.set(0)
     gauges.streams.set(len(request.app[STREAMS].open))

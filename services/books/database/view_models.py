@@ -15,6 +15,7 @@ from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
 from tallystick.services.books.database.cursor import Cursor, Place
 from tallystick.services.books.database.payment_messages import PaymentMessage
 from tallystick.services.books.database.unknown_entries import EntryStatus
+from tallystick.wallet.core.bank_changes import BankDecline
 from tallystick.wallet.core.marker_transactions import parse_rejection_code
 
 T = TypeVar("T")
@@ -132,6 +133,8 @@ class Line(_GatewayDetails):
     """Twice the leg, plus 1 for the payee."""
     shares_place: bool = False
     """Whether the account has further lines at this position, for other legs."""
+    decline: BankDecline | None = None
+    """For a DECLINED payment, the bank whose status prevented it, if any."""
 
     @property
     def cursor(self) -> Cursor:
@@ -184,6 +187,8 @@ class KnownPayment(_GatewayDetails):
     """Whether this is a marker of the ISO 20022 gateway (see `markers`), and not a payment."""
     message: PaymentMessage | None = None
     """Set only where it was requested (`message_details.attach_messages`)."""
+    decline: BankDecline | None = None
+    """For a DECLINED payment, the bank whose status prevented it, if any."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -376,6 +381,18 @@ class ChangeKind(StrEnum):
     TIER = "tier"
     ASSET = "asset"
     ROLE = "role"
+    BANK = "bank"
+
+
+@dataclass(frozen=True, slots=True)
+class BankSetting:
+    """A change in words: of a bank's status or root key recovery, or of an asset's issuer."""
+
+    subject: str
+    """The bank's name or the asset's code."""
+    name: str
+    before: str | None
+    after: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -397,7 +414,7 @@ class Decision:
     before: int | None = None
     """The previous limit (in minor units) or tier, or None if there was none."""
     after: int | None = None
-    """The new limit or tier. For a new asset, its supply cap."""
+    """The new limit or tier. For an asset, its supply cap."""
     holder_before: Party | None = None
     """The previous holder of the role, or None if it was unassigned."""
     holder: Party | None = None
@@ -406,6 +423,8 @@ class Decision:
     """For a successor, how long the governor must be inactive before the successor can take
     over.
     """
+    setting: BankSetting | None = None
+    """If set, it replaces `before`, `after` and the holders."""
 
 
 @dataclass(frozen=True, slots=True)

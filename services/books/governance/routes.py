@@ -1,4 +1,4 @@
-"""HTTP handler for the history of governance changes to limits, tiers, assets and roles."""
+"""HTTP handler for the history of governance changes to limits, tiers, assets, roles and banks."""
 
 from typing import Final
 
@@ -59,18 +59,21 @@ def _serialize_change(change: SignedChange) -> schemas.SignedChange:
 
 def _serialize_decision(decision: Decision) -> schemas.Decision:
     is_limit = decision.kind is ChangeKind.LIMIT
-    asset = decision.asset
+    asset, setting = decision.asset, decision.setting
+    before = _format_decision_value(decision, decision.before, decision.holder_before)
+    after = _format_decision_value(decision, decision.after, decision.holder)
     return schemas.Decision(
         kind=decision.kind.value,
         from_height=decision.since_height,
         asset=None if asset is None else asset.code,
-        exponent=None if asset is None else asset.exponent,
+        exponent=None if asset is None or setting else asset.exponent,
         rule=f"R{decision.rule:02}" if is_limit else None,
         tier=decision.tier if is_limit else None,
         account=None if decision.account is None else decision.account.account.hex(),
         role=decision.role or None,
-        before=_format_decision_value(decision, decision.before, decision.holder_before),
-        after=_format_decision_value(decision, decision.after, decision.holder) or "",
+        before=setting.before if setting else before,
+        after=setting.after if setting else after or "",
+        setting=f"{setting.subject}: {setting.name}" if setting else None,
     )
 
 

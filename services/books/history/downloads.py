@@ -217,14 +217,21 @@ async def _iter_change_rows(
 def _build_decision_row(change: SignedChange, decision: Decision) -> Row:
     asset, account = decision.asset, decision.account
     is_limit = decision.kind is ChangeKind.LIMIT
+    label = (
+        describe_limit_scope(decision.rule) if is_limit else decision.role or decision.kind.value
+    )
+    before = _build_value_cell(decision, decision.before, decision.holder_before)
+    after = _build_value_cell(decision, decision.after, decision.holder)
+    if (setting := decision.setting) is not None:
+        label, before, after = f"{setting.subject}: {setting.name}", setting.before, setting.after
     return (
         TimestampCell(change.time_ms),
-        describe_limit_scope(decision.rule) if is_limit else decision.role or decision.kind.value,
+        label,
         None if asset is None else asset.code,
         decision.tier if is_limit else None,
         None if account is None else account.account.hex(),
-        _build_value_cell(decision, decision.before, decision.holder_before),
-        _build_value_cell(decision, decision.after, decision.holder),
+        before,
+        after,
         decision.since_height,
         change.account.bank,
         " ".join(key.hex() for key in change.keys),

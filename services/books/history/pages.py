@@ -8,7 +8,7 @@ from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.receipts import Receipt, Status
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Change
+from tallystick.network.wire.transactions import Change, ChangeAsset, ChangeBank
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.compliance.fraud_alerts.pages import can_record_disposition
@@ -45,7 +45,7 @@ from tallystick.services.books.queries.receipt_redaction import (
 from tallystick.services.books.web.list_filters import parse_list_filters
 from tallystick.services.books.web.request_context import PageRequest
 
-CHANGE: Final = NUMBER_BY_KIND[Change]
+CHANGE_KINDS: Final = tuple(NUMBER_BY_KIND[kind] for kind in (Change, ChangeBank, ChangeAsset))
 LIMIT_SHOWING_REASONS: Final = (
     RejectReason.CAP_PER_PAYMENT,
     RejectReason.ROLLING_TOTAL,
@@ -118,7 +118,7 @@ async def show_payment_page(page_request: PageRequest) -> web.StreamResponse:
         change_query = ChangeQuery(before=Place(position.height, position.index + 1), limit=1)
         change_lines = (
             list_governance_changes(snapshot, page_request.viewer, change_query).lines
-            if known_payment.kind == CHANGE
+            if known_payment.kind in CHANGE_KINDS
             else ()
         )
         return _PaymentPageData(

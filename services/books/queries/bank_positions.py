@@ -17,7 +17,7 @@ from tallystick.services.books.database.view_models import Position, Supply
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.bank_flows import QUARTER_MS
 from tallystick.services.books.index.projection.decoded_transactions import REDEEM
-from tallystick.services.books.queries.active_limits import load_rule_changes
+from tallystick.services.books.queries.bank_history import load_bank_history
 from tallystick.services.books.queries.index_ranges import issuance_condition, removal_condition
 from tallystick.services.books.queries.name_lookup import (
     assets_by_number,
@@ -79,12 +79,9 @@ def list_asset_supplies(
         return ()
     holdings = _load_holdings(snapshot)
     table = snapshot.tables.assets.c
-    caps = {asset.code: asset.supply_cap_minor for asset in snapshot.genesis.assets}
-    for settled_change in load_rule_changes(snapshot):
-        if settled_change.height <= snapshot.as_of.height:
-            caps |= {asset.code: asset.supply_cap_minor for asset in settled_change.change.assets}
+    terms = load_bank_history(snapshot).assets
     asset_rows = snapshot.connection.execute(
-        select(table.number, table.code, table.issuer).where(table.exponent.is_not(None))
+        select(table.number, table.code).where(table.exponent.is_not(None))
     ).all()
     codes = assets_by_number(snapshot, [row.number for row in asset_rows])
     newly_issued = _sum_settled_since(snapshot, codes, since_ms, issuance_condition(snapshot))
@@ -93,18 +90,18 @@ def list_asset_supplies(
     asset_supplies = [
         Supply(
             asset=codes[row.number],
-            participant=row.issuer,
-            bank=bank_name(snapshot, row.issuer),
+            participant=terms[row.code].issuer,
+            bank=bank_name(snapshot, terms[row.code].issuer),
             issued_minor=sum(
                 amount_minor for (_, asset), amount_minor in holdings.items() if asset == row.number
             ),
-            with_issuer_minor=holdings.get((row.issuer, row.number), 0),
+            with_issuer_minor=holdings.get((terms[row.code].issuer, row.number), 0),
             fresh_minor=newly_issued[row.number],
-            cap_minor=caps[row.code],
+            cap_minor=terms[row.code].supply_cap_minor,
             redeemed_minor=redeemed[row.number],
         )
         for row in asset_rows
-        if row.code in caps
+        if row.code in terms
     ]
     return tuple(sorted(asset_supplies, key=lambda supply: supply.asset.code))
 

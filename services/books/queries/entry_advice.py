@@ -48,6 +48,8 @@ def advice_for_entry(entry: Line | KnownPayment) -> Advice:
         )
     if entry.is_marker:
         return _MARKER_ADVICE
+    if entry.reason is RejectReason.DECLINED and entry.decline is not None:
+        return Advice(entry.decline.title, entry.decline.advice)
     if entry.reason is RejectReason.NOT_PERMITTED and entry.asset is not None:
         return DAY_CLOSED_ADVICE
     return get_rejection_advice(entry.reason, entry.status)

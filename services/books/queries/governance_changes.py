@@ -1,11 +1,13 @@
-"""Audit log of governance changes: who changed which limit, tier, role or asset, and when.
+"""Audit log of governance changes: who changed which limit, tier, role, asset or bank, and when.
 
 Each change includes the previous value. Previous tiers are stored in the `tiers` table. All other
 previous values are derived by replaying the earlier changes, which are few.
 """
 
+import heapq
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from itertools import islice
 from typing import Final
 
 from sqlalchemy import literal_column, select
@@ -34,6 +36,7 @@ from tallystick.services.books.queries.active_limits import (
     last_position,
     load_rule_changes,
 )
+from tallystick.services.books.queries.bank_decisions import iter_bank_changes
 from tallystick.services.books.queries.name_lookup import (
     bank_name,
     parties_by_account,
@@ -56,7 +59,7 @@ class ChangeQuery:
 
     kind: ChangeKind | None = None
     asset: str | None = None
-    """Match only the creation of this asset and changes to its limits."""
+    """Match only the creation of this asset and changes to its limits and terms."""
     account: bytes | None = None
     """Match only tier changes of this account."""
     before: Place | None = None
@@ -68,27 +71,28 @@ def list_governance_changes(
 ) -> Page[SignedChange]:
     """Return one page of governance changes.
 
-    Limits, roles and assets are public. A tier change is visible only to viewers who may read the
-    account.
+    Limits, roles, assets and banks are public. A tier change is visible only to viewers who may
+    read the account.
     """
     if not 1 <= query.limit <= CHANGES_MAX:
         raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {CHANGES_MAX}.")
     if query.account is not None:
         require_readable_account(snapshot, viewer, query.account)
     reader = _ChangeReader(snapshot, viewer, query)
-    changes: list[SignedChange] = []
     end = (
         last_position(snapshot)
         if query.before is None
         else min(last_position(snapshot), query.before.position - 1)
     )
-    while rows := _fetch_change_rows(snapshot, query, end):
-        for change in reader.of(rows):
-            if len(changes) == query.limit:
-                return Page(tuple(changes), snapshot.as_of, changes[-1].place)
-            changes.append(change)
-        end = rows[-1].position - 1
-    return Page(tuple(changes), snapshot.as_of, None)
+    newest_first = heapq.merge(
+        reader.iter_rule_changes(end),
+        reader.iter_bank_changes(end),
+        key=lambda change: change.place,
+        reverse=True,
+    )
+    changes = tuple(islice(newest_first, query.limit))
+    has_more = next(newest_first, None) is not None
+    return Page(changes, snapshot.as_of, changes[-1].place if has_more else None)
 
 
 def get_current_roles(
@@ -148,6 +152,18 @@ class _ChangeReader:
 
     def __post_init__(self) -> None:
         self.history = _ChangeHistory.of(self.look)
+
+    def iter_rule_changes(self, end: int) -> Iterator[SignedChange]:
+        """Yield the matching changes of limits, tiers, new assets and roles, newest first."""
+        while rows := _fetch_change_rows(self.look, self.wanted, end):
+            yield from self.of(rows)
+            end = rows[-1].position - 1
+
+    def iter_bank_changes(self, end: int) -> Iterator[SignedChange]:
+        """Yield the matching changes of banks and of assets' terms, newest first."""
+        for change in iter_bank_changes(self.look, end):
+            if decisions := tuple(filter(self._matches_query, change.decisions)):
+                yield replace(change, decisions=decisions)
 
     def of(self, rows: Sequence[AnyRow]) -> Iterator[SignedChange]:
         """Yield the changes that match the query, omitting details that the viewer may not see."""

@@ -39,10 +39,12 @@ from tallystick.services.books.index.projection.decoded_transactions import (
     REDEEM,
     SEIZE,
 )
+from tallystick.services.books.queries.bank_history import load_bank_history
 from tallystick.services.books.queries.message_details import attach_messages, replace_placeholders
 from tallystick.services.books.queries.name_lookup import assets_by_number, parties_by_number
 from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.books.queries.payment_refs import find_refund_originals, get_request_hash
+from tallystick.wallet.core.bank_changes import BankDecline
 
 
 def fetch_hold_outcomes(snapshot: ReadSnapshot, rows: Sequence[Any]) -> Mapping[int, HoldOutcome]:
@@ -117,6 +119,7 @@ def build_lines(
     refunds = find_refund_originals(snapshot, rows)
     hold_outcomes = fetch_hold_outcomes(snapshot, rows)
     leg_counts = _count_legs(snapshot, rows)
+    declines = _find_declines(snapshot, rows, parties_by_number)
     lines = []
     for row in rows:
         visible_details = _get_visible_details(
@@ -153,6 +156,7 @@ def build_lines(
                 is_marker=is_marker_row(row.kind, row.payer, row.payee, row.request),
                 side=row.side,
                 shares_place=leg_counts[row.position, row.account] > 1,
+                decline=declines.get((row.position, row.leg)),
             )
         )
     return (
@@ -193,6 +197,7 @@ def build_payments(
     references = _fetch_references(snapshot, viewer, rows, parties_by_number)
     refunds = find_refund_originals(snapshot, rows)
     hold_outcomes = fetch_hold_outcomes(snapshot, rows)
+    declines = _find_declines(snapshot, rows, parties_by_number)
     payments: dict[tuple[int, int], KnownPayment] = {}
     for row in rows:
         payer = parties_by_number[row.payer]
@@ -220,6 +225,7 @@ def build_payments(
             limit_findings=_visible_limit_findings(row, visible_details),
             leg=row.leg,
             is_marker=is_marker_row(row.kind, row.payer, row.payee, row.request),
+            decline=declines.get((row.position, row.leg)),
         )
     visible = tuple(
         payment
@@ -230,6 +236,22 @@ def build_payments(
     if not snapshot.includes_payee_names:
         return visible
     return tuple(map(replace_placeholders, attach_messages(snapshot, viewer, visible)))
+
+
+def _find_declines(
+    snapshot: ReadSnapshot, rows: Sequence[AnyRow], parties: Mapping[int, Party]
+) -> dict[tuple[int, int], BankDecline | None]:
+    """Return the bank whose status explains each DECLINED payment, by (position, leg)."""
+    declined = [row for row in rows if row.reason == RejectReason.DECLINED.number and row.asset]
+    if not declined:
+        return {}
+    history = load_bank_history(snapshot)
+    return {
+        (row.position, row.leg): history.find_decline(
+            row.position, parties[row.payer], parties.get(row.payee)
+        )
+        for row in declined
+    }
 
 
 def _get_reference(

@@ -1,5 +1,5 @@
-"""Supervision page: a one-line summary of network health, then the validators, the value settled
-and each bank's activity.
+"""Supervision page: a one-line summary of network health, then the validators, the member banks,
+the value settled and each bank's activity.
 """
 
 from collections.abc import Mapping
@@ -28,6 +28,7 @@ from tallystick.services.books.queries import (
     list_throughput,
     list_validator_statuses,
 )
+from tallystick.services.books.queries.bank_history import BankState, load_bank_history
 from tallystick.services.books.supervision.queries import (
     WINDOW_DAYS,
     BankReviews,
@@ -60,6 +61,10 @@ class SupervisionPageData:
     """Each bank's total balance, by bank and asset."""
     supplies: tuple[Supply, ...]
     reviews: tuple[BankReviews, ...]
+    banks: tuple[BankState, ...]
+    """Every current and former bank, by id."""
+    time_ms: int
+    """The time of the snapshot's block."""
     gridlocks: tuple[Gridlock, ...] = ()
     """Empty for a past day."""
 
@@ -114,6 +119,8 @@ def load_supervision_data(
         },
         supplies=list_asset_supplies(snapshot, viewer, day.from_ms),
         reviews=compute_review_statistics(snapshot, viewer, min(now_ms, day.to_ms - 1)),
+        banks=tuple(bank for _, bank in sorted(load_bank_history(snapshot).banks.items())),
+        time_ms=snapshot.as_of.time_ms,
         gridlocks=list_gridlocks(snapshot, viewer) if now_ms < day.to_ms else (),
     )
 

@@ -47,6 +47,7 @@ from tallystick.services.books.queries import (
     resolve_period,
     snapshot_as_of,
 )
+from tallystick.services.books.queries.bank_history import BankState, load_bank_history
 from tallystick.services.books.queries.business_dates import (
     BusinessPeriod,
     find_assets_with_calendar,
@@ -143,6 +144,8 @@ class TreasuryPageData:
     rejected: tuple[RejectionGroup, ...]
     queues: tuple[QueueTotal, ...] = ()
     """The bank's current queues; empty for a customer account."""
+    bank: BankState | None = None
+    """The current state of the account's bank."""
 
 
 async def show_treasury_page(page_request: PageRequest) -> web.StreamResponse:
@@ -225,6 +228,7 @@ def load_treasury_data(
             points = fetch_period_curve(
                 latest_snapshot, viewer, account_bytes, charted.asset.code, period
             )
+    banks = load_bank_history(latest_snapshot).banks
     recent_query = PaymentQuery(limit=RECENT_LINES_MAX, markers=MarkerFilter.NONE)
     return TreasuryPageData(
         as_of=latest_snapshot.as_of,
@@ -244,6 +248,7 @@ def load_treasury_data(
         ),
         rejected=_load_rejection_groups(snapshot, viewer, party, day.from_ms - DAY_MS),
         queues=load_queue_totals(snapshot, viewer, party.participant) if is_banks_own else (),
+        bank=None if party.participant is None else banks.get(party.participant),
     )
 
 
@@ -355,7 +360,8 @@ def _load_rejection_groups(
     causes: dict[tuple[RejectReason | str | None, EntryStatus], list[Line | KnownPayment]] = {}
     partial_causes = set()
     for entry, has_more in failures:
-        cause = entry.gateway_reason or entry.reason, entry.status
+        bank_cause = entry.decline and str(entry.decline)
+        cause = entry.gateway_reason or bank_cause or entry.reason, entry.status
         causes.setdefault(cause, []).append(entry)
         if has_more:
             partial_causes.add(cause)

@@ -111,6 +111,9 @@ KINDS: Final[Mapping[int, str]] = {
     22: "Business calendar set",
     23: "Business day extended",
     24: "Account seed replaced",
+    25: "Signing limits set",
+    26: "Member bank changed",
+    27: "Issuer or supply cap changed",
 }
 """Display name of each transaction type."""
 

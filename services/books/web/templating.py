@@ -21,6 +21,7 @@ from tallystick.network.wire.money import asset_decimals, format_amount
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.database.visibility import ComplianceDetail
 from tallystick.services.books.queries import limit_findings, rejection_advice
+from tallystick.services.books.queries.bank_decisions import describe_status
 from tallystick.services.books.queries.entry_advice import DAY_CLOSED_ADVICE, advice_for_entry
 from tallystick.services.books.web import formatting
 from tallystick.services.books.web.formatting import Zone
@@ -170,6 +171,7 @@ class PageRenderer:
             "on_day": formatting.format_long_date,
             "advice_for": rejection_advice.get_rejection_advice,
             "advice_for_entry": advice_for_entry,
+            "bank_status": describe_status,
             "day_closed_advice": DAY_CLOSED_ADVICE,
             "grouped": formatting.group_thousands,
             "uetr_in_id": formatting.extract_uetr,

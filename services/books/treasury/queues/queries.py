@@ -4,7 +4,7 @@ A queue is visible only to its bank and to the supervisor. The tables have only 
 so these queries do not support point-in-time snapshots.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import reduce
@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from sqlalchemy import select, true
 
 from tallystick.contracts.aml.profile import STOPS_DEBITS
+from tallystick.network.proofs.bank_records import BankFlag
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Priority
@@ -24,6 +25,7 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store import payment_references
 from tallystick.services.books.database.view_models import Asset, Party
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.bank_history import load_bank_history
 from tallystick.services.books.queries.message_details import payment_key, read_messages
 from tallystick.services.books.queries.name_lookup import (
     assets_by_code,
@@ -51,7 +53,7 @@ class Funds(NamedTuple):
     balance_minor: int
     blocked_minor: int
     is_stopped: bool
-    """Whether a restriction stops its queued payments, whatever its balance."""
+    """Whether a restriction or its bank's suspension stops its queued payments."""
 
     @property
     def spendable_minor(self) -> int:
@@ -132,11 +134,16 @@ def load_queue_rows(snapshot: ReadSnapshot, asset: str, bank: int | None = None)
     ).all()
 
 
-def load_funds(snapshot: ReadSnapshot, asset: str, accounts: Iterable[bytes]) -> dict[bytes, Funds]:
+def load_funds(
+    snapshot: ReadSnapshot, asset: str, accounts: Collection[bytes]
+) -> dict[bytes, Funds]:
     """Return each account's balance and the effect of its restrictions. Checks no access."""
     asset_id = lookup_asset_number(snapshot, asset)
     end = last_position_in(snapshot.as_of.height)
     table, customers = snapshot.tables.controls.restrictions, snapshot.tables.controls.customers.c
+    banks = load_bank_history(snapshot).banks
+    suspended = {bank for bank in banks if banks[bank].entry.flags & BankFlag.SUSPENDED}
+    parties = parties_by_account(snapshot, accounts) if suspended else {}
     funds_by_account = {}
     for account in accounts:
         link_query = select(customers.account).where(
@@ -163,7 +170,8 @@ def load_funds(snapshot: ReadSnapshot, asset: str, accounts: Iterable[bytes]) ->
                 for restriction in restrictions
                 if restriction.asset == asset
             ),
-            bool(flags & (STOPS_DEBITS | RestrictionFlag.REVIEW)),
+            bool(flags & (STOPS_DEBITS | RestrictionFlag.REVIEW))
+            or (account in parties and parties[account].participant in suspended),
         )
     return funds_by_account
 

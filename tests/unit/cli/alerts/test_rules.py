@@ -115,6 +115,7 @@ TRIGGERS = {
     "IssuerSilent": ('tallystick_issuer_silent_seconds{issuer="bank-a"}', "901"),
     "IssuerWithoutKeys": ('tallystick_issuer_keys{issuer="bank-a"}', "0"),
     "PaymentsLapse": ("tallystick_books_waiting_lapsing{}", "2"),
+    "RootKeyRecovery": ('tallystick_books_root_key_recovery{bank="bank-a"}', "1"),
     "WebhooksGivenUp": ("tallystick_books_webhook_events_given_up{}", "3"),
     "LimitsAlone": ("tallystick_limits_shared{}", "0"),
     "CacheSilent": ("tallystick_books_cache_errors_total{}", "8+1x30"),

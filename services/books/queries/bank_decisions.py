@@ -1,0 +1,115 @@
+"""Presents the changes of banks and of assets' terms as entries of the governance history."""
+
+from collections.abc import Iterator
+
+from tallystick.network.proofs.bank_records import BankEntry, BankFlag
+from tallystick.network.wire.transactions import NO_ACCOUNT, ReplaceKeys
+from tallystick.network.wire.transactions.banks import STATUS_ACTIONS, BankAction
+from tallystick.services.books.database.cursor import INDEX_BITS, decode_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import (
+    BankSetting,
+    ChangeKind,
+    Decision,
+    SignedChange,
+)
+from tallystick.services.books.queries.bank_history import (
+    AssetEvent,
+    BankEvent,
+    BankState,
+    load_bank_history,
+)
+from tallystick.services.books.queries.name_lookup import (
+    assets_by_code,
+    bank_name,
+    parties_by_account,
+)
+
+
+def iter_bank_changes(snapshot: ReadSnapshot, end: int) -> Iterator[SignedChange]:
+    """Yield the changes of banks and assets at or before position `end`, newest first."""
+    events = [event for event in load_bank_history(snapshot).events if event.position <= end]
+    senders = parties_by_account(snapshot, {event.transaction.account for event in events})
+    for event in reversed(events):
+        transaction = event.transaction
+        yield SignedChange(
+            place=decode_position(event.position),
+            time_ms=event.time_ms,
+            account=senders[transaction.account],
+            keys=tuple(witness.key for witness in transaction.witnesses),
+            id=transaction.id,
+            decisions=_list_asset_decisions(snapshot, event)
+            if isinstance(event, AssetEvent)
+            else (_build_decision(event.position, _describe_bank_event(event)),),
+        )
+
+
+def describe_status(entry: BankEntry) -> str:
+    """Return a bank's status in words. Unlike `status`, it mentions a suspended bank's leaving."""
+    is_both = entry.flags == BankFlag.SUSPENDED | BankFlag.LEAVING
+    return "suspended and leaving" if is_both else entry.status
+
+
+def _build_decision(position: int, setting: BankSetting) -> Decision:
+    return Decision(ChangeKind.BANK, position >> INDEX_BITS, setting=setting)
+
+
+def _list_asset_decisions(snapshot: ReadSnapshot, event: AssetEvent) -> tuple[Decision, ...]:
+    """Return a decision for a new issuer, and one for the cap unless only the issuer changed."""
+    change, height = event.transaction, event.position >> INDEX_BITS
+    asset = assets_by_code(snapshot, [change.asset])[change.asset]
+    old_issuer, issuer = (
+        bank_name(snapshot, bank) for bank in (event.before.issuer, change.issuer)
+    )
+    issuer_decision = Decision(
+        ChangeKind.ASSET,
+        height,
+        asset=asset,
+        setting=BankSetting(change.asset, "issuer", old_issuer, issuer),
+    )
+    cap_decision = Decision(
+        ChangeKind.ASSET,
+        height,
+        asset=asset,
+        before=event.before.supply_cap_minor,
+        after=change.supply_cap_minor,
+    )
+    if change.issuer == event.before.issuer:
+        return (cap_decision,)
+    has_same_cap = change.supply_cap_minor == event.before.supply_cap_minor
+    return (issuer_decision,) if has_same_cap else (issuer_decision, cap_decision)
+
+
+def _describe_bank_event(event: BankEvent) -> BankSetting:
+    change, before, after = event.transaction, event.before, event.after
+    name = after.entry.name
+    if before is None:
+        return BankSetting(name, "status", None, "admitted")
+    if isinstance(change, ReplaceKeys):
+        return BankSetting(name, "objection to key recovery", "no", "yes, by replacing its keys")
+    if change.action in STATUS_ACTIONS:
+        return BankSetting(name, "status", *map(describe_status, (before.entry, after.entry)))
+    if change.action in (BankAction.OBJECT, BankAction.WITHDRAW_OBJECTION):
+        answers = ("yes" if state.recovery.has_objected else "no" for state in (before, after))
+        return BankSetting(name, "objection to key recovery", *answers)
+    if change.action == BankAction.APPOINT_ENDORSER:
+        previous = before.recovery.get_endorser(event.time_ms)
+        endorser = "none" if change.endorser == NO_ACCOUNT else change.endorser.hex()
+        if previous is None:
+            return BankSetting(name, "recovery endorser", None, endorser)
+        return BankSetting(
+            name, "recovery endorser", previous.account.hex(), f"{endorser}, after 7 days"
+        )
+    stage = {
+        BankAction.WITHDRAW_PROPOSAL: "withdrawn",
+        BankAction.COMPLETE_RECOVERY: "completed",
+    }.get(BankAction(change.action)) or _describe_proposal(after, event.time_ms)
+    previous_stage = _describe_proposal(before, event.time_ms)
+    return BankSetting(name, "root key recovery", previous_stage, stage or "")
+
+
+def _describe_proposal(state: BankState, time_ms: int) -> str | None:
+    proposal = state.recovery.get_open_proposal(time_ms)
+    if proposal is None:
+        return None
+    return "endorsed" if proposal.is_endorsed else "proposed"

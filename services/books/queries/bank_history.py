@@ -1,0 +1,174 @@
+"""Derives the banks' status, their root key recoveries and the assets' terms at a snapshot.
+
+These changes are few, so they are replayed from `bank_changes` with the ledger's own functions.
+They are public, and every shard stores all of them.
+"""
+
+from bisect import bisect_left
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from sqlalchemy import select
+
+from tallystick.network.proofs.bank_records import (
+    BankEntry,
+    KeyProposal,
+    RecoveryRecord,
+    apply_bank_change,
+    apply_recovery_change,
+)
+from tallystick.network.wire.errors import fail_invariant, require_present
+from tallystick.network.wire.transactions import ChangeAsset, ChangeBank, ReplaceKeys
+from tallystick.network.wire.transactions.codec import decode_canonical
+from tallystick.services.books.database.cursor import INDEX_BITS
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import Party
+from tallystick.services.books.queries.active_limits import last_position, load_rule_changes
+from tallystick.services.books.queries.periods import height_expression
+from tallystick.wallet.core.bank_changes import BankDecline, find_bank_decline, list_bank_entries
+
+_NO_RECOVERY: Final = RecoveryRecord(1)
+
+
+class AssetTerms(NamedTuple):
+    """The terms of an asset that the governor can change."""
+
+    issuer: int
+    supply_cap_minor: int
+
+
+@dataclass(frozen=True, slots=True)
+class BankState:
+    """A bank's status and the state of its root key recovery."""
+
+    entry: BankEntry
+    recovery: RecoveryRecord = _NO_RECOVERY
+    since_ms: int = 0
+    """The time of its admission or last change of status, or 0 for an unchanged founder."""
+
+    def get_unopposed_proposal(self, time_ms: int) -> KeyProposal | None:
+        """Return the proposed root keys if nothing but the delay prevents their installation."""
+        proposal = self.recovery.get_open_proposal(time_ms)
+        is_blocked = self.recovery.has_objected and not (proposal and proposal.is_endorsed)
+        return None if is_blocked else proposal
+
+
+class BankEvent(NamedTuple):
+    """A settled change of a bank, with the bank's state on both sides of it."""
+
+    position: int
+    time_ms: int
+    transaction: ChangeBank | ReplaceKeys
+    before: BankState | None
+    """None for an admission."""
+    after: BankState
+
+
+class AssetEvent(NamedTuple):
+    """A settled change of an asset's terms."""
+
+    position: int
+    time_ms: int
+    transaction: ChangeAsset
+    before: AssetTerms
+
+
+@dataclass(slots=True)
+class BankHistory:
+    """The banks and assets at a snapshot's height, and the changes that led there."""
+
+    banks: dict[int, BankState]
+    assets: dict[str, AssetTerms]
+    events: list[BankEvent | AssetEvent] = field(default_factory=list)
+    """In ledger order."""
+
+    def find_decline(self, position: int, payer: Party, payee: Party | None) -> BankDecline | None:
+        """Return the bank whose status at a position prevented a payment between two accounts."""
+        for party, is_payer in ((payer, True), (payee, False)):
+            entry = None if party is None else self._find_entry_before(position, party.participant)
+            if entry and (
+                decline := find_bank_decline(entry.name, entry.flags, is_payers_bank=is_payer)
+            ):
+                return decline
+        return None
+
+    def _find_entry_before(self, position: int, bank: int | None) -> BankEntry | None:
+        count = bisect_left(self.events, position, key=lambda event: event.position)
+        earlier = (event for event in reversed(self.events[:count]) if isinstance(event, BankEvent))
+        return next((event.after.entry for event in earlier if event.after.entry.id == bank), None)
+
+    def apply(self, position: int, time_ms: int, bank: int, body: bytes) -> None:
+        """Apply a row of `bank_changes`."""
+        change = _decode_change(body)
+        if isinstance(change, ChangeAsset):
+            self.events.append(AssetEvent(position, time_ms, change, self.assets[change.asset]))
+            self.assets[change.asset] = AssetTerms(change.issuer, change.supply_cap_minor)
+            return
+        before = self.banks.get(bank)
+        if isinstance(change, ReplaceKeys):
+            before = require_present(before, "an unknown bank replaced its root keys")
+            recovery = before.recovery.after_key_replacement(time_ms)
+            if recovery == before.recovery:
+                return
+            after = BankState(before.entry, recovery, before.since_ms)
+        else:
+            after = _apply_change(before, change, position >> INDEX_BITS, time_ms)
+        self.banks[bank] = after
+        self.events.append(BankEvent(position, time_ms, change, before, after))
+
+
+def load_bank_history(snapshot: ReadSnapshot) -> BankHistory:
+    """Replay the changes of banks and assets up to the snapshot's height."""
+    added_assets = (
+        asset
+        for settled in load_rule_changes(snapshot)
+        if settled.height <= snapshot.as_of.height
+        for asset in settled.change.assets
+    )
+    assets = {
+        asset.code: AssetTerms(asset.issuer, asset.supply_cap_minor)
+        for asset in snapshot.genesis.assets
+    }
+    assets |= {
+        asset.code: AssetTerms(asset.issuer, asset.supply_cap_minor) for asset in added_assets
+    }
+    founders = {entry.id: BankState(entry) for entry in list_bank_entries(snapshot.genesis, None)}
+    history = BankHistory(founders, assets)
+    for row in _iter_change_rows(snapshot):
+        history.apply(*row)
+    return history
+
+
+def _iter_change_rows(snapshot: ReadSnapshot) -> Iterator[tuple[int, int, int, bytes]]:
+    changes, blocks = snapshot.tables.bank_changes.c, snapshot.tables.blocks.c
+    time_ms = select(blocks.time_ms).where(blocks.height == height_expression(changes.position))
+    rows = snapshot.connection.execute(
+        select(changes.position, time_ms.scalar_subquery(), changes.bank, changes.body)
+        .where(changes.position <= last_position(snapshot))
+        .order_by(changes.position)
+    )
+    return ((row[0], row[1], row[2], row[3]) for row in rows.all())
+
+
+def _apply_change(
+    state: BankState | None, change: ChangeBank, height: int, time_ms: int
+) -> BankState:
+    if state is None:
+        admitted = apply_bank_change(None, "", change, height)
+        return BankState(require_present(admitted, "an unknown bank changed"), since_ms=time_ms)
+    entry = apply_bank_change(state.entry, "", change, height) or state.entry
+    return BankState(
+        entry,
+        apply_recovery_change(state.recovery, change, time_ms),
+        state.since_ms if entry == state.entry else time_ms,
+    )
+
+
+@lru_cache(maxsize=4_096)
+def _decode_change(body: bytes) -> ChangeBank | ChangeAsset | ReplaceKeys:
+    change = decode_canonical(body)
+    if not isinstance(change, ChangeBank | ChangeAsset | ReplaceKeys):
+        fail_invariant("the table bank_changes contains another type of transaction")
+    return change

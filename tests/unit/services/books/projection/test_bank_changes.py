@@ -1,0 +1,71 @@
+"""The books follow admissions, changes of status, root key recoveries and changes of assets."""
+
+import pytest
+from sqlalchemy import select
+
+from tallystick.network.proofs.bank_records import BANKS_KEY, decode_recovery, recovery_key
+from tallystick.network.proofs.verification_result import EXIT_VERIFIED
+from tallystick.network.proofs.verifier import Verifier
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.block_store.receipts import build_receipt_at
+from tallystick.services.books.index.projection.address_index import get_spender_addresses
+from tallystick.services.books.index.rebuild import rebuild_tables
+from tallystick.services.books.queries.account_history import read_balances
+from tallystick.services.books.queries.bank_history import load_bank_history
+from tallystick.wallet.core.bank_changes import list_bank_entries
+from tests.books.ledgers import ALDER, load_books
+from tests.books.member_banks import (
+    ELM,
+    NEW_CAP_MINOR,
+    RECOVERED_KEY,
+    key_fields,
+    shared_bank_scenario,
+)
+
+pytestmark = pytest.mark.slow
+
+
+def check_against_ledger(snapshot: ReadSnapshot) -> None:
+    scenario, tables = shared_bank_scenario(), snapshot.tables
+    town, execute = scenario.town, snapshot.connection.execute
+    entries = list_bank_entries(town.genesis, town.ledger.state.record(BANKS_KEY))
+    assert {tuple(row) for row in execute(select(tables.banks))} == {
+        (entry.id, entry.name, entry.flags) for entry in entries
+    }
+    history = load_bank_history(snapshot)
+    for entry in entries:
+        recovery = decode_recovery(town.ledger.state.record(recovery_key(entry.id)))
+        assert (history.banks[entry.id].entry, history.banks[entry.id].recovery) == (
+            entry,
+            recovery,
+        )
+    assert history.assets["USD"] == (ELM, NEW_CAP_MINOR)
+    assert execute(select(tables.assets.c.issuer).filter_by(code="USD")).scalar_one() == ELM
+
+    root, customer = town.get_root_holder(ELM), scenario.people[-1]
+    rows = execute(select(tables.accounts).filter_by(participant=ELM).order_by("serial")).all()
+    assert [(row.account, row.serial) for row in rows] == [(root.account, 0), (customer.account, 1)]
+    spenders = execute(select(tables.keys.c.address).filter_by(account=rows[0].number)).scalars()
+    assert tuple(spenders) == get_spender_addresses(**key_fields(RECOVERED_KEY))
+
+    for holder in (root, customer, scenario.alice):
+        if snapshot.shard is None or holder.bank in snapshot.shard:
+            viewer = Viewer("test", everything=True)
+            (balance,) = read_balances(snapshot, viewer, holder.account, snapshot.as_of.height)
+            assert balance.balance_minor == town.balance(holder) > 0
+    for name in ("admit-elm", "suspend-birch", "recover-elm", "asset"):
+        receipt = build_receipt_at(snapshot.connection, scenario.places[name])
+        assert Verifier(town.genesis).receipt(receipt).exit_code == EXIT_VERIFIED
+
+
+@pytest.mark.parametrize("shard", [(), (ALDER,), (ELM,)], ids=["full", "founder", "admitted"])
+async def test_tables_match_the_ledger_before_and_after_a_rebuild(
+    database: Database, shard: tuple[int, ...]
+) -> None:
+    town = shared_bank_scenario().town
+    books = await load_books(database, town, banks=shard)
+    await books.ask(check_against_ledger)
+    await rebuild_tables(database, town.genesis, lambda *_: None, grace_s=0)
+    await books.ask(check_against_ledger)
