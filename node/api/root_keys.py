@@ -4,12 +4,16 @@ the bank's signatures, and confirms whether a given key belongs to any other acc
 The responses contain only public keys and signing thresholds.
 """
 
+import re
+from typing import Final
+
 from aiohttp import web
 
 from tallystick.network.proofs.control_records import bank_role_key
 from tallystick.network.proofs.governance_records import CREDENTIAL_SIGNER, ROLE
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id
+from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import PARTS
@@ -17,23 +21,26 @@ from tallystick.node.api.diagnostics import find_lag_reasons
 from tallystick.node.api.ports import Ledger
 from tallystick.server.http.parameters import parse_path_bytes
 
+_BANK_PATTERN: Final = re.compile("0|[1-9][0-9]{0,9}")
+
 
 async def get_root_keys(request: web.Request) -> web.Response:
     """Respond with the keys of a bank's root account. Never responds with 404, because wallets take
     that to mean an older node without this route.
     """
     parts = request.app[PARTS]
-    banks = {
-        str(participant.id): participant.id for participant in parts.network.genesis.participants
-    }
-    bank = banks.get(request.match_info["bank"])
-    if bank is None:
+    reader, text = parts.node.reader, request.match_info["bank"]
+    is_lagging = bool(find_lag_reasons(parts.node.status(), parts.now_ms(), parts.ready_lag_ms))
+    is_number = _BANK_PATTERN.fullmatch(text) is not None and int(text) < 2**32
+    bank = ParticipantId(int(text) if is_number else 0)
+    record = reader.account(account_id(parts.network.chain, bank, 0)) if is_number else None
+    # A node that is behind may not have seen the bank's admission yet.
+    if not is_number or (record is None and not is_lagging):
         raise Refused(
             RejectReason.BAD_REQUEST,
-            "The parameter `bank` must be the number of a participant in the genesis document.",
+            "The parameter `bank` must be the number of a bank of this network.",
         )
-    record = parts.node.reader.account(account_id(parts.network.chain, bank, 0))
-    if record is None or find_lag_reasons(parts.node.status(), parts.now_ms(), parts.ready_lag_ms):
+    if record is None or is_lagging:
         raise Refused(
             RejectReason.NOT_READY,
             "This node is not caught up with the network, so its copy of the bank's keys may "
@@ -43,7 +50,7 @@ async def get_root_keys(request: web.Request) -> web.Response:
         bank=bank,
         keys=[key.hex() for key in record.keys],
         threshold=record.threshold,
-        credential_signer=_find_credential_signer(parts.node.reader, bank),
+        credential_signer=_find_credential_signer(reader, bank),
     )
     return web.Response(text=response.model_dump_json(), content_type="application/json")
 

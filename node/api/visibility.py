@@ -12,6 +12,7 @@ whether another bank's account has used an id.
 from typing import Final
 
 from tallystick.contracts.state import MEMBERS_KEY
+from tallystick.network.proofs.bank_records import BANKS_KEY
 from tallystick.network.proofs.business_calendar import CALENDAR
 from tallystick.network.proofs.governance_records import ASSETS_KEY, RULES_KEY
 from tallystick.network.proofs.incoming_findings import INCOMING_HEAD_KEY
@@ -36,12 +37,13 @@ _CUSTOMER_RECORDS: Final = (
     *PER_ACCOUNT_PREFIXES,
     RULES_KEY,
     ASSETS_KEY,
+    BANKS_KEY,
     b"asset/",
     CALENDAR,
 )
 """State key prefixes that a token bound to accounts may read. These records determine its balances,
-limits and statement dates. The records of limit rows are excluded, because they also contain the
-hidden rows.
+limits and statement dates, and the banks that it can pay. The records of limit rows are excluded,
+because they also contain the hidden rows.
 """
 
 _STATES_AWAITING_PARTY: Final = (PendingState.CAPTURE, PendingState.COUNTERPARTY)

@@ -38,7 +38,8 @@ from tallystick.network.proofs.governance_records import (
 )
 from tallystick.network.proofs.hold_records import WAITING, select_waiting_codec
 from tallystick.network.wire.errors import require_present
-from tallystick.network.wire.genesis import ParticipantEntry, account_id
+from tallystick.network.wire.genesis import account_id
+from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import Payment
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.controls import RestrictionFlag
@@ -64,7 +65,7 @@ def iter_state_rows(ledger: Ledger, banks: Mapping[int, str]) -> Iterator[tuple[
     state = _StateReader(ledger, banks)
     yield tables.ASSETS, list(state.iter_asset_rows())
     yield tables.LIMITS, [*state.iter_fixed_limit_rows(), *state.iter_tier_limit_rows(None)]
-    for bank in ledger.genesis.participants:
+    for bank in map(ParticipantId, banks):
         yield tables.LIMITS, list(state.iter_tier_limit_rows(bank))
         yield from state.accounts(bank)
 
@@ -124,27 +125,25 @@ class _StateReader:
                 ),
             )
 
-    def iter_tier_limit_rows(self, bank: ParticipantEntry | None) -> Iterator[Row]:
+    def iter_tier_limit_rows(self, bank: ParticipantId | None) -> Iterator[Row]:
         """Yield a bank's limit rows for tiers, or the network's for None."""
         source, bank_name = (
-            (Source.NETWORK, None) if bank is None else (Source.BANK, self._banks[bank.id])
+            (Source.NETWORK, None) if bank is None else (Source.BANK, self._banks[bank])
         )
         for code in self._asset_codes:
-            value = self._record(policy_key(None if bank is None else bank.id, code))
+            value = self._record(policy_key(bank, code))
             tiers = () if value is None else POLICY_RECORD.decode_trusted(value).tiers
             for tier, limit_set in enumerate(tiers):
                 if limit_set is not None:
                     yield from _iter_limit_rows((bank_name, None, code, tier), source, limit_set)
 
-    def accounts(self, bank: ParticipantEntry) -> Iterator[tuple[Table, list[Row]]]:
-        count = PARTICIPANT.decode_trusted(
-            self._require_record(participant_key(bank.id))
-        ).next_serial
-        bank_name = self._banks[bank.id]
-        role = self._record(bank_role_key(bank.id, SETTLEMENT_ACCOUNT))
+    def accounts(self, bank: ParticipantId) -> Iterator[tuple[Table, list[Row]]]:
+        count = PARTICIPANT.decode_trusted(self._require_record(participant_key(bank))).next_serial
+        bank_name = self._banks[bank]
+        role = self._record(bank_role_key(bank, SETTLEMENT_ACCOUNT))
         settlement_account = None if role is None else ROLE.decode_trusted(role).holder
         for serial in range(count):
-            id_ = account_id(self._ledger.chain, bank.id, serial)
+            id_ = account_id(self._ledger.chain, bank, serial)
             account = require_present(self._ledger.account(id_), "an account is missing")
             account_hex = id_.hex()
             controls = self._read_controls(controls_key(id_, account.seed))
@@ -164,7 +163,7 @@ class _StateReader:
                     list(_iter_restriction_rows(account_hex, bank_name, controls, shared=False)),
                 )
             if controls.customer:
-                customer_controls = self._read_controls(customer_key(bank.id, controls.customer))
+                customer_controls = self._read_controls(customer_key(bank, controls.customer))
                 yield (
                     tables.RESTRICTIONS,
                     list(

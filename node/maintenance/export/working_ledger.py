@@ -8,7 +8,9 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from tallystick.contracts.protocol_levels import NEWEST, unsupported_level_message
+from tallystick.network.proofs.bank_records import BANKS_KEY, decode_banks
 from tallystick.network.proofs.quorum_certificates import Certificate, Verify
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import (
     InvariantError,
     OperationalError,
@@ -62,14 +64,13 @@ def temporary_store(parent: Path | None) -> Iterator[WritableStore]:
             store.close()
 
 
-def bank_names(genesis: Genesis) -> dict[int, str]:
-    """Return each participant's name by id. A name that several share gets "#ID" appended."""
-    name_counts = Counter(participant.name for participant in genesis.participants)
+def build_bank_names(genesis: Genesis, banks_record: bytes | None) -> dict[int, str]:
+    """Return each bank's name by id. A name that several founders share gets "#ID" appended."""
+    banks = Banks.of(genesis, decode_banks(banks_record))
+    name_counts = Counter(bank.name for bank in banks)
     return {
-        participant.id: participant.name
-        if name_counts[participant.name] == 1
-        else f"{participant.name}#{participant.id}"
-        for participant in genesis.participants
+        bank.id: bank.name if name_counts[bank.name] == 1 else f"{bank.name}#{bank.id}"
+        for bank in banks
     }
 
 
@@ -83,11 +84,11 @@ class WorkingLedger:
         self._store = store
         self.epochs = Epochs(genesis, check_vote)
         self._last_record: BlockRecord | None = None
-        self._banks = bank_names(genesis)
         self.checker = BodyChecker(genesis)
         if start is not None:
             self._load_snapshot(start)
         self.ledger = Ledger(genesis, store)
+        self._banks = build_bank_names(genesis, self.ledger.state.record(BANKS_KEY))
         if start is not None:
             oldest_ms = self.ledger.state.windows.oldest_ms
             store.write([{schema.WINDOWS_FROM: schema.pack_window_row(oldest_ms, 0)}])
@@ -122,6 +123,8 @@ class WorkingLedger:
         if record.header.time_ms < ledger.time_ms:
             raise NotReproduced("its time is before its parent's", diverged=True)
         layer = reexecute(ledger, record, bodies)
+        if BANKS_KEY in layer.changes.records:
+            self._banks = build_bank_names(ledger.genesis, layer.changes.records[BANKS_KEY])
         rows = build_block_rows(ledger, self._banks, layer, certificate)
         try:
             ledger.apply(layer.link, certificate or record.certificate)

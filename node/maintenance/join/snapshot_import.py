@@ -25,6 +25,7 @@ from tallystick.network.proofs.expiry_windows import WINDOWS_KEY, WINDOWS_MARK
 from tallystick.network.proofs.quorum_certificates import Certificate, Verify
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
 from tallystick.network.wire import bounds
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.blocks import NO_CHANGE, compute_link
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import OperationalError, Refused, invariant
@@ -400,7 +401,9 @@ class SnapshotBuilder:
     def _rows_max(self) -> int:
         pruned_rows = 0 if load_boundary(self._target) is None else ROWS_BELOW_HORIZON_MAX
         transaction_rows = ROWS_PER_TRANSACTION_MAX * self._progress.transactions + self.height
-        policy_rows = ROWS_PER_PARTICIPANT_MAX * (1 + len(self._genesis.participants))
+        # Outlines do not show which transactions admitted a bank, so any of them may have.
+        banks = len(Banks.of(self._genesis)) + self._progress.transactions
+        policy_rows = ROWS_PER_PARTICIPANT_MAX * (1 + min(banks, bounds.PARTICIPANTS_MAX))
         return 1_000 + self._genesis_row_count + policy_rows + transaction_rows + pruned_rows
 
     def discard_state(self) -> None:
