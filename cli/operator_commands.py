@@ -14,6 +14,8 @@ from tallystick.cli.checkpoint.show import show_checkpoint
 from tallystick.cli.compliance.commands import compliance_app
 from tallystick.cli.doctor.commands import doctor
 from tallystick.cli.edge.commands import edge_app
+from tallystick.cli.founding.commands import assemble, countersign, launch, write_charter
+from tallystick.cli.founding.describe import describe
 from tallystick.cli.fraud.commands import fraud_app
 from tallystick.cli.fraud.rules import monitoring_app
 from tallystick.cli.fraud.screening import screening_app
@@ -25,7 +27,7 @@ from tallystick.cli.liquidity.commands import liquidity_app
 from tallystick.cli.node.commands import node_app, observer_app
 from tallystick.cli.node.diagnostics import list_evidence, why_stalled
 from tallystick.cli.node.encryption import encrypt, rekey
-from tallystick.cli.onboarding.commands import add_peer, invite, prepare
+from tallystick.cli.onboarding.commands import add_peer, host_bank, invite, prepare
 from tallystick.cli.personal_data.commands import people_app
 from tallystick.cli.relay.commands import relay_app
 from tallystick.cli.rules.commands import rules_app
@@ -39,10 +41,16 @@ from tallystick.cli.systemd.commands import (
 )
 from tallystick.cli.web3.commands import web3_app
 
+network_app.command("charter")(write_charter)
+network_app.command("describe")(describe)
+network_app.command("assemble")(assemble)
+network_app.command("countersign")(countersign)
+network_app.command("launch")(launch)
 node_app.command("install")(install_node)
 node_app.command("invite")(invite)
 node_app.command("prepare")(prepare)
 node_app.command("add-peer")(add_peer)
+node_app.command("host-bank")(host_bank)
 observer_app.command("install")(install_node)
 books_app.command("install")(install_books)
 web3_app.command("install")(install_web3)

@@ -14,6 +14,7 @@ from tallystick.cli.operator_support.output import fail, format_error, print_res
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire import bounds
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import (
     EngineName,
@@ -26,7 +27,7 @@ from tallystick.network.wire.genesis import (
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.text_checks import is_valid_name
 from tallystick.node.storage.folder_contents import list_user_entries
-from tallystick.wallet.errors import WalletError
+from tallystick.wallet.errors import BadFile, WalletError
 
 if TYPE_CHECKING:
     from tallystick.cli.bootstrap.network_init import CreatedNetwork, NetworkPlan
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
 
 network_app = typer.Typer(
     no_args_is_help=True,
-    help="Create or run a network, upgrade its protocol level, and generate deployment files.",
+    help="Found or run a network, upgrade its protocol level, and generate deployment files.",
 )
 
 NAME_LENGTH_MAX = 64
@@ -118,8 +119,11 @@ def init(
     vote_key: VoteKey = "",
     as_json: Json = False,
 ) -> None:
-    """Create a network in DIR that is ready to run on this machine: genesis document, node keys,
-    wallets and tokens.
+    """Create a test network in DIR that is ready to run on this machine: genesis document, node
+    keys, wallets and tokens.
+
+    Use it only for tests: any copy of DIR can forge the network's receipts permanently. Separate
+    institutions start with `tallystick network charter`.
     """
     from tallystick.cli.bootstrap.network_init import NetworkPlan
 
@@ -159,6 +163,9 @@ def init(
         "  1 observer     regulator",
         f"  participants   {', '.join(entry.name for entry in network.genesis.participants)}",
         f"  ports          {base_port} to {plan.api_port(members)} on {plan.host}, and {plan.books_port} for the books service",
+        "",
+        "Use this network only for tests: its folder holds every key. To found a network of",
+        "separate institutions, start with `tallystick network charter`.",
         "",
         "Next, run each of these in a separate terminal:",
         *(
@@ -340,7 +347,7 @@ def token(
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Issue an access token signed with the test network's issuer key, and print it."""
+    """Issue an access token signed with the issuer key in DIR, and print it."""
     from tallystick.cli.bootstrap.tokens import issue_token, load_issuer, validate_token_accounts
     from tallystick.server.auth.tokens import Scope, parse_known_scopes
 
@@ -358,7 +365,7 @@ def token(
     if not 1 <= len(subject) <= 128:
         fail(as_json, "--subject must be 1 to 128 characters long")
     genesis = _load_genesis(folder, as_json)
-    bank = _resolve_participant(genesis, participant, as_json) if participant else None
+    bank = _resolve_participant(folder, genesis, participant, as_json) if participant else None
     chain = chain_of(genesis_hash(genesis))
     try:
         key = load_issuer(folder / "tokens")
@@ -393,11 +400,17 @@ def _load_genesis(folder: Path, as_json: bool) -> Genesis:
         fail(as_json, f"{path} is not a genesis file: {refusal.detail}")
 
 
-def _resolve_participant(genesis: Genesis, name_or_id: str, as_json: bool) -> ParticipantId:
-    matches = [
-        entry.id for entry in genesis.participants if name_or_id in (entry.name, str(entry.id))
-    ]
-    if not matches:
-        names = ", ".join(entry.name for entry in genesis.participants[:20])
-        fail(as_json, f"there is no participant {name_or_id!r}; genesis lists {names}")
-    return matches[0]
+def _resolve_participant(
+    folder: Path, genesis: Genesis, name_or_id: str, as_json: bool
+) -> ParticipantId:
+    """Return the id of a founder, or of the later bank that owns `folder`."""
+    from tallystick.wallet.transport.descriptor_file import read_bank_descriptor
+
+    banks = Banks.of(genesis)
+    with suppress(BadFile):
+        owner = read_bank_descriptor(folder / "descriptor.json", genesis)
+        if name_or_id in (owner.name, str(owner.participant)):
+            return owner.participant
+    if (bank := banks.find(name_or_id)) is None:
+        fail(as_json, f"there is no participant {name_or_id!r}; genesis lists {banks.describe()}")
+    return bank.id

@@ -1,7 +1,7 @@
 """Creates a complete test network in one directory: genesis document, node keys, configurations,
 wallets and tokens.
 
-In a production network each member bank generates its own keys, but the files are the same. This
+In a production network each party generates its own keys (`cli.founding`). This
 module chooses names, ids, ports and default limits. The command line is in
 `cli.bootstrap.commands`, and the settings are defined in `node.config`.
 """
@@ -20,6 +20,7 @@ from tallystick.cli.bootstrap.tokens import create_issuer, issue_token, write_pr
 from tallystick.cli.bootstrap.validator_keys import MemberKeys, create_member_keys
 from tallystick.network.handshake import OBSERVER_ID_MIN
 from tallystick.network.transport.tls import create_identity
+from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.errors import invariant
 from tallystick.network.wire.genesis import (
     AssetEntry,
@@ -218,18 +219,25 @@ def _create_wallets(plan: NetworkPlan) -> Iterator[ParticipantEntry]:
         yield ParticipantEntry(ParticipantId(number), name, (public_key,), 1, seed)
 
 
+def build_default_rules(assets: tuple[AssetEntry, ...]) -> tuple[RuleEntry, ...]:
+    """Return `LIMITS_MINOR` for each asset, converted to the asset's number of decimals."""
+    return tuple(
+        RuleEntry(
+            rule, 1, asset.code, tier, min(limit * 10**asset.exponent // 100, AMOUNT_MINOR_MAX)
+        )
+        for asset in assets
+        for tier, limits in enumerate(LIMITS_MINOR)
+        for rule, limit in zip((1, 4), limits, strict=True)
+    )
+
+
 def _build_genesis(
     plan: NetworkPlan,
     members: tuple[Member, ...],
     participants: tuple[ParticipantEntry, ...],
     now_ms: int,
 ) -> Genesis:
-    default_rules = tuple(
-        RuleEntry(rule, 1, asset, tier, limit)
-        for asset in ASSETS
-        for tier, limits in enumerate(LIMITS_MINOR)
-        for rule, limit in zip((1, 4), limits, strict=True)
-    )
+    assets = tuple(AssetEntry(code, 2, CENTRAL_BANK, SUPPLY_CAP_MINOR) for code in ASSETS)
     return Genesis(
         version=1,
         name=plan.name,
@@ -248,8 +256,8 @@ def _build_genesis(
             for member in members
         ),
         participants=participants,
-        assets=tuple(AssetEntry(code, 2, CENTRAL_BANK, SUPPLY_CAP_MINOR) for code in ASSETS),
-        rules=default_rules if plan.rules is None else plan.rules,
+        assets=assets,
+        rules=build_default_rules(assets) if plan.rules is None else plan.rules,
         governor=CENTRAL_BANK,
         spares=tuple(
             SpareEntry(NodeId(SPARE_ID_MIN + member.id), member.participant) for member in members

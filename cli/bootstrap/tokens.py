@@ -1,7 +1,7 @@
-"""Creates an ES256 issuer key and signs access tokens for a test network.
+"""Creates an ES256 issuer key and signs access tokens with it.
 
-This module is not needed in production, where a bank runs an OAuth2 identity provider and gives the
-node its JWKS file.
+A test network has one such key. In a consortium each party has its own, for its operators and
+services, and may use an OAuth2 identity provider for its applications and staff.
 """
 
 import json
@@ -39,7 +39,8 @@ def load_issuer(folder: Path) -> ECKey:
         key = ECKey.import_key(path.read_bytes())
     except FileNotFoundError:
         raise OperationalError(
-            f"{path}: no such file. Was this directory created by `tallystick network init`?"
+            f"{path}: no such file. Was this directory created by `tallystick network init` or "
+            "`network describe`?"
         ) from None
     except OSError as error:
         raise OperationalError(f"{path}: {error.strerror}") from None
@@ -76,6 +77,11 @@ def validate_token_accounts(accounts: list[str], scopes: frozenset[Scope]) -> li
         ) from None
 
 
+def issuer_url(key_id: str) -> str:
+    """Return the `iss` claim of an issuer key's tokens. It is a name, and is never contacted."""
+    return f"https://tallystick.invalid/issuers/{key_id}"
+
+
 def issue_token(
     key: ECKey,
     chain: int,
@@ -89,6 +95,7 @@ def issue_token(
     to which the token is restricted.
     """
     claims: dict[str, object] = {
+        "iss": issuer_url(str(key.kid)),
         "sub": subject,
         "aud": str(chain),
         "exp": expires_s,

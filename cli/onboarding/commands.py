@@ -1,4 +1,4 @@
-"""The `tallystick node invite`, `prepare` and `add-peer` commands."""
+"""The `tallystick node invite`, `prepare`, `add-peer` and `host-bank` commands."""
 
 from pathlib import Path
 from shlex import quote
@@ -11,8 +11,10 @@ from tallystick.cli.operator_support.options import Config, Json, VoteKey, load_
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.atomic_files import write_output
 from tallystick.network.handshake import OBSERVER_ID_MIN
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, genesis_hash
+from tallystick.wallet.errors import BadFile
 
 UNREACHABLE_HOSTS = ("0.0.0.0", "::", "localhost")  # noqa: S104  # refused, not listened on
 
@@ -29,7 +31,13 @@ def invite(
     """Write an invitation for a new node, with the genesis document, the identity provider's public
     keys and all peers. It contains no secrets.
     """
-    from tallystick.cli.onboarding.node_descriptors import NO_JWKS, Card, Invitation, check_card
+    from tallystick.cli.onboarding.node_descriptors import (
+        NO_JWKS,
+        Card,
+        Invitation,
+        check_card,
+        encode_json_file,
+    )
     from tallystick.server.auth.jwks import load_jwks
 
     settings = load_node_settings(config, as_json)
@@ -63,7 +71,7 @@ def invite(
         genesis = msgspec.Raw(settings.genesis.read_bytes())
         invitation = Invitation(genesis=genesis, peers=tuple(cards), jwks=jwks)
         invitation.parse_genesis()
-        write_output(out, msgspec.json.format(msgspec.json.encode(invitation)) + b"\n")
+        write_output(out, encode_json_file(invitation))
     except (OSError, ValueError, OperationalError) as error:
         fail(as_json, format_error(error))
     invitation_fingerprint = invitation.fingerprint
@@ -73,7 +81,7 @@ def invite(
         as_json,
         document,
         message,
-        f"Read this fingerprint to them by phone; their `prepare` must print the same: {invitation_fingerprint}",
+        f"Read this fingerprint to them by phone; their command must print the same: {invitation_fingerprint}",
     )
 
 
@@ -100,7 +108,8 @@ def prepare(
     participant: Annotated[
         str,
         typer.Option(
-            help="Name or number of the node's bank in the genesis document (default: the node's name)."
+            help="Name or number of the node's bank (default: the node's name). For a bank that was "
+            "admitted later, give its number."
         ),
     ] = "",
     peer_port: Annotated[int, typer.Option(min=1, max=65_535, help="Port for other nodes.")] = 7600,
@@ -181,22 +190,21 @@ def prepare(
 
 def add_peer(
     card: Annotated[
-        Path, typer.Argument(help="The node descriptor (card.json) sent by the other bank.")
+        Path, typer.Argument(help="The other party's descriptor, or its node's card.json.")
     ],
     config: Config,
     as_json: Json = False,
 ) -> None:
     """Add another bank's node as a peer. A running node applies the change on SIGHUP."""
     from tallystick.cli.onboarding.add_peer import add_peer as add
-    from tallystick.cli.onboarding.node_descriptors import card_fingerprint, read_card
+    from tallystick.cli.onboarding.node_descriptors import read_peer
 
     settings = load_node_settings(config, as_json)
     try:
-        peer_card = read_card(card)
+        peer_card, words = read_peer(card, settings.genesis)
         is_new = add(settings, peer_card)
-    except (OSError, ValueError, OperationalError) as error:
+    except (OSError, ValueError, OperationalError, BadFile) as error:
         fail(as_json, format_error(error))
-    words = card_fingerprint(peer_card)
     message = (
         f"Added {peer_card.name} ({peer_card.id}) as a peer of {settings.name}. Ask that bank to read "
         f"out its fingerprint. It must be: {words}"
@@ -212,6 +220,45 @@ def add_peer(
     )
 
 
+def host_bank(
+    descriptor: Annotated[Path, typer.Argument(help="The descriptor of a bank that joins later.")],
+    bank_id: Annotated[
+        int, typer.Option(help="The bank's number, as confirmed by the governor or `bank list`.")
+    ],
+    config: Config,
+    as_json: Json = False,
+) -> None:
+    """Let a bank without a validator use this one. The node accepts the bank's own tokens, only for
+    that bank's accounts.
+    """
+    from tallystick.cli.onboarding.token_issuers import add_hosted_bank
+    from tallystick.wallet.transport.descriptor_file import read_bank_descriptor
+    from tallystick.wallet.transport.network_file import load_genesis
+
+    settings = load_node_settings(config, as_json)
+    if settings.role != "member":
+        fail(as_json, f"{settings.name} is an observer, and only a validator accepts transactions")
+    try:
+        genesis = load_genesis(settings.genesis)
+        bank = read_bank_descriptor(descriptor, genesis)
+        if bank.participant != bank_id:
+            fail(as_json, f"{descriptor} is for bank number {bank.participant}, not {bank_id}")
+        if (founder := Banks.of(genesis).get(bank.participant)) is not None:
+            fail(as_json, f"{descriptor} claims the number of {founder.name}")
+        is_new = add_hosted_bank(settings, bank)
+    except (OSError, ValueError, OperationalError, BadFile) as error:
+        fail(as_json, format_error(error))
+    print_result(
+        as_json,
+        {"bank": bank_id, "added": is_new, "fingerprint": bank.fingerprint},
+        f"{settings.name} accepts the tokens of {bank.name} ({bank_id}). Ask that bank to read out "
+        f"its fingerprint. It must be: {bank.fingerprint}",
+        "A running node applies the change by itself."
+        if settings.issuers
+        else "To apply the change, restart the node.",
+    )
+
+
 def _read_certificates(path: Path) -> str:
     """Return only the certificates in a PEM file, which may also contain the private key."""
     from tallystick.network.transport.tls import extract_certificates
@@ -224,13 +271,13 @@ def _read_certificates(path: Path) -> str:
 
 
 def _resolve_participant(genesis: Genesis, name_or_id: str) -> int:
-    """Return the id of the participant with this name or number in the genesis document."""
-    matches = [
-        int(entry.id) for entry in genesis.participants if name_or_id in (entry.name, str(entry.id))
-    ]
-    if not matches:
-        names = ", ".join(entry.name for entry in genesis.participants[:20])
-        raise OperationalError(
-            f"genesis lists no participant {name_or_id!r}; use --participant with one of: {names}"
-        )
-    return matches[0]
+    """Return a founder's id, or the given number, which may be that of an admitted bank."""
+    banks = Banks.of(genesis)
+    if (bank := banks.find(name_or_id)) is not None:
+        return bank.id
+    if name_or_id.isascii() and name_or_id.isdecimal() and 0 < int(name_or_id) < 2**32:
+        return int(name_or_id)
+    raise OperationalError(
+        f"genesis lists no participant {name_or_id!r}; use --participant with the number of an "
+        f"admitted bank, or with one of: {banks.describe()}"
+    )

@@ -19,10 +19,19 @@ from tallystick.network.handshake import OBSERVER_ID_MIN
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.network.wire.genesis import Genesis, genesis_from_json, validate_genesis
+from tallystick.network.wire.genesis import (
+    Genesis,
+    genesis_from_json,
+    genesis_hash,
+    validate_genesis,
+)
+from tallystick.network.wire.party_descriptor import PartyDescriptor, format_fingerprint
 from tallystick.network.wire.text_checks import is_valid_name
 from tallystick.node.config import PEERS_MAX
 from tallystick.server.config import decode_text
+from tallystick.wallet.tabular.text_encoding import to_utf8
+from tallystick.wallet.transport.descriptor_file import read_descriptor
+from tallystick.wallet.transport.network_file import load_genesis, read_bounded
 
 CARD_BYTES_MAX: Final = 64 * 1024
 """Maximum size of a node descriptor. A generated certificate takes about 600 bytes."""
@@ -75,7 +84,7 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """
         document = json.loads(msgspec.json.encode(self))
         text = json.dumps(document, sort_keys=True, separators=(",", ":"))
-        return _format_fingerprint(sha256(text.encode()).hexdigest())
+        return format_fingerprint(sha256(text.encode()).digest())
 
     def parse_genesis(self) -> Genesis:
         """Parse, validate and return the invitation's genesis document."""
@@ -92,6 +101,38 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return genesis
 
 
+def build_card(descriptor: PartyDescriptor) -> Card:
+    """Return the node descriptor of a party's node. Raise `OperationalError` if it is invalid."""
+    node, context = descriptor.node, f"the descriptor of {descriptor.name}"
+    if node is None:
+        raise OperationalError(
+            f"{context} has no node; to accept the bank's tokens, run `tallystick node host-bank`"
+        )
+    if (node.validator is None) != (node.id >= OBSERVER_ID_MIN):
+        raise OperationalError(f"{context}: only ids below {OBSERVER_ID_MIN} have validator keys")
+    card = Card(
+        id=node.id,
+        name=descriptor.name,
+        certificate=node.certificate,
+        host=node.host,
+        port=node.peer_port,
+    )
+    check_card(card, context)
+    if node.validator is None:
+        return card
+    keys = node.validator
+    fields = (
+        *(node.id, descriptor.name, descriptor.participant),
+        *(keys.vote_key.hex(), card.key_hash, keys.checkpoint_key.hex(), keys.possession.hex()),
+    )
+    return msgspec.structs.replace(card, joining=":".join(map(str, fields)))
+
+
+def encode_json_file(document: Card | Invitation) -> bytes:
+    """Return the content of a node descriptor file or an invitation file."""
+    return msgspec.json.format(msgspec.json.encode(document)) + b"\n"
+
+
 def read_card(path: Path) -> Card:
     """Read a node descriptor from a file. Raise `OperationalError` if it is invalid."""
     card = _read_json_file(
@@ -99,6 +140,17 @@ def read_card(path: Path) -> Card:
     )
     check_card(card, str(path))
     return card
+
+
+def read_peer(path: Path, genesis_file: Path) -> tuple[Card, str]:
+    """Return the node in a party's descriptor or a node descriptor, and that file's fingerprint."""
+    if b'"tallystick/descriptor"' not in to_utf8(read_bounded(path, INVITATION_BYTES_MAX)):
+        card = read_card(path)
+        return card, card_fingerprint(card)
+    descriptor = read_descriptor(path)
+    if descriptor.basis != genesis_hash(load_genesis(genesis_file)):
+        raise OperationalError(f"{path} was made for a charter or for another network")
+    return build_card(descriptor), descriptor.fingerprint
 
 
 def read_invitation(path: Path) -> Invitation:
@@ -152,12 +204,7 @@ def card_fingerprint(card: Card) -> str:
     """Return the fingerprint that operators compare by phone: the first half of the TLS key hash,
     in groups of four digits.
     """
-    return _format_fingerprint(card.key_hash)
-
-
-def _format_fingerprint(hex_hash: str) -> str:
-    prefix = hex_hash[:32]
-    return " ".join(prefix[offset : offset + 4] for offset in range(0, len(prefix), 4))
+    return format_fingerprint(bytes.fromhex(card.key_hash))
 
 
 def _read_json_file(path: Path, struct_type: type[_T], bytes_max: int, description: str) -> _T:

@@ -6,15 +6,24 @@ created by `cli.systemd`, and the governor admits a validator with the `wallet` 
 
 import json
 import shutil
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-import msgspec
-
-from tallystick.cli.bootstrap.validator_keys import create_member_keys, parse_vote_key_uri
-from tallystick.cli.onboarding.node_descriptors import NO_JWKS, Card, Invitation, is_ip_address
+from tallystick.cli.bootstrap.validator_keys import (
+    MemberKeys,
+    create_member_keys,
+    parse_vote_key_uri,
+)
+from tallystick.cli.onboarding.node_descriptors import (
+    NO_JWKS,
+    Card,
+    Invitation,
+    encode_json_file,
+    is_ip_address,
+)
 from tallystick.common.atomic_files import write_output
 from tallystick.network.handshake import OBSERVER_ID_MIN
 from tallystick.network.transport.tls import create_identity
@@ -37,16 +46,22 @@ data = {data}
 tls_key = {tls_key}
 tls_certificate = "tls.crt"
 # Address for API clients: an address of this machine, or "::" for all.
-api_host = "127.0.0.1"
+api_host = {api_host}
 api_port = {api_port}
 """
 _JWKS_TOML: Final = """\
 # Public keys of the identity provider that issues this node's access tokens.
 jwks = "jwks.json"
 """
-_VALIDATOR_TOML: Final = """\
+_ISSUERS_TOML: Final = """\
+# The token issuers that this node trusts, and what each may grant.
+issuers = "issuers.toml"
+"""
+_JOINING_TOML: Final = """\
 # This id is not in the genesis document.
 joining = true
+"""
+_VALIDATOR_TOML: Final = """\
 vote_key = {vote_key}
 checkpoint_key = {checkpoint_key}
 # Double-sign guard. Never restore an older copy, and never share it between two nodes.
@@ -68,7 +83,7 @@ class NewNodeSettings:
     id: int
     name: str
     participant: int
-    """The bank's id in the genesis document. Not used for an observer."""
+    """The bank's number. Not used for an observer."""
     host: str
     """The address at which other nodes reach this one, or empty for an observer."""
     peer_port: int
@@ -79,6 +94,9 @@ class NewNodeSettings:
     """New directory for the keys and the ledger."""
     vote_key_uri: str = ""
     """The token in which to create the vote key. Empty means a file."""
+    api_host: str = "127.0.0.1"
+    has_issuers: bool = False
+    """Whether the caller writes an `issuers.toml` into the configuration directory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,19 +118,37 @@ def prepare_node(invitation: Invitation, settings: NewNodeSettings) -> PreparedN
     `OperationalError` or `OSError`.
     """
     genesis = invitation.parse_genesis()
-    _validate_new_node(genesis, invitation, settings)
-    for folder in (settings.configuration, settings.data):
+    validate_new_node(genesis, invitation, settings)
+    with fill_new_folders(settings.configuration, settings.data):
+        settings.configuration.mkdir(parents=True, exist_ok=True, mode=0o755)
+        settings.data.parent.mkdir(parents=True, exist_ok=True, mode=0o755)
+        keys = create_node_keys(settings)
+        identity = f"{settings.id}:{settings.name}:{settings.participant}"
+        card = Card(
+            id=settings.id,
+            name=settings.name,
+            certificate=(settings.data / "keys" / "tls.crt").read_text(),
+            host=settings.host,
+            port=settings.peer_port if settings.host else 0,
+            joining="" if keys is None else f"{identity}:{keys.joining_argument}",
+        )
+        return write_node_files(invitation, settings, genesis, card)
+
+
+@contextmanager
+def fill_new_folders(*folders: Path) -> Iterator[None]:
+    """Require empty or absent directories, and restore that state if the `with` block fails."""
+    for folder in folders:
         if not is_folder_unused(folder):
             raise OperationalError(f"{folder} already exists; specify a new or empty directory")
     with ExitStack() as cleanup:
-        for folder in (settings.configuration, settings.data):
+        for folder in folders:
             if folder.exists():  # it may be a mount point
                 cleanup.callback(_clear_directory, folder)
             else:
                 cleanup.callback(shutil.rmtree, folder, ignore_errors=True)
-        prepared = _write_node_files(invitation, settings, genesis)
+        yield
         cleanup.pop_all()
-    return prepared
 
 
 def _clear_directory(folder: Path) -> None:
@@ -125,31 +161,21 @@ def _clear_directory(folder: Path) -> None:
                 path.unlink()
 
 
-def _write_node_files(
-    invitation: Invitation, settings: NewNodeSettings, genesis: Genesis
+def write_node_files(
+    invitation: Invitation, settings: NewNodeSettings, genesis: Genesis, card: Card
 ) -> PreparedNode:
-    settings.configuration.mkdir(parents=True, exist_ok=True, mode=0o755)
-    settings.data.parent.mkdir(parents=True, exist_ok=True, mode=0o755)
-    joining = _create_keys(settings)
-    keys_dir = settings.data / "keys"
-    certificate = (keys_dir / "tls.crt").read_text()
-    write_output(settings.configuration / "tls.crt", certificate.encode())
+    """Write the configuration of a node whose keys exist. `card` describes that node."""
+    write_output(settings.configuration / "tls.crt", card.certificate.encode())
     write_output(settings.configuration / "genesis.json", bytes(invitation.genesis))
     if invitation.jwks != NO_JWKS:
         write_output(settings.configuration / "jwks.json", bytes(invitation.jwks))
-    card = Card(
-        id=settings.id,
-        name=settings.name,
-        certificate=certificate,
-        host=settings.host,
-        port=settings.peer_port if settings.host else 0,
-        joining=joining,
-    )
     card_file = settings.configuration / "card.json"
-    write_output(card_file, msgspec.json.format(msgspec.json.encode(card)) + b"\n")
-    text = _render_node_toml(settings, invitation.jwks != NO_JWKS)
+    write_output(card_file, encode_json_file(card))
+    is_joining = all(member.id != card.id for member in genesis.members)
+    text = _render_node_toml(settings, invitation.jwks != NO_JWKS, is_joining)
     for peer in invitation.peers:
-        text += render_peer_table(peer, write_certificate(peer, settings.configuration))
+        if peer.id != card.id:
+            text += render_peer_table(peer, write_certificate(peer, settings.configuration))
     config = settings.configuration / "node.toml"
     write_output(config, text.encode())
     return PreparedNode(config, card, card_file, genesis)
@@ -180,8 +206,8 @@ def toml(text: str) -> str:
     return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f")
 
 
-def _validate_new_node(genesis: Genesis, invitation: Invitation, settings: NewNodeSettings) -> None:
-    """Raise `OperationalError` if the id is in use, the name or bank is invalid, or a peer's key
+def validate_new_node(genesis: Genesis, invitation: Invitation, settings: NewNodeSettings) -> None:
+    """Raise `OperationalError` if the id is in use, the name is invalid, or a peer's key
     contradicts the genesis document.
     """
     used_ids = {card.id for card in invitation.peers}
@@ -196,10 +222,6 @@ def _validate_new_node(genesis: Genesis, invitation: Invitation, settings: NewNo
         raise OperationalError(
             f"{settings.name!r} is not a valid node name; use printable characters and no colon"
         )
-    if settings.id < OBSERVER_ID_MIN and settings.participant not in {
-        participant.id for participant in genesis.participants
-    }:
-        raise OperationalError(f"the genesis document lists no participant {settings.participant}")
     for card in invitation.peers:
         genesis_member = next((member for member in genesis.members if member.id == card.id), None)
         if genesis_member is not None and genesis_member.tls_key_hash.hex() != card.key_hash:
@@ -220,37 +242,40 @@ def _find_unused_id(used_ids: set[int], requested_id: int) -> int:
     )
 
 
-def _create_keys(settings: NewNodeSettings) -> str:
-    """Generate a new node's keys. For a validator, return the `--joining` argument with which the
-    network's governor admits it; for an observer, return "".
-    """
-    keys_dir, joining = settings.data / "keys", ""
+def create_node_keys(settings: NewNodeSettings) -> MemberKeys | None:
+    """Generate a new node's keys. Return a validator's public keys, or None for an observer."""
     if settings.id < OBSERVER_ID_MIN:
-        member_keys = create_member_keys(settings.data, settings.name, settings.vote_key_uri)
-        joining = (
-            f"{settings.id}:{settings.name}:{settings.participant}:{member_keys.joining_argument}"
-        )
-    else:
-        keys_dir.mkdir(parents=True, mode=0o700)
-        (settings.data / "data").mkdir(mode=0o700)
-        create_identity(settings.name, keys_dir / "tls.key", keys_dir / "tls.crt")
-        create_key_file(keys_dir / "storage.key")
-    return joining
-
-
-def _render_node_toml(settings: NewNodeSettings, has_jwks: bool) -> str:
+        return create_member_keys(settings.data, settings.name, settings.vote_key_uri)
     keys_dir = settings.data / "keys"
+    keys_dir.mkdir(parents=True, mode=0o700)
+    (settings.data / "data").mkdir(mode=0o700)
+    create_identity(settings.name, keys_dir / "tls.key", keys_dir / "tls.crt")
+    create_key_file(keys_dir / "storage.key")
+    return None
+
+
+def select_listen_address(host: str) -> str:
+    """Return the address on which a server listens that others reach at `host`."""
+    return host if is_ip_address(host) else "::"
+
+
+def _render_node_toml(settings: NewNodeSettings, has_jwks: bool, is_joining: bool) -> str:
+    data_dir = Path() if settings.data == settings.configuration else settings.data
+    keys_dir = data_dir / "keys"
     is_member = settings.id < OBSERVER_ID_MIN
     text = _NODE_TOML.format(
         role=toml("member" if is_member else "observer"),
         id=settings.id,
         name=toml(settings.name),
-        data=toml(str(settings.data / "data")),
+        data=toml(str(data_dir / "data")),
         tls_key=toml(str(keys_dir / "tls.key")),
+        api_host=toml(settings.api_host),
         api_port=settings.api_port,
     )
     text += _JWKS_TOML if has_jwks else ""
+    text += _ISSUERS_TOML if settings.has_issuers else ""
     if is_member:
+        text += _JOINING_TOML if is_joining else ""
         vote_key = str(keys_dir / "vote.key")
         if settings.vote_key_uri:
             vote_key = parse_vote_key_uri(settings.vote_key_uri, settings.name).to_portable_uri()
@@ -258,7 +283,7 @@ def _render_node_toml(settings: NewNodeSettings, has_jwks: bool) -> str:
             vote_key=toml(vote_key),
             checkpoint_key=toml(str(keys_dir / "checkpoint.key")),
             guard=toml(str(keys_dir / "guard")),
-            peer_host=toml(settings.host if is_ip_address(settings.host) else "::"),
+            peer_host=toml(select_listen_address(settings.host)),
             peer_port=settings.peer_port,
         )
     return text + _STORAGE_TOML.format(key=toml(f"file:{keys_dir / 'storage.key'}"))

@@ -8,7 +8,7 @@ errors name the field.
 
 from functools import cache
 from types import GenericAlias, NoneType, UnionType
-from typing import Annotated, Any, TypeVar, get_args, get_origin
+from typing import Annotated, Any, TypeVar, Union, get_args, get_origin
 
 import msgspec
 from msgspec import Meta, Struct
@@ -86,7 +86,7 @@ def _json_field_type(type_: Any, meta: tuple[Meta, ...]) -> Any:
         return _json_struct_type(type_)
     if get_origin(type_) is tuple:
         type_ = GenericAlias(tuple, (_json_field_type(get_args(type_)[0], ()), ...))
-    elif get_origin(type_) is UnionType:
+    elif get_origin(type_) in (Union, UnionType):
         (inner,) = set(get_args(type_)) - {NoneType}
         type_ = _json_field_type(inner, ()) | None
     for constraint in meta:
@@ -100,8 +100,9 @@ def _from_json_value(value: Any, type_: Any) -> Any:
         type_ = type_.__supertype__ if hasattr(type_, "__supertype__") else get_args(type_)[0]
     if value is None:
         return None
-    if get_origin(type_) is UnionType:
-        (type_,) = set(get_args(type_)) - {NoneType}
+    if get_origin(type_) in (Union, UnionType):
+        (inner,) = set(get_args(type_)) - {NoneType}
+        return _from_json_value(value, inner)
     if isinstance(type_, type) and issubclass(type_, Struct):
         fields = msgspec.structs.fields(type_)
         return type_(

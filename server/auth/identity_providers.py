@@ -15,6 +15,7 @@ from tallystick.network.openid_client import Issuer
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.server import bounds
+from tallystick.server.auth.jwks import load_jwks
 from tallystick.server.auth.tokens import (
     SCOPE_CLAIMS,
     ProviderPermissions,
@@ -36,6 +37,7 @@ _FIELDS: Final = frozenset(
         "people",
         "audience",
         "scope_claims",
+        "keys",
     }
 )
 _LOGIN_FIELDS: Final = frozenset({"client", "secret", "acr", "amr", "scope"})
@@ -80,6 +82,8 @@ class IdentityProviderConfig:
     """The expected `aud` claim. Empty means the network's chain id."""
     scope_claims: tuple[str, ...] = SCOPE_CLAIMS
     """Claims that may contain the scopes. The first one present in a token is used."""
+    keys: str = ""
+    """The provider's key set (JWKS). If set, the provider is never contacted."""
 
     def client(self) -> Issuer:
         """Return an OpenID Connect client for this provider."""
@@ -90,7 +94,7 @@ def load_issuers(path: Path) -> tuple[IdentityProviderConfig, ...]:
     """Load the identity providers from a TOML file.
 
     Each `[[issuer]]` table has `name`, `url`, `participant` and `scopes`, and optionally
-    `authority`, `certificates`, `audience`, `scope_claims` and `[issuer.people]`. Raises
+    `authority`, `certificates`, `audience`, `scope_claims`, `keys` and `[issuer.people]`. Raises
     `ValueError` if the file is invalid and `OSError` if it cannot be read.
     """
     try:
@@ -151,12 +155,24 @@ def _parse_provider(
         _parse_string_list(
             entry.get("scope_claims", list(SCOPE_CLAIMS)), f"{context}: scope_claims"
         ),
+        _parse_fixed_keys(entry, context) if "keys" in entry else "",
     )
     try:
         provider.client()
     except OperationalError as error:
         raise ValueError(f"{context}: {error}") from None
     return provider
+
+
+def _parse_fixed_keys(entry: Mapping[str, object], context: str) -> str:
+    keys = _require_string(entry, "keys", context)
+    if "people" in entry:
+        raise ValueError(f"{context}: single sign-on requires discovery; remove keys or people")
+    try:
+        load_jwks(keys.encode())
+    except ValueError as error:
+        raise ValueError(f"{context}: keys: {error}") from None
+    return keys
 
 
 def _parse_participant(value: object, context: str) -> ParticipantId | None:

@@ -67,6 +67,7 @@ class ProviderKeyCache:
         self._last_refresh_s = float("-inf")
         self._refresh_task: asyncio.Task[None] | None = None
         self._load_cached_keys()
+        self._use_fixed_keys()
 
     @property
     def name(self) -> str:
@@ -95,6 +96,7 @@ class ProviderKeyCache:
     def change(self, entry: IdentityProviderConfig) -> None:
         """Apply a new configuration for the same provider URL."""
         self.entry, self.issuer, self._endpoints = entry, entry.client(), None
+        self._use_fixed_keys()
 
     def refresh_if_due(self) -> None:
         """Start a background key refresh if one is due."""
@@ -122,8 +124,15 @@ class ProviderKeyCache:
         if self._refresh_task is not None:
             self._refresh_task.cancel()
 
+    def _use_fixed_keys(self) -> None:
+        """Use the keys from the configuration, if it has any, instead of fetched ones."""
+        if self.entry.keys:
+            self.close()
+            self._document, self.unreachable_since_s = self.entry.keys.encode(), None
+            self.keys = parse_published_keys(self._document)
+
     def _start_refresh(self) -> None:
-        if self._refresh_task is None:
+        if self._refresh_task is None and not self.entry.keys:
             self._last_refresh_s = self._clock_s()
             self._refresh_task = asyncio.create_task(
                 self._refresh_keys(), name=f"keys of {self.name}"

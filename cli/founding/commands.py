@@ -1,0 +1,284 @@
+"""The commands `tallystick network charter`, `assemble`, `countersign` and `launch`."""
+
+from pathlib import Path
+from shlex import quote
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tallystick.cli.founding.options import Exchange, Folder, PasswordFile, exit_on_error
+from tallystick.cli.operator_support.options import Json
+from tallystick.cli.operator_support.output import fail, print_result
+from tallystick.common.atomic_files import write_output
+from tallystick.common.clock import unix_ms
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import EngineName, Parameters, genesis_to_json
+from tallystick.network.wire.party_descriptor import format_fingerprint, is_same_fingerprint
+
+if TYPE_CHECKING:
+    from tallystick.cli.founding.assembly import Founding
+    from tallystick.cli.founding.party_folder import PartyFolder
+
+Validators = Annotated[
+    list[str],
+    typer.Option("--validator", metavar="NAME", help="A bank that runs a validator. Repeat it."),
+]
+Governors = Annotated[
+    list[str],
+    typer.Option(
+        "--governor",
+        metavar="NAME",
+        help="The bank that governs the network. Repeat it for a joint governor, in which each "
+        "named party holds one key.",
+    ),
+]
+Assets = Annotated[
+    list[str],
+    typer.Option(
+        "--asset",
+        metavar="CODE[:ISSUER[:DECIMALS[:CAP]]]",
+        help="An asset. By default the governor issues it, with two decimals. May be repeated.",
+    ),
+]
+HostedBanks = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--bank",
+        metavar="NAME:HOST",
+        help="A bank without a validator, and the bank whose validator it uses. May be repeated.",
+    ),
+]
+Observers = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--observer",
+        metavar="NAME",
+        help="A party that runs an observer and sees the whole ledger: a regulator, or a --bank "
+        "that runs its own books service. May be repeated.",
+    ),
+]
+
+
+def write_charter(
+    exchange: Exchange,
+    name: Annotated[str, typer.Option(help="Display name of the network.")],
+    validators: Validators,
+    governors: Governors,
+    assets: Assets,
+    banks: HostedBanks = None,
+    observers: Observers = None,
+    threshold: Annotated[
+        int, typer.Option(min=0, help="Signatures that a joint governor needs (0: a majority).")
+    ] = 0,
+    engine: Annotated[
+        EngineName, typer.Option(help="Consensus protocol. raft tolerates crashes only.")
+    ] = "pbft",
+    window: Annotated[
+        int, typer.Option(min=1, max=3_600, help="Length of an expiry window in seconds.")
+    ] = 60,
+    validity: Annotated[
+        int, typer.Option(min=1, max=604_800, help="Maximum validity of a transaction in seconds.")
+    ] = 86_400,
+    as_json: Json = False,
+) -> None:
+    """Start founding a network: write its terms and parties to EXCHANGE/charter.json."""
+    from tallystick.cli.founding.charter import CharterOptions, build_charter
+    from tallystick.cli.founding.exchange import find_files, write_document
+    from tallystick.cli.founding.summary import describe_charter
+
+    parameters = Parameters(max_validity_ms=validity * 1_000, window_ms=window * 1_000)
+    parties = validators, banks or (), observers or (), governors
+    options = CharterOptions(name, engine, parameters, *parties, threshold, assets)
+    file = exchange / "charter.json"
+    with exit_on_error(as_json):
+        charter = build_charter(options, unix_ms())
+        exchange.mkdir(parents=True, exist_ok=True)
+        if file.exists() or find_files(exchange, "charter"):
+            raise OperationalError(f"{exchange} already has a charter; specify a new folder")
+        write_document(file, charter)
+    document = {
+        "file": str(file),
+        "fingerprint": format_fingerprint(charter.digest),
+        "parties": [
+            {"name": party.name, "participant": party.participant or None, "node": party.node}
+            for party in charter.parties
+        ],
+    }
+    next_step = f"Send {file} to every party. Each then runs `tallystick network describe`."
+    print_result(as_json, document, *describe_charter(charter), next_step)
+
+
+def assemble(exchange: Exchange, as_json: Json = False) -> None:
+    """Check the charter and all descriptors, and write genesis.json and invitation.json.
+
+    Anyone can run this command, and gets the same result. It needs no key.
+    """
+    from tallystick.cli.founding.assembly import assemble_founding
+    from tallystick.cli.founding.summary import build_founding_document, describe_founding
+    from tallystick.cli.onboarding.node_descriptors import encode_json_file
+
+    with exit_on_error(as_json):
+        founding = assemble_founding(exchange, unix_ms())
+        write_output(exchange / "genesis.json", genesis_to_json(founding.build_genesis()))
+        write_output(exchange / "invitation.json", encode_json_file(founding.build_invitation()))
+    next_step = f"Send {exchange} to every party. Each then runs `tallystick network countersign`."
+    print_result(
+        as_json, build_founding_document(founding), *describe_founding(founding), next_step
+    )
+
+
+def countersign(
+    exchange: Exchange,
+    folder: Folder,
+    fingerprint: Annotated[
+        str, typer.Option(help="The founding fingerprint that the other parties confirmed.")
+    ] = "",
+    yes: Annotated[bool, typer.Option("--yes", help="Sign without asking.")] = False,
+    password_file: PasswordFile = None,
+    as_json: Json = False,
+) -> None:
+    """Assemble the genesis document yourself, show its terms, and sign it with your root keys.
+
+    First compare the founding fingerprint with every other party by telephone. Otherwise anyone
+    who passed on the files could have replaced a party with their own keys.
+    """
+    from tallystick.cli.founding.assembly import Countersignature
+    from tallystick.cli.founding.exchange import write_document
+    from tallystick.cli.founding.party_folder import PartyFolder, sign_digest
+    from tallystick.cli.founding.summary import build_founding_document, describe_founding
+
+    with exit_on_error(as_json):
+        party = PartyFolder.load(folder, password_file)
+        founding = _assemble_for_party(exchange, party)
+        if not (as_json and (yes or fingerprint)):
+            typer.echo("\n".join(describe_founding(founding)), err=as_json)
+        if fingerprint and not is_same_fingerprint(founding.fingerprint, fingerprint):
+            raise OperationalError(
+                f"the founding fingerprint is {founding.fingerprint}, not {fingerprint}; compare "
+                "the descriptors' fingerprints with the other parties to find the difference"
+            )
+        if not (fingerprint or yes):
+            question = "Has every other party confirmed this founding fingerprint?"
+            typer.confirm(question, abort=True, err=True)
+        signatures = sign_digest(founding.digest, party.open_root_keys())
+        file = exchange / f"{party.name}.countersignature.json"
+        write_document(
+            file,
+            Countersignature(
+                "tallystick/countersignature", 1, party.name, founding.digest, signatures
+            ),
+        )
+    next_step = f"Send {file} to every party. Each then runs `tallystick network launch`."
+    print_result(as_json, build_founding_document(founding) | {"file": str(file)}, next_step)
+
+
+def _assemble_for_party(exchange: Path, party: "PartyFolder") -> "Founding":
+    """Assemble the founding, and check it against the party's own descriptor and against the files
+    that `assemble` wrote.
+    """
+    from tallystick.cli.founding.assembly import assemble_founding
+    from tallystick.cli.onboarding.node_descriptors import read_invitation
+    from tallystick.wallet.transport.network_file import load_genesis
+
+    founding = assemble_founding(exchange, unix_ms())
+    own, published = party.read_descriptor(), founding.get_descriptor(party.name)
+    if own.digest != published.digest:
+        raise OperationalError(
+            f"the descriptor of {party.name} in {exchange} is not the one in {party.path}: its "
+            f"fingerprint is {published.fingerprint}, and yours is {own.fingerprint}"
+        )
+    genesis_file, invitation_file = exchange / "genesis.json", exchange / "invitation.json"
+    advice = "does not follow from the descriptors; run `tallystick network assemble` again"
+    if genesis_file.exists() and load_genesis(genesis_file) != founding.build_genesis():
+        raise OperationalError(f"{genesis_file} {advice}")
+    expected = founding.build_invitation().fingerprint
+    if invitation_file.exists() and read_invitation(invitation_file).fingerprint != expected:
+        raise OperationalError(f"{invitation_file} {advice}")
+    return founding
+
+
+def launch(
+    folder: Folder,
+    exchange: Annotated[
+        Path | None,
+        typer.Argument(help="The folder with the ceremony's files. Omit it if you join later."),
+    ] = None,
+    start: Annotated[
+        bool, typer.Option(help="Start your node in the background unless it is running.")
+    ] = True,
+    configure_only: Annotated[
+        bool, typer.Option("--configure-only", help="Only write your configuration and tokens.")
+    ] = False,
+    timeout: Annotated[
+        float, typer.Option(min=0, help="Seconds to wait for the other parties.")
+    ] = 3_600,
+    password_file: PasswordFile = None,
+    as_json: Json = False,
+) -> None:
+    """Configure and start your node, upgrade the network, and replace your bank's public seed.
+
+    All founders run this command at about the same time, and exchange the files that it writes to
+    EXCHANGE. A bank that joins later waits for its admission. Repeating the command is safe, and
+    continues an interrupted launch.
+    """
+    import asyncio
+
+    from tallystick.cli.founding.launch import Launch, Waiting
+    from tallystick.cli.founding.node_process import start_node_unless_running
+    from tallystick.cli.founding.party_folder import PartyFolder
+
+    with exit_on_error(as_json):
+        party = PartyFolder.load(folder, password_file)
+        founding = _configure_once(party, exchange)
+        if configure_only:
+            _print_launched(party, None, as_json)
+            return
+        procedure, node = Launch(party, founding, exchange or party.path), None
+        if start and party.node_config.exists():
+            node = start_node_unless_running(party.node_config, from_snapshot=founding is None)
+        try:
+            level = asyncio.run(procedure.run(timeout, node, _report_waiting))
+        except Waiting as reason:
+            fail(
+                as_json,
+                f"still waiting for {reason}",
+                "the launch is unfinished; repeat this command",
+            )
+    _print_launched(party, level, as_json)
+
+
+def _configure_once(party: "PartyFolder", exchange: Path | None) -> "Founding | None":
+    """Write a founder's configuration if it is missing. Return None for a later party."""
+    from tallystick.cli.founding import party_config
+    from tallystick.cli.founding.assembly import collect_countersignatures
+
+    is_configured = (party.path / party_config.NETWORK_FILE).exists()
+    founding = party_config.read_own_founding(party)
+    if exchange is None and (founding is not None or not is_configured):
+        raise OperationalError("a founder must specify the folder with the ceremony's files")
+    if exchange is not None and not is_configured:
+        founding = collect_countersignatures(_assemble_for_party(exchange, party), exchange)
+        party_config.configure_founder(party, founding, unix_ms())
+    return founding
+
+
+def _report_waiting(reason: str) -> None:
+    typer.echo(f"waiting for {reason}", err=True)
+
+
+def _print_launched(party: "PartyFolder", level: int | None, as_json: bool) -> None:
+    configs = {"node": party.node_config, "books": party.path / "books" / "books.toml"}
+    paths = {name: str(path) if path.exists() else None for name, path in configs.items()}
+    options = f"--network {quote(str(party.path))} --as {quote(party.name)}"
+    lines = [
+        f"{party.path} is configured."
+        if level is None
+        else f"The network is running at protocol level {level}, and {party.name} is ready.",
+        f"  wallet commands   tallystick status {options}",
+    ]
+    if paths["node"] is not None:
+        lines.append(f"  node              {paths['node']}")
+        lines.append(
+            f"  books service     tallystick books run --config {quote(str(paths['books']))}"
+        )
+    print_result(as_json, {"folder": str(party.path), "level": level, **paths}, *lines)

@@ -1,0 +1,53 @@
+"""The exchange folder, which holds the public files of a founding ceremony.
+
+The parties either share the folder or mail its files to each other. Mail programs rename files, so
+a file is recognized by its `format` field. Nothing in the folder is trusted without a signature or
+a compared fingerprint.
+"""
+
+import re
+from pathlib import Path
+from typing import Final, TypeVar
+
+from msgspec import Struct
+
+from tallystick.common.atomic_files import write_output
+from tallystick.network.wire import json_codec
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.wallet.tabular.text_encoding import to_utf8
+from tallystick.wallet.transport.network_file import read_bounded
+
+FILE_BYTES_MAX: Final = 4 * 1024 * 1024
+"""Maximum size of a ceremony's file. The largest is the record of a founding, at 5 kB per party."""
+_HEAD_BYTES: Final = 512
+
+_T = TypeVar("_T", bound=Struct)
+
+
+def find_files(folder: Path, kind: str) -> list[Path]:
+    """Return the files in `folder` whose format is `tallystick/KIND`."""
+    return [
+        path
+        for path in sorted(folder.iterdir())
+        if not path.name.startswith(".") and path.is_file() and has_format(path, kind)
+    ]
+
+
+def has_format(path: Path, kind: str) -> bool:
+    """Return whether a file starts with the format `tallystick/KIND`, in UTF-8 or UTF-16."""
+    with path.open("rb") as file:
+        head = file.read(_HEAD_BYTES).replace(b"\0", b"")
+    return bool(re.search(rb'"format"\s*:\s*"tallystick/%b"' % kind.encode(), head))
+
+
+def read_document(path: Path, struct_type: type[_T], description: str) -> _T:
+    """Parse a ceremony's file. Raise `OperationalError` or `BadFile` if it is unusable."""
+    content = to_utf8(read_bounded(path, FILE_BYTES_MAX))
+    try:
+        return json_codec.from_json(content, struct_type, FILE_BYTES_MAX)
+    except Refused as error:
+        raise OperationalError(f"{path} is not {description}: {error.detail or error}") from None
+
+
+def write_document(path: Path, document: Struct, *, private: bool = False) -> None:
+    write_output(path, json_codec.to_json(document), private=private)

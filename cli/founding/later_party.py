@@ -1,0 +1,91 @@
+"""Prepares a bank or an observer that joins a running network."""
+
+from dataclasses import dataclass
+from pathlib import Path
+
+import msgspec
+
+from tallystick.cli.founding.charter import Party, check_party_name, fold_name
+from tallystick.cli.founding.exchange import FILE_BYTES_MAX
+from tallystick.cli.founding.party_config import Endpoint
+from tallystick.cli.onboarding.node_descriptors import Invitation, read_invitation
+from tallystick.network.wire.bank_directory import Banks
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import Genesis, genesis_to_json
+from tallystick.network.wire.ids import NodeId, ParticipantId
+from tallystick.wallet.tabular.text_encoding import to_utf8
+from tallystick.wallet.transport.network_file import NetworkFile, read_bounded
+
+
+@dataclass(frozen=True, slots=True)
+class RunningNetwork:
+    """What a joining party knows about the network."""
+
+    genesis: Genesis
+    invitation: Invitation
+    """Has no peers if the party was given only a network file."""
+    hosts: tuple[Endpoint, ...]
+    """The validators through which a bank without its own reaches the network."""
+
+
+def read_running_network(source: Path, via: Path | None) -> RunningNetwork:
+    """Read an invitation and the host's network file `via`, or only a network file."""
+    is_network_file = source.is_dir() or b'"endpoints"' in to_utf8(
+        read_bounded(source, FILE_BYTES_MAX)
+    )
+    if is_network_file:
+        network = NetworkFile.load(source)
+        invitation = Invitation(genesis=msgspec.Raw(genesis_to_json(network.genesis)), peers=())
+        return RunningNetwork(network.genesis, invitation, _list_endpoints(network))
+    invitation = read_invitation(source)
+    genesis = invitation.parse_genesis()
+    if via is None:
+        return RunningNetwork(genesis, invitation, ())
+    network = NetworkFile.load(via)
+    if network.genesis != genesis:
+        raise OperationalError(f"{via} and {source} belong to different networks")
+    return RunningNetwork(genesis, invitation, _list_endpoints(network))
+
+
+def _list_endpoints(network: NetworkFile) -> tuple[Endpoint, ...]:
+    return tuple(
+        {"node": node.node, "name": node.name, "url": node.url, "tls_key_hash": node.tls_key_hash}
+        for node in network.endpoints
+    )
+
+
+def build_later_party(
+    network: RunningNetwork, name: str, bank_id: int, node_id: int | None
+) -> Party:
+    """Return the joining party's roles. Raise `OperationalError` if they are impossible."""
+    check_party_name(name)
+    party = Party(
+        name, ParticipantId(bank_id), None if node_id is None else NodeId(node_id), None, False
+    )
+    banks = Banks.of(network.genesis)
+    for other in (
+        *(bank.name for bank in banks),
+        *(card.name for card in network.invitation.peers),
+    ):
+        if fold_name(other) == fold_name(name):
+            similarity = (
+                "is already in use" if other == name else f"differs only in case from {other!r}"
+            )
+            raise OperationalError(f"the name {name!r} {similarity}; choose another")
+    if (bank := banks.get(party.participant)) is not None:
+        raise OperationalError(f"--bank-id {bank_id} belongs to {bank.name}; ask the governor")
+    if not bank_id and (node_id is None or party.has_validator):
+        raise OperationalError("a joining bank requires --bank-id; ask the governor for its number")
+    if node_id is not None and not network.invitation.peers:
+        raise OperationalError(
+            "a node requires an invitation instead of a network file; ask a member to run "
+            "`tallystick node invite`"
+        )
+    if bank_id and not party.has_validator and not network.hosts:
+        raise OperationalError(
+            "specify --node-id for the bank's validator, or --via with the network file of the "
+            "bank whose validator it will use"
+        )
+    if network.hosts and (party.has_validator or not bank_id):
+        raise OperationalError("--via is only for a bank without a validator")
+    return party

@@ -1,0 +1,165 @@
+"""Completes a party's folder once the genesis document is known: its tokens, and the configuration
+of its node, its books service and its wallet commands.
+"""
+
+import json
+import shutil
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from tallystick.cli.bootstrap.network_init import OPERATOR, PROMETHEUS, TOKEN_DAYS
+from tallystick.cli.bootstrap.tokens import issue_token, load_issuer
+from tallystick.cli.founding.assembly import Founding
+from tallystick.cli.founding.charter import JOINT_GOVERNOR_NAME
+from tallystick.cli.founding.exchange import read_document, write_document
+from tallystick.cli.founding.party_folder import LOOPBACK, PartyFolder
+from tallystick.cli.onboarding.node_descriptors import Invitation, build_card
+from tallystick.cli.onboarding.node_setup import select_listen_address, toml, write_node_files
+from tallystick.cli.onboarding.token_issuers import (
+    ISSUERS_FILE,
+    SUPERVISOR_SCOPES,
+    render_issuer_tables,
+)
+from tallystick.common.address import format_url_host
+from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
+from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.party_descriptor import PartyDescriptor
+from tallystick.server.auth.tokens import BANK_SCOPES, Scope
+from tallystick.services.books.app.bootstrap import NAME as BOOKS
+from tallystick.services.books.app.bootstrap import BooksPlan, create_books_folder
+
+NETWORK_FILE: Final = "network.json"
+"""Written last, so that an interrupted configuration is repeated."""
+_FOUNDING_FILE: Final = "founding.json"
+
+Endpoint = Mapping[str, object]
+"""An entry of network.json."""
+
+
+def read_own_founding(folder: PartyFolder) -> Founding | None:
+    """Return the founding that the party took part in, or None if it joined later."""
+    path = folder.path / _FOUNDING_FILE
+    return read_document(path, Founding, "the record of a founding") if path.exists() else None
+
+
+def configure_founder(folder: PartyFolder, founding: Founding, now_ms: int) -> None:
+    """Write a founder's files. `founding` must have every party's countersignature."""
+    charter = founding.charter
+    guests = [
+        founding.get_descriptor(party.name)
+        for party in charter.parties
+        if party.hosted_by == folder.name
+    ]
+    hosts = []
+    if (host_name := charter.get_party(folder.name).hosted_by) is not None:
+        host = founding.get_descriptor(host_name)
+        hosts = [_build_endpoint(host, node.host, node.api_port) for node in (host.node,) if node]
+    write_document(folder.path / _FOUNDING_FILE, founding)
+    configure_party(folder, founding.build_invitation(), hosts, guests, now_ms)
+
+
+def configure_party(
+    folder: PartyFolder,
+    invitation: Invitation,
+    hosts: Sequence[Endpoint],
+    guests: Sequence[PartyDescriptor],
+    now_ms: int,
+) -> None:
+    """Write a party's files.
+
+    `hosts` are the validators that a bank without its own uses. `guests` are the banks that use
+    this party's validator.
+    """
+    genesis, descriptor = invitation.parse_genesis(), folder.read_descriptor()
+    chain = chain_of(genesis_hash(genesis))
+    write_output(folder.path / "genesis.json", bytes(invitation.genesis))
+    _write_tokens(folder, descriptor, genesis, now_ms)
+    own_nodes, books = [], []
+    if (node := descriptor.node) is not None:
+        settings = folder.build_node_settings(node.id, descriptor.participant, node.host)
+        issuers = render_issuer_tables(descriptor, is_own=True)
+        issuers += "".join(render_issuer_tables(guest, is_own=False) for guest in guests)
+        write_output(settings.configuration / ISSUERS_FILE, issuers.encode())
+        write_node_files(invitation, settings, genesis, build_card(descriptor))
+        endpoint = _build_endpoint(descriptor, folder.settings.host or LOOPBACK, settings.api_port)
+        own_nodes = [endpoint if hosts else {**endpoint, "certificate": "node/tls.crt"}]
+        books = [_create_books(folder, descriptor, is_hosted=bool(hosts))]
+    banks = {entry.id: entry.name for entry in genesis.participants}
+    if descriptor.participant:
+        banks[descriptor.participant] = descriptor.name
+    document = {
+        "name": genesis.name,
+        "genesis": "genesis.json",
+        "chain": chain,
+        "endpoints": hosts or own_nodes,
+        "books": books,
+        "participants": [
+            {"id": number, "name": name, "root_account": account_id(chain, number, 0).hex()}
+            for number, name in banks.items()
+        ],
+    }
+    if hosts and own_nodes:  # only the books service has a token that an observer accepts
+        observed = document | {"genesis": "../genesis.json", "observers": own_nodes}
+        _write_json(folder.path / "books" / NETWORK_FILE, observed)
+    _write_json(folder.path / NETWORK_FILE, document)
+
+
+def _write_json(path: Path, document: Mapping[str, object]) -> None:
+    write_output(path, json.dumps(document, indent=2).encode() + b"\n")
+
+
+def _build_endpoint(descriptor: PartyDescriptor, host: str, port: int) -> Endpoint:
+    card = build_card(descriptor)
+    url = f"https://{format_url_host(host)}:{port}"
+    return {"node": card.id, "name": card.name, "url": url, "tls_key_hash": card.key_hash}
+
+
+def _write_tokens(
+    folder: PartyFolder, descriptor: PartyDescriptor, genesis: Genesis, now_ms: int
+) -> None:
+    grants: dict[str, tuple[frozenset[Scope], ParticipantId | None]] = {
+        descriptor.name: (BANK_SCOPES, descriptor.participant)
+        if descriptor.participant
+        else (SUPERVISOR_SCOPES, None)
+    }
+    if descriptor.node is not None:
+        grants[OPERATOR] = frozenset({Scope.OPERATE}), None
+        grants[BOOKS] = frozenset({Scope.READ_ALL}), None
+        grants[PROMETHEUS] = frozenset({Scope.READ_METRICS}), None
+    if descriptor.validator is not None and descriptor.governor_key is not None:
+        grants[JOINT_GOVERNOR_NAME] = BANK_SCOPES, genesis.governor
+    tokens = folder.path / "tokens"
+    key, chain = load_issuer(tokens), chain_of(genesis_hash(genesis))
+    expires_s = now_ms // 1000 + TOKEN_DAYS * 86_400
+    for name, (scopes, bank) in grants.items():
+        token = issue_token(key, chain, name, scopes, bank, expires_s)
+        write_output(tokens / f"{name}.jwt", token.encode(), private=True)
+
+
+def _create_books(folder: PartyFolder, descriptor: PartyDescriptor, *, is_hosted: bool) -> Endpoint:
+    """Create the folder of a books service that follows the party's own node."""
+    books, tokens = folder.path / "books", folder.path / "tokens"
+    shutil.rmtree(books, ignore_errors=True)  # left by an interrupted run, and never started
+    host = folder.settings.host or LOOPBACK
+    plan = BooksPlan(
+        books,
+        (books if is_hosted else folder.path) / NETWORK_FILE,
+        tokens / f"{BOOKS}.jwt",
+        tokens / "jwks.json",
+        folder.settings.books_port,
+        host,
+    )
+    endpoint = create_books_folder(plan)
+    write_output(books / ISSUERS_FILE, render_issuer_tables(descriptor, is_own=True).encode())
+    _extend_books_config(books / "books.toml", descriptor.name, host)
+    return {**endpoint, "certificate": "books/keys/tls.crt"}
+
+
+def _extend_books_config(path: Path, node_name: str, host: str) -> None:
+    text = path.read_text("utf-8").replace(
+        f"api_host = {toml(host)}", f"api_host = {toml(select_listen_address(host))}"
+    )
+    text += f"issuers = {toml(ISSUERS_FILE)}\nfollow = [{toml(node_name)}]\n"
+    write_output(path, text.encode())

@@ -1,0 +1,78 @@
+"""Describes a charter and a founding, for the parties to check before they sign."""
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from tallystick.cli.founding.charter import GOVERNOR, JOINT_GOVERNOR_NAME, Charter, Party
+from tallystick.cli.wallet_support.output import escape_controls, format_timestamp
+from tallystick.network.wire.genesis import Parameters, genesis_hash
+from tallystick.network.wire.money import format_amount
+from tallystick.network.wire.party_descriptor import PartyDescriptor, format_fingerprint
+
+if TYPE_CHECKING:
+    from tallystick.cli.founding.assembly import Founding
+
+
+def describe_charter(charter: Charter) -> Iterator[str]:
+    """Yield the lines that state all terms of a charter."""
+    names = {GOVERNOR: JOINT_GOVERNOR_NAME} | {
+        party.participant: party.name for party in charter.parties
+    }
+    yield (
+        f"Network {charter.name!r}: engine {charter.engine}, protocol level {charter.level}, "
+        f"created {format_timestamp(charter.created_ms)}"
+    )
+    holders = ", ".join(party.name for party in charter.key_holders)
+    governor = f"any {charter.governor_threshold} of {holders}" if holders else names[GOVERNOR]
+    yield f"  governor: {governor}"
+    for party in charter.parties:
+        yield f"  {party.name}: {_describe_roles(party)}"
+    for asset in charter.assets:
+        cap = format_amount(asset.supply_cap_minor, asset.exponent)
+        yield f"  {asset.code}: issued by {names[asset.issuer]}, up to {cap}"
+        for rule, label in ((1, "per payment"), (4, "per 24 hours")):
+            limits = ", ".join(
+                f"tier {entry.tier} {format_amount(entry.limit_minor, asset.exponent)}"
+                for entry in charter.rules
+                if (entry.rule, entry.asset) == (rule, asset.code)
+            )
+            yield f"    limits {label}: {limits or 'none'}"
+    for field in Parameters.__struct_fields__:
+        if (value := getattr(charter.parameters, field)) != getattr(Parameters(), field):
+            yield f"  {field}: {value}"
+    yield f"Charter fingerprint: {format_fingerprint(charter.digest)}"
+
+
+def _describe_roles(party: Party) -> str:
+    roles = [f"bank {party.participant}"] if party.participant else []
+    if party.node is not None:
+        roles.append(f"{'validator' if party.has_validator else 'observer'} {party.node}")
+    if party.hosted_by is not None:
+        roles.append(f"uses the validator of {party.hosted_by}")
+    return ", ".join(roles)
+
+
+def describe_founding(founding: "Founding") -> Iterator[str]:
+    """Yield the charter's terms, each descriptor's fingerprint, and the founding's fingerprint."""
+    yield from describe_charter(founding.charter)
+    yield "Descriptors:"
+    for descriptor in founding.descriptors:
+        yield escape_controls(f"  {descriptor.fingerprint}  {_describe_descriptor(descriptor)}")
+    yield f"Founding fingerprint: {founding.fingerprint}"
+
+
+def _describe_descriptor(descriptor: PartyDescriptor) -> str:
+    details = [descriptor.name, f"{descriptor.threshold} of {len(descriptor.keys)} keys"]
+    if descriptor.node is not None and descriptor.node.host:
+        details.append(f"{descriptor.node.host} port {descriptor.node.peer_port}")
+    return ", ".join(filter(None, [*details, descriptor.identity_provider]))
+
+
+def build_founding_document(founding: "Founding") -> dict[str, object]:
+    """Return the `--json` form of a founding."""
+    return {
+        "fingerprint": founding.fingerprint,
+        "genesis_hash": genesis_hash(founding.build_genesis()).hex(),
+        "invitation": founding.build_invitation().fingerprint,
+        "descriptors": {entry.name: entry.fingerprint for entry in founding.descriptors},
+    }

@@ -1,0 +1,89 @@
+"""Writes the `issuers.toml` with which a party's servers trust its own tokens, and those of the
+banks that it hosts.
+"""
+
+import json
+import tomllib
+from collections.abc import Iterable
+from typing import Final
+
+from tallystick.cli.bootstrap.tokens import issuer_url
+from tallystick.cli.onboarding.node_setup import toml
+from tallystick.common.atomic_files import write_output
+from tallystick.network.openid_client import Issuer
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.party_descriptor import PartyDescriptor
+from tallystick.node.config import NodeConfig
+from tallystick.server import bounds
+from tallystick.server.auth.identity_providers import ANY_PARTICIPANT, load_issuers
+from tallystick.server.auth.jwks import load_jwks
+from tallystick.server.auth.tokens import BANK_SCOPES, Scope
+from tallystick.server.config import decode_text
+
+ISSUERS_FILE: Final = "issuers.toml"
+SUPERVISOR_SCOPES: Final = frozenset({Scope.READ_ALL, Scope.COMPLIANCE})
+
+
+def check_token_sources(descriptor: PartyDescriptor) -> list[str]:
+    """Return the URL of a party's token issuer, followed by that of its identity provider, if any.
+
+    Raises `OperationalError` if either is invalid.
+    """
+    try:
+        key_id = next(iter(load_jwks(descriptor.token_keys.encode())))
+    except ValueError as error:
+        raise OperationalError(f"the token keys of {descriptor.name}: {error}") from None
+    urls = [issuer_url(key_id), *filter(None, [descriptor.identity_provider])]
+    return [Issuer(url).url for url in urls]
+
+
+def render_issuer_tables(descriptor: PartyDescriptor, *, is_own: bool) -> str:
+    """Return the `[[issuer]]` tables for one party.
+
+    Only the server's own issuer key may grant everything. Any other issuer of a bank acts only for
+    that bank, and cannot read the ledger or operate the node.
+    """
+    key_url, *provider_urls = check_token_sources(descriptor)
+    bank = descriptor.participant or None
+    scopes = BANK_SCOPES if bank else SUPERVISOR_SCOPES
+    permissions = (None, Scope) if is_own else (bank, scopes)
+    text = _render_table(descriptor.name, key_url, *permissions)
+    text += f"keys = {toml(descriptor.token_keys)}\n"
+    for url in provider_urls:
+        text += _render_table(f"{descriptor.name[:56]} sign-on", url, bank, scopes)
+    return text
+
+
+def _render_table(name: str, url: str, bank: int | None, scopes: Iterable[Scope]) -> str:
+    return (
+        f"\n[[issuer]]\nname = {toml(name)}\nurl = {toml(url)}\n"
+        f"participant = {json.dumps(bank or ANY_PARTICIPANT)}\n"
+        f"scopes = {json.dumps(sorted(scope.value for scope in scopes))}\n"
+    )
+
+
+def add_hosted_bank(settings: NodeConfig, descriptor: PartyDescriptor) -> bool:
+    """Make a node accept a bank's tokens for that bank. Return False if it already does."""
+    path = settings.issuers or settings.source.with_name(ISSUERS_FILE)
+    if settings.issuers is None and path.exists():
+        raise OperationalError(f"{path} exists, but {settings.source} does not use it; remove it")
+    providers = () if settings.issuers is None else load_issuers(path)
+    tables = render_issuer_tables(descriptor, is_own=False)
+    old_text = decode_text(path.read_bytes()) if providers else ""
+    old_entries = tomllib.loads(old_text).get("issuer", [])
+    new_entries = tomllib.loads(tables)["issuer"]
+    if all(entry in old_entries for entry in new_entries):
+        return False
+    for provider in providers:
+        if any(provider.name == new["name"] or provider.url == new["url"] for new in new_entries):
+            raise OperationalError(
+                f"{path} already has the issuer {provider.name!r} with different settings; if "
+                "the descriptor is correct, remove that [[issuer]] table first"
+            )
+    if len(providers) + len(new_entries) > bounds.ISSUERS_MAX:
+        raise OperationalError(f"a node trusts at most {bounds.ISSUERS_MAX} issuers")
+    write_output(path, (old_text + tables).encode())
+    if settings.issuers is None:
+        config_text = decode_text(settings.source.read_bytes())
+        write_output(settings.source, f'issuers = "{ISSUERS_FILE}"\n{config_text}'.encode())
+    return True
