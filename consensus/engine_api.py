@@ -383,6 +383,8 @@ class Restored:
     final_link: Link
     blocks: Sequence[Block]
     """The last final block, and any later blocks that were persisted before a vote."""
+    peer_statements: bytes | None = None
+    """The latest result of `Engine.collect_peer_statements`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -416,6 +418,12 @@ class Engine(Protocol):
         ...
 
     def status(self) -> EngineStatus: ...
+
+    def collect_peer_statements(self) -> bytes | None:
+        """Return a record of which validators have signed in this epoch, or None if it has not
+        changed. The replica stores it with a final block.
+        """
+        return None
 
 
 Alarm = Anomaly

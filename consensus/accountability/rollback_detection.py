@@ -13,7 +13,7 @@ keeps, and each engine decides what to defer until the check completes. `node.co
 handles a guard that is ahead of its database.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Annotated, Protocol
 
@@ -30,6 +30,8 @@ from tallystick.network.proofs.equivocation import (
     encode_statement,
 )
 from tallystick.network.proofs.quorum_certificates import Certificate
+from tallystick.network.wire import bounds
+from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.vote_signing import Phase as VotePhase
@@ -78,6 +80,18 @@ class SignedStatementsReply(
     statements: Annotated[tuple[Statement, ...], Meta(max_length=len(Kind))]
 
 
+class PeerStatements(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """One statement from each validator that has signed in an epoch. It is stored, so that a
+    validator with a blank guard is detected even if all its peers have restarted.
+    """
+
+    epoch: EpochField
+    statements: Annotated[tuple[tuple[NodeId, Statement], ...], Meta(max_length=bounds.MEMBERS_MAX)]
+
+
+PEER_STATEMENTS = Codec(PeerStatements, bytes_max=64 * 1024)
+
+
 # -- Requesting side -------------------------------------------------------------------------------
 
 
@@ -120,6 +134,8 @@ class RollbackCheckHost(Protocol):
     """The check in progress, or None. The engine must not sign anything while this is set."""
     asked: RollbackCheck | None
     """The completed check, kept so that late replies are still verified."""
+    stored_statements: dict[NodeId, Statement]
+    """The contents of `PeerStatements`."""
     connected: set[NodeId]
     alarm: str | None
     halted: bool
@@ -269,8 +285,38 @@ def send_reply(
     We reply even while our own check is in progress. In that case we also send our request, because
     the peer is evidently up.
     """
+    stored = state.stored_statements.get(sender)
+    if stored is not None and all(statement.view < stored.view for statement in statements):
+        statements = (stored, *(other for other in statements if other.kind != stored.kind))
     state.send(SignedStatementsReply(state.setup.epoch, request.round, statements), sender)
     send_request(state, sender)
+
+
+def load_peer_statements(state: RollbackCheckHost, record: bytes | None) -> None:
+    """Restore the statements that `collect_peer_statements` returned in this epoch."""
+    if record is not None and (stored := PEER_STATEMENTS.decode(record)).epoch == state.setup.epoch:
+        state.stored_statements = dict(stored.statements)
+
+
+def collect_peer_statements(
+    state: RollbackCheckHost, get_statements: Callable[[NodeId], tuple[Statement, ...]]
+) -> bytes | None:
+    """Keep one statement of our generation from each peer. Return the record to store, or None if
+    no statement was added.
+    """
+    stored, generation, has_changed = state.stored_statements, state.guard.generation, False
+    for peer in state.setup.vote_keys:
+        is_known = peer in stored and generation_of(stored[peer].view) == generation
+        if is_known or peer == state.setup.me:
+            continue
+        for statement in get_statements(peer):
+            is_current = generation_of(statement.view) == generation
+            if is_current and has_valid_signature(state, peer, statement):
+                stored[peer], has_changed = statement, True
+                break
+    if not has_changed:
+        return None
+    return PEER_STATEMENTS.encode(PeerStatements(state.setup.epoch, tuple(sorted(stored.items()))))
 
 
 def has_valid_signature(state: RollbackCheckHost, signer: NodeId, statement: Statement) -> bool:

@@ -7,6 +7,7 @@ It skips these steps after a vote that completes no quorum. When transactions ar
 proposes.
 """
 
+from functools import partial
 from typing import assert_never
 
 from tallystick.consensus.accountability import rollback_detection
@@ -97,6 +98,7 @@ class Pbft:
         state.last = state.guard.get_last_prepared(state.view)
         state.may_lead = is_first_start
         rollback_detection.start_check(state, state.quorum, restored.guard, now_ms)
+        rollback_detection.load_peer_statements(state, restored.peer_statements)
         state.view_timer.on_view_entered(now_ms)
         change = state.change
         if not state.active and change is not None and change.view == state.view:
@@ -292,6 +294,10 @@ class Pbft:
             tick_ms = view_deadline_ms
         due_ms = normal_case.next_proposal_ms(state)
         return due_ms if due_ms is not None and due_ms < tick_ms else tick_ms
+
+    def collect_peer_statements(self) -> bytes | None:
+        get_statements = partial(signed_votes.get_latest_statements, self._state)
+        return rollback_detection.collect_peer_statements(self._state, get_statements)
 
     def status(self) -> EngineStatus:
         state = self._state

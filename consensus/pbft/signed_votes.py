@@ -3,7 +3,7 @@ ask us what it has signed and detect that it was restored from an old backup.
 
 The highest message of each kind is kept (see `consensus.accountability.rollback_detection`), and
 only in memory. After a restart, only the statements in our certificates and our NEW-VIEW message
-remain.
+remain, and one stored statement per validator.
 """
 
 from tallystick.consensus.accountability import rollback_detection

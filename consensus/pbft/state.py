@@ -176,6 +176,8 @@ class PbftState:
     """The rollback check in progress, or None. Nothing is signed while this is set."""
     asked: RollbackCheck | None = None
     """The completed rollback check, kept so that late replies are still verified."""
+    stored_statements: dict[NodeId, Statement] = field(default_factory=dict)
+    """One statement from each other validator, which survives a restart."""
     connected: set[NodeId] = field(default_factory=set)
     """The validators that we are connected to."""
     outstanding: int = 0

@@ -9,6 +9,7 @@ and replicates missing entries. On a tick it also checks its timers.
 
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from typing import assert_never
 
 from tallystick.consensus.accountability import rollback_detection
@@ -127,6 +128,7 @@ class Raft:
         if record is not None and record.final_height > restored.final_height:
             state.pending_restore = restored
         rollback_detection.start_check(state, state.majority, restored.guard, now_ms)
+        rollback_detection.load_peer_statements(state, restored.peer_statements)
         state.next_heartbeat_ms = now_ms + state.clock.heartbeat_ms
         state.clock.restart(now_ms)
         state.last_final_ms = state.work_since_ms = now_ms
@@ -328,6 +330,10 @@ class Raft:
             if due_ms is not None:
                 deadlines.append(due_ms)
         return min(deadlines)
+
+    def collect_peer_statements(self) -> bytes | None:
+        get_statements = partial(countersignatures.get_latest_statements, self._state)
+        return rollback_detection.collect_peer_statements(self._state, get_statements)
 
     def status(self) -> EngineStatus:
         state = self._state

@@ -14,7 +14,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from tallystick.consensus.accountability.double_sign_guard import DoubleSignGuard
-from tallystick.consensus.accountability.rollback_detection import RollbackCheck
+from tallystick.consensus.accountability.rollback_detection import RollbackCheck, Statement
 from tallystick.consensus.block_batching import BlockBatcher
 from tallystick.consensus.engine_api import (
     Anomaly,
@@ -243,6 +243,8 @@ class RaftState:
     """
     asked: RollbackCheck | None = None
     """The completed rollback check, kept so that late replies are still verified."""
+    stored_statements: dict[NodeId, Statement] = field(default_factory=dict)
+    """One statement from each other validator, which survives a restart."""
     pending_restore: Restored | None = None
     """The state read at startup, set only if the ledger is missing blocks that the engine's record
     marks as final, as after a repair. Our earlier votes and acknowledgements relied on those

@@ -40,6 +40,9 @@ class NonVoterEngine:
     def deadline_ms(self) -> int:
         return NEVER_MS
 
+    def collect_peer_statements(self) -> bytes | None:
+        return None
+
     def status(self) -> engine_api.EngineStatus:
         leader = self._members[self._view % len(self._members)]
         description = f"an epoch whose validator set includes member {self._setup.me}"

@@ -1,12 +1,13 @@
 """Loads the consensus state from disk at startup and checks that it is safe to vote from.
 
-The node refuses to vote in three cases:
+The node refuses to vote in four cases:
 
 - The guard file next to the key is ahead of the database's copy, so the disk was rolled back or
   replaced.
 - The database's copy lacks statements that the guard file records, so the database belongs to
   another node.
 - The engine's record, on which every COMMIT depends, is missing.
+- The guard file is blank, but the ledger contains one of this validator's votes.
 
 A guard file that is behind the database only indicates a crash between the two writes. It is
 updated before any message is sent.
@@ -18,13 +19,14 @@ from tallystick.consensus.accountability.double_sign_guard import (
     DoubleSignGuard,
     generation_of,
 )
-from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.errors import InvariantError, OperationalError, Refused
 from tallystick.network.wire.ids import Link, NodeId
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_data import BLOCK_DATA, decode_block, encode_block
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ports import GuardRecord, Pairs, VerifyVote, VoteSigner
 from tallystick.node.core.proposals.validation import ProposalValidator
+from tallystick.node.core.signing_history import find_own_vote
 
 
 class Crypto:
@@ -61,7 +63,7 @@ def build_engine_setup(ledger: Ledger, node_id: NodeId) -> engine_api.Setup:
 
 
 def load_engine_state(
-    ledger: Ledger, validator: ProposalValidator, guard: GuardRecord
+    ledger: Ledger, node_id: NodeId, validator: ProposalValidator, guard: GuardRecord
 ) -> engine_api.Restored:
     """Load the consensus engine's saved state from the database, and give its non-final blocks to
     the proposal validator.
@@ -77,6 +79,8 @@ def load_engine_state(
             "could contradict its earlier votes. Restore the node's own latest database, or "
             "rejoin under the bank's spare id (`tallystick node prepare-spare`)"
         )
+    if guard_error := find_blank_guard_error(ledger, node_id, guard.read()):
+        raise OperationalError(guard_error)
     blocks: list[engine_api.Block] = []
     for key, value in store.scan(schema.PENDING):
         try:
@@ -96,6 +100,20 @@ def load_engine_state(
         ledger.height,
         ledger.link,
         blocks,
+        store.get(schema.PEER_STATEMENTS),
+    )
+
+
+def find_blank_guard_error(ledger: Ledger, node_id: NodeId, record: bytes | None) -> str | None:
+    """Return the reason why a validator with the guard record `record` must not vote on this
+    ledger, or None if the guard is not blank or the ledger shows no earlier vote.
+    """
+    if record is not None or (height := find_own_vote(ledger, node_id)) is None:
+        return None
+    return (
+        f"the double-sign guard is blank, but this validator voted for block {height:,}, so it "
+        "could contradict its earlier votes. Rejoin under the bank's spare id (`tallystick node "
+        "prepare-spare`). If the network has lost its quorum, use `tallystick recover`"
     )
 
 
@@ -158,10 +176,16 @@ class SavedProposals:
             del self._heights[key]
 
 
-def build_next_epoch_state(ledger: Ledger, guard: bytes | None) -> engine_api.Restored:
+def build_next_epoch_state(
+    ledger: Ledger, node_id: NodeId, guard: bytes | None
+) -> engine_api.Restored:
     """Return the initial engine state for a new epoch, in which nothing has been signed yet.
     `guard` is the guard's latest record.
+
+    Raises `InvariantError` if the guard is blank although the fetched blocks contain our vote.
     """
+    if guard_error := find_blank_guard_error(ledger, node_id, guard):
+        raise InvariantError(guard_error)
     return engine_api.Restored(
         None,
         _adopt_generation(ledger, guard),

@@ -84,7 +84,8 @@ class Replica:
         self._step = Step()
         self._guard_to_rewrite = recovery.find_guard_to_rewrite(self.ledger, guard)
         self._crypto = recovery.Crypto(signer, verify)
-        self._start_engine(recovery.load_engine_state(self.ledger, validator, guard), now_ms)
+        restored = recovery.load_engine_state(self.ledger, self.me, validator, guard)
+        self._start_engine(restored, now_ms)
         self._saved_proposals = recovery.SavedProposals(self.ledger)
 
     # -- Entry point -------------------------------------------------------------------------------
@@ -142,7 +143,7 @@ class Replica:
         step = self._step
         guard = step.pairs.get(schema.GUARD) or self._store.get(schema.GUARD)
         step.pairs[schema.ENGINE] = None
-        self._start_engine(recovery.build_next_epoch_state(self.ledger, guard), now_ms)
+        self._start_engine(recovery.build_next_epoch_state(self.ledger, self.me, guard), now_ms)
         epoch_change.discard_epoch_state(
             self.ledger, self.proposal_validator, self.pool, self._batches.forwarding
         )
@@ -479,6 +480,8 @@ class Replica:
         self.checkpoints.on_blocks_final(layers, self._step)
         self.proposal_validator.discard_finalized(keep_requests=self.catch_up.is_behind)
         self._saved_proposals.delete_up_to(self.ledger.height, self._step.pairs)
+        if (statements := self._engine.collect_peer_statements()) is not None:
+            self._step.pairs[schema.PEER_STATEMENTS] = statements
 
     # -- Queries -----------------------------------------------------------------------------------
 

@@ -48,7 +48,8 @@ class GuardFile:
             raise OperationalError(
                 f"double-sign guard file {path} is missing. Without it, this validator could "
                 "sign conflicting votes. Restore the file, or replace this validator with a "
-                "new one under the bank's spare id (`tallystick node prepare-spare`)."
+                "new one under the bank's spare id (`tallystick node prepare-spare`). If the "
+                "network has lost its quorum, use `tallystick recover`."
             ) from None
         except OSError as error:
             raise OperationalError(

@@ -16,6 +16,8 @@ GUARD = b"m/guard"
 """The database's copy of the double-sign guard's record. The copy next to the vote key must never
 be ahead of it.
 """
+PEER_STATEMENTS = b"m/signers"
+"""`consensus.accountability.rollback_detection.PeerStatements`."""
 
 HORIZON = b"m/horizon"
 """The pruning boundary (`node.core.ledger.pruning_boundary`). Absent if all blocks are stored."""

@@ -80,16 +80,16 @@ def recover_commitments(
     evidence, _ = _read_intact_rows(store, schema.EVIDENCE, "evidence", engine)
     checkpoints, _ = _read_intact_rows(store, schema.CHECKPOINT, "checkpoints", engine)
     return Commitments(
-        rows | batches | evidence | checkpoints | _read_checkpoint_rows(store, engine), lost_batches
+        rows | batches | evidence | checkpoints | _read_optional_rows(store, engine), lost_batches
     )
 
 
-def _read_checkpoint_rows(store: Store, engine: EngineName) -> dict[bytes, bytes]:
-    """Return the node's readable checkpoint rows. Losing one is safe, because checkpoints are
-    derived from the ledger and cannot conflict.
+def _read_optional_rows(store: Store, engine: EngineName) -> dict[bytes, bytes]:
+    """Return the node's readable checkpoint rows and peer statements. Losing one is safe:
+    checkpoints are derived from the ledger, and peers sign new statements with every block.
     """
     rows: dict[bytes, bytes] = {}
-    for key in (schema.CHECKPOINT_SHARE, schema.CHECKPOINT_NEWEST):
+    for key in (schema.CHECKPOINT_SHARE, schema.CHECKPOINT_NEWEST, schema.PEER_STATEMENTS):
         try:
             value = read(store, key)
         except Damaged:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD
+from tallystick.consensus.accountability.rollback_detection import PEER_STATEMENTS
 from tallystick.consensus.pbft.state import RECORD as PBFT_RECORD
 from tallystick.consensus.raft.state import RECORD as RAFT_RECORD
 from tallystick.contracts.protocol_levels import LEVEL, LEVEL_KEY
@@ -100,6 +101,8 @@ def _check_meta_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
             (PBFT_RECORD if engine == "pbft" else RAFT_RECORD).decode(value)
         case schema.GUARD:
             GUARD_RECORD.decode(value)
+        case schema.PEER_STATEMENTS:
+            PEER_STATEMENTS.decode(value)
         case schema.CHECKPOINT_SHARE:
             SHARE.decode(value)
         case schema.CHECKPOINT_NEWEST | schema.COMPLETE_FROM:

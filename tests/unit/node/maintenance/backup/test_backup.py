@@ -54,7 +54,7 @@ from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
 from tallystick.node.storage.leveldb import LevelStore
 from tallystick.node.storage.memory_store import MemoryGuard, MemoryStore
-from tests.sim.crypto import Signer
+from tests.sim.crypto import Signer, VoteKeys
 from tests.unit.node.core.lab import ReplicaNetwork
 from tests.unit.node.maintenance.disk import read_rows, write_database
 from tests.unit.node.maintenance.stage import build_populated_cluster, flip_byte, read_stored_rows
@@ -434,14 +434,17 @@ def test_restored_validator_starts_only_if_it_never_signed(
     lab: ReplicaNetwork, backup: Path, tmp_path: Path
 ) -> None:
     put_back(lab, backup, tmp_path / "data")
-    rows, signer = read_rows(tmp_path / "data"), Signer(NodeId(0), lab.keys)
+    rows = read_rows(tmp_path / "data")
 
-    def start_replica(guard: MemoryGuard) -> Replica:
+    def start_replica(guard: MemoryGuard, node: int = 0) -> Replica:
+        signer = Signer(NodeId(node), VoteKeys(node + 1, real=False))
         return Replica(lab.genesis, MemoryStore(rows), signer, guard, lab.now_ms, lab.keys.verify)
 
     with pytest.raises(OperationalError, match=r"guard is ahead of the database.*spare id"):
         start_replica(MemoryGuard(lab.get_node(0).guard.read()))
-    assert start_replica(MemoryGuard()).ledger.height == 7
+    with pytest.raises(OperationalError, match="guard is blank, but this validator voted"):
+        start_replica(MemoryGuard())
+    assert start_replica(MemoryGuard(), node=7).ledger.height == 7
 
 
 def test_restored_observer_catches_up(lab: ReplicaNetwork, backup: Path, tmp_path: Path) -> None:

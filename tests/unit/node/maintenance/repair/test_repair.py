@@ -364,7 +364,8 @@ def test_rebuild_resumes_after_power_failure_at_any_write(
         rebuilder = LedgerRebuilder(lab.genesis, source, durable_store, None, lab.keys.verify)
         ledger = asyncio.run(rebuilder.run(7))
         assert ledger.link == lab.get_replica(0).ledger.link
-        derived = {key: rows[key] for key in rows if key not in (schema.ENGINE, schema.GUARD)}
+        own_rows = (schema.ENGINE, schema.GUARD, schema.PEER_STATEMENTS)
+        derived = {key: rows[key] for key in rows if key not in own_rows}
         assert durable_store.snapshot() == derived
 
 
