@@ -230,14 +230,18 @@ def halt_if_superseded(state: RollbackCheckHost, view: int) -> bool:
     if generation_of(view) <= state.guard.generation:
         return False
     if not state.halted:
-        state.alarm = (
-            f"the network was recovered from a disaster (generation {generation_of(view)}) without "
-            "this machine. If this validator was revived on another machine, shut this one down "
-            "permanently. Otherwise run `tallystick recover apply` with the recovery plan"
-        )
-        state.halted = True
+        state.alarm, state.halted = describe_missed_recovery(generation_of(view)), True
         state.out.append(Anomaly(state.alarm, halt=True))
     return True
+
+
+def describe_missed_recovery(generation: int) -> str:
+    """Return the message for a validator whose guard is in an earlier generation."""
+    return (
+        f"the network was recovered from a disaster (generation {generation}) without this "
+        "machine. If this validator was revived on another machine, shut this one down "
+        "permanently. Otherwise run `tallystick recover apply` with the recovery plan"
+    )
 
 
 def is_statement_known(guard: DoubleSignGuard, epoch: int, statement: Statement) -> bool:

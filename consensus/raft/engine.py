@@ -216,7 +216,10 @@ class Raft:
                 state.out.append(EpochAhead(sender))  # it may have the blocks that we are missing
             return None
         term = 0 if isinstance(decoded, _WITHOUT_TERM) else decoded.term
-        if term > state.term + TERMS_AHEAD_MAX or generation_of(term) > state.guard.generation:
+        if generation_of(term) > state.guard.generation:
+            state.out.append(EpochAhead(sender))  # its blocks may prove that we missed a recovery
+            return state.trace("later-generation", sender=sender, term=term)
+        if term > state.term + TERMS_AHEAD_MAX:
             return state.trace("garbage", sender=sender, reason=f"term {term} is out of reach")
         match decoded:
             case AppendEntries():

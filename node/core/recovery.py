@@ -1,6 +1,6 @@
 """Loads the consensus state from disk at startup and checks that it is safe to vote from.
 
-The node refuses to vote in four cases:
+The node refuses to vote in five cases:
 
 - The guard file next to the key is ahead of the database's copy, so the disk was rolled back or
   replaced.
@@ -8,6 +8,7 @@ The node refuses to vote in four cases:
   another node.
 - The engine's record, on which every COMMIT depends, is missing.
 - The guard file is blank, but the ledger contains one of this validator's votes.
+- The ledger continues in a later generation than the guard, so the node missed a disaster recovery.
 
 A guard file that is behind the database only indicates a crash between the two writes. It is
 updated before any message is sent.
@@ -19,6 +20,7 @@ from tallystick.consensus.accountability.double_sign_guard import (
     DoubleSignGuard,
     generation_of,
 )
+from tallystick.consensus.accountability.rollback_detection import describe_missed_recovery
 from tallystick.network.wire.errors import InvariantError, OperationalError, Refused
 from tallystick.network.wire.ids import Link, NodeId
 from tallystick.node.core.ledger import schema
@@ -79,7 +81,7 @@ def load_engine_state(
             "could contradict its earlier votes. Restore the node's own latest database, or "
             "rejoin under the bank's spare id (`tallystick node prepare-spare`)"
         )
-    if guard_error := find_blank_guard_error(ledger, node_id, guard.read()):
+    if guard_error := _find_ledger_conflict(ledger, node_id, guard.read(), stored_guard):
         raise OperationalError(guard_error)
     blocks: list[engine_api.Block] = []
     for key, value in store.scan(schema.PENDING):
@@ -104,11 +106,15 @@ def load_engine_state(
     )
 
 
-def find_blank_guard_error(ledger: Ledger, node_id: NodeId, record: bytes | None) -> str | None:
-    """Return the reason why a validator with the guard record `record` must not vote on this
-    ledger, or None if the guard is not blank or the ledger shows no earlier vote.
-    """
-    if record is not None or (height := find_own_vote(ledger, node_id)) is None:
+def _find_ledger_conflict(
+    ledger: Ledger, node_id: NodeId, file_guard: bytes | None, stored_guard: bytes | None
+) -> str | None:
+    """Return the reason why the ledger's certificates forbid voting with this guard, or None."""
+    if stored_guard is not None and node_id in ledger.members:
+        generation = find_ledger_generation(ledger)
+        if generation > generation_of(GUARD_RECORD.decode(stored_guard).floor):
+            return describe_missed_recovery(generation)
+    if file_guard is not None or (height := find_own_vote(ledger, node_id)) is None:
         return None
     return (
         f"the double-sign guard is blank, but this validator voted for block {height:,}, so it "
@@ -182,9 +188,9 @@ def build_next_epoch_state(
     """Return the initial engine state for a new epoch, in which nothing has been signed yet.
     `guard` is the guard's latest record.
 
-    Raises `InvariantError` if the guard is blank although the fetched blocks contain our vote.
+    Raises `InvariantError` if the fetched blocks show that this node must not vote.
     """
-    if guard_error := find_blank_guard_error(ledger, node_id, guard):
+    if guard_error := _find_ledger_conflict(ledger, node_id, guard, guard):
         raise InvariantError(guard_error)
     return engine_api.Restored(
         None,

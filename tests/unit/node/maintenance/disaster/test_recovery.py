@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from tallystick.consensus.accountability.double_sign_guard import generation_of
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.events import ReadAtQuorum
+from tallystick.node.core.ledger import schema
 from tallystick.node.maintenance.disaster.plan import describe_plan
 from tallystick.node.maintenance.disaster.report import sign_report
 from tallystick.node.maintenance.verify.findings import Depth
@@ -238,3 +239,19 @@ def test_survivor_in_the_previous_epoch_counts_and_resumes(network):
     network.wait_until(network.is_in_sync)
     network.settle(network.pay())
     assert (network.epochs_by_node()[0], get_generation(network, 0)) == (1, 1)
+
+
+def test_old_guard_does_not_vote_on_a_ledger_of_a_later_generation(network):
+    old_rows, old_guard = network.copy_disk(3)
+    network.recover(lost=(2,))
+    network.start_all(range(3))
+    network.settle(network.change(joining=(NEW_NODE,)))
+    network.start_all([3])
+    network.wait_until(network.list_halts)
+    assert "recovered from a disaster" in network.list_halts()[3]
+
+    network.crash(3)
+    repaired_rows = {schema.GUARD: old_guard, schema.ENGINE: old_rows[schema.ENGINE]}
+    network.replace_disk(3, (network.back_up(0)[0] | repaired_rows, old_guard))
+    with pytest.raises(OperationalError, match="recovered from a disaster"):
+        network.start(3)
