@@ -168,10 +168,13 @@ def _find_departure_error(working: WorkingSet, bank: int) -> RejectReason | None
     for holder_id in filter(None, (*holder_ids, get_limit_author(working, None))):
         if (holder := working.accounts[holder_id]) is not None and holder.participant == bank:
             return RejectReason.BANK_HAS_ROLE
-    founding_codes = (asset.code for asset in _get_genesis(working).assets)
-    for code in (*founding_codes, *read_added_assets(working)):
+    codes = [asset.code for asset in _get_genesis(working).assets] + [*read_added_assets(working)]
+    for code in codes:
         if require_present(working.assets[code], "a listed asset is missing").issuer == bank:
             return RejectReason.BANK_ISSUES_ASSET
+    # An account that has been seen empty can still queue a payment.
+    if any(working.queues.get_entries(bank, code) for code in codes):
+        return RejectReason.BANK_HOLDS_FUNDS
     serial = _read_first_unchecked_serial(working, bank)
     if serial == working.get_participant(bank).next_serial:
         return None

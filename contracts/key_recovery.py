@@ -99,15 +99,14 @@ def _find_completion_error(
     proposal = _find_matching_proposal(working, change, recovery)
     if proposal is None:
         return RejectReason.NO_PROPOSAL
-    if working.time_ms < proposal.not_before_ms:
-        return RejectReason.RECOVERY_TOO_EARLY
-    if not recovery.has_objected:
-        return None
-    # An endorsement exists only during a suspension, in which the endorser cannot change.
-    endorser = recovery.get_endorser(working.time_ms)
-    if endorser is None or not proposal.is_endorsed:
-        return RejectReason.RECOVERY_OBJECTED
-    return _find_independence_error(working, endorser, change.bank)
+    if recovery.has_objected:
+        # An endorsement exists only during a suspension, in which the endorser cannot change.
+        endorser = recovery.get_endorser(working.time_ms)
+        if endorser is None or not proposal.is_endorsed:
+            return RejectReason.RECOVERY_OBJECTED
+        if error := _find_independence_error(working, endorser, change.bank):
+            return error
+    return RejectReason.RECOVERY_TOO_EARLY if working.time_ms < proposal.not_before_ms else None
 
 
 def _find_matching_proposal(

@@ -15,6 +15,7 @@ from tallystick.network.wire.transactions import Issue
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.tx_builder import Terms, build_envelope
+from tests.e2e.later_bank_changes import BANK_SCENARIOS
 
 Scenario = Callable[[RunningNetwork, BlockingWallet, AccountId], Outcome]
 """Takes the network, the wallet of bank A's root account, and a funded customer of that bank."""
@@ -97,6 +98,7 @@ SCENARIOS: Final[dict[str, Scenario]] = {
     "SET_SIGNING_LIMITS": set_signing_limits,
     "SEIZURE_OVER_LIMIT": exceed_seizure_limit,
     "TOO_MANY_COUNTERS": link_too_many_counters,
+    **BANK_SCENARIOS,
     "BLOCKED_BY_QUEUE": pay_behind_urgent_payment,
 }
 """By the name of the transaction type, reason, status or cause."""

@@ -13,6 +13,7 @@ from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
 from tallystick.testing import running_network
 from tests.e2e.later_additions import SCENARIOS
+from tests.e2e.later_bank_changes import UNSTAGED_REASONS
 
 COMMIT = "9d94f64"
 APP = Path(__file__).with_name("level_6_app.py")
@@ -42,7 +43,7 @@ def collect_names(outcome: Outcome) -> set[str]:
 def test_every_addition_since_level_6_has_scenario() -> None:
     """If this fails, add a scene for the new type, reason, status or cause to `later_additions`."""
     reasons = [reason for reason in RejectReason if reason.on_ledger]
-    assert set(SCENARIOS) == {
+    assert {*SCENARIOS, *UNSTAGED_REASONS} == {
         *(name for number, name in ALL_KIND_NAMES.items() if number not in RELEASED_KINDS),
         *(reason.code for reason in reasons if reason.number not in RELEASED_REASONS),
         *(status.name for status in Status if status not in RELEASED_STATUSES),

@@ -22,6 +22,14 @@ from tallystick.contracts.state import (
     PARTICIPANT,
     Account,
 )
+from tallystick.network.proofs.bank_records import (
+    BANKS,
+    BANKS_KEY,
+    DEPARTURE,
+    DEPARTURE_PREFIX,
+    RECOVERY,
+    RECOVERY_PREFIX,
+)
 from tallystick.network.proofs.business_calendar import CALENDAR, CALENDAR_RECORD
 from tallystick.network.proofs.checkpoints import STORED_CHECKPOINT
 from tallystick.network.proofs.control_records import (
@@ -77,6 +85,9 @@ _BODIES = msgspec.msgpack.Decoder(list[bytes])
 _RECORD_CODECS = (
     (b"asset/", ASSET),
     (b"participant/", PARTICIPANT),
+    (BANKS_KEY, BANKS),
+    (RECOVERY_PREFIX, RECOVERY),
+    (DEPARTURE_PREFIX, DEPARTURE),
     (CONTROLS, CONTROLS_RECORD),
     (CUSTOMER, CONTROLS_RECORD),
     (NETWORK_LIMITS, POLICY_RECORD),

@@ -28,6 +28,7 @@ from tallystick.network.wire.transactions import (
 from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.network.wire.transactions.field_checks import find_field_error
+from tallystick.network.wire.transactions.instructions import ResolveAction
 from tests.unit.network.wire.examples import admit_bank
 from tests.vectors.levels.banks import NOT_INDEPENDENT, SCENARIOS, BankScenario
 from tests.vectors.levels.instructions import AUTHORIZED, CAPTURE
@@ -96,6 +97,15 @@ def test_leaving_banks_take_turns_in_bounded_check(monkeypatch: pytest.MonkeyPat
     assert sorted(set(serials)) == [2, 4, 6]
     assert s.get_status(11) == "left"
     s.expect((s.leave(10), "BANK_HOLDS_FUNDS"))
+
+
+def test_bank_cannot_leave_with_payment_queued_after_its_check() -> None:
+    s = BankScenario(7)
+    (root,) = s.admit(10)
+    s.expect(s.govern(10, BankAction.START_LEAVING))
+    s.expect((queued := s.queue(root, s.bob, 1), "INSUFFICIENT_FUNDS"))
+    s.expect((s.leave(10), "BANK_HOLDS_FUNDS"), s.resolve(root, queued, ResolveAction.CANCEL))
+    s.expect(s.leave(10))
 
 
 def test_suspension_and_leaving_are_lifted_separately() -> None:
