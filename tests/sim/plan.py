@@ -146,6 +146,9 @@ capacity for their traffic, so that most runs queue, net and close a business da
 STRICT_FROM = 19_000_000
 """The first seed, for both engines, that reaches protocol level 7, mostly with payments pending."""
 
+CONSORTIUM_FROM = 19_500_000
+"""The first seed, for both engines, in which banks are admitted, are suspended and leave."""
+
 ACCIDENTS = ("clock-set", "sick-disk")
 """Faults that only the seventh random stream draws, each in most of its runs. These runs have no
 other clock jumps.

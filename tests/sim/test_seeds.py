@@ -19,6 +19,7 @@ from tests.sim.plan import (
     ACCIDENTS_FROM,
     BUSY_FROM,
     BYZANTINE_BEHAVIOURS,
+    CONSORTIUM_FROM,
     CRASH_POINTS,
     FAULTS,
     HOLDS_FROM,
@@ -111,6 +112,8 @@ LONG_RUN: list[tuple[Engine, range]] = [
     ("raft", range(BUSY_FROM + 50, BUSY_FROM + 100)),
     ("pbft", range(STRICT_FROM + 50, STRICT_FROM + 100)),
     ("raft", range(STRICT_FROM + 50, STRICT_FROM + 100)),
+    ("pbft", range(CONSORTIUM_FROM + 50, CONSORTIUM_FROM + 75)),
+    ("raft", range(CONSORTIUM_FROM + 50, CONSORTIUM_FROM + 75)),
 ]
 CAMPAIGN = [(engine, first) for engine, seeds in LONG_RUN for first in seeds[::LONG_CHUNK]]
 

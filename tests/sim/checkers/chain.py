@@ -10,7 +10,7 @@ I8).
 """
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
@@ -172,6 +172,13 @@ class BalanceModel:
                     self.balances[account_id, asset_code] = (
                         self.balances.get((account_id, asset_code), 0) + change
                     )
+
+    def iter_funded_accounts(self) -> Iterator[bytes]:
+        """Yield each account that has available or reserved funds, at least once."""
+        yield from (account for (account, _), amount in self.balances.items() if amount)
+        for digest, payment in self.waiting.items():
+            if digest not in self.queued:
+                yield payment.account
 
     def find_ordering_height(self, height: int, index: int) -> int | None:
         """Return the height that ordered the held payment which ended at this position, or None if
@@ -410,6 +417,7 @@ class Chain:
                 f"block {height} ends {len(ended)} payments",
             )
             self.controls.check_block(executed + ended)
+            self.controls.statuses.check_departed(self.model.iter_funded_accounts())
         if self.queues is not None:
             self.queues.check_block(record.header.time_ms, executed + ended, self.model.balances)
         self._touched[height] = touched

@@ -14,6 +14,7 @@ from tallystick.network.proofs.receipts import Cause, Outcome, Outcome2, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import (
     NO_ACCOUNT,
+    ChangeBank,
     ChangePolicy,
     Instruction,
     Issue,
@@ -25,8 +26,10 @@ from tallystick.network.wire.transactions import (
     Seize,
     Transaction,
 )
+from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.controls import LimitSet
 from tests.sim.checkers import require
+from tests.sim.checkers.banks import BankChecker
 from tests.sim.checkers.legs import list_movements
 
 STOPS_DEBITS, STOPS_CREDITS = 2 | 8, 4 | 8
@@ -57,6 +60,10 @@ class ControlsChecker:
     """The digests of payments that were held before level 4, which no balance cap counts."""
     case_counts: Counter[str] = field(default_factory=Counter)
     """How often each kind of transaction had each outcome."""
+    statuses: BankChecker = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.statuses = BankChecker(self.banks)
 
     def check_block(self, outcomes: Sequence[tuple[Transaction, Outcome]]) -> None:
         """Check a block's outcomes, including those without a transaction."""
@@ -64,6 +71,7 @@ class ControlsChecker:
             (dict(self.flags), dict(self.customers)),
             Counter[tuple[bytes, int]](),
         )
+        changes_before = self.statuses.changes
         unreleased = [ending for ending in outcomes if ending[1].cause != Cause.TRANSACTION]
         for transaction, outcome in outcomes:
             # A payment can end before later transactions, although its outcome follows them.
@@ -91,6 +99,8 @@ class ControlsChecker:
                 is_later_outcome and state_before != (self.flags, self.customers)
             ):
                 self._check_unrestricted(transaction)
+            if is_settled and not (is_later_outcome and changes_before != self.statuses.changes):
+                self.statuses.check_settled(transaction)
             if is_settled:
                 self._apply_settled(transaction, outcome)
             if (
@@ -168,6 +178,11 @@ class ControlsChecker:
         bank = self.banks.get(transaction.account, transaction.account)
         if isinstance(transaction, OpenAccount):
             self.banks[outcome.opened] = bank
+        elif isinstance(transaction, ChangeBank):
+            self.statuses.apply_change(transaction)
+            self.case_counts[f"Bank: {BankAction(transaction.action).name}"] += 1
+        elif bank in self.statuses.admitted and list_movements(transaction):
+            self.case_counts["Bank: admitted bank paid"] += 1
         elif isinstance(transaction, RaiseLevel):
             self.level = transaction.level
             self.case_counts.update(

@@ -20,6 +20,7 @@ from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.proofs.receipts import Cause, Outcome, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import (
+    ChangeBank,
     ChangePolicy,
     ExtendDay,
     Instruction,
@@ -293,6 +294,8 @@ class QueueChecker:
             key=lambda payment: payment.rank,
             default=None,
         )
+        if self.controls.statuses.is_suspended(leg.debtor):
+            return False
         return front is entry and not self.controls.is_restricted(leg.debtor, ANY_RESTRICTION)
 
     def _apply_settled(self, transaction: Transaction) -> None:
@@ -301,6 +304,10 @@ class QueueChecker:
         elif isinstance(transaction, Resolve) and transaction.payment in self.queued:
             del self.queued[transaction.payment]
             self.count_case("left by a Resolve")
+        elif isinstance(transaction, ChangeBank):
+            debtors = {entry.leg.debtor for entry in self.queued.values()}
+            if any(map(self.controls.statuses.is_suspended, debtors)):
+                self.controls.case_counts["Bank: suspended with payments queued"] += 1
         elif isinstance(transaction, SetCalendar):
             opened_days = [
                 day for day in self.days.get(transaction.asset, ()) if day.open_ms <= self._time_ms
