@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from tallystick.network.proofs import verifier
+from tallystick.network.proofs import trust, verifier
 from tallystick.network.proofs.receipts import BUNDLE, Outcome, Receipt, build_receipt
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.ids import BodyId
@@ -108,11 +108,13 @@ class Result:
 class Simulation:
     """One simulation run, with a world, clients and a nemesis."""
 
+    world_class = World
+
     def __init__(
         self, plan: Plan, make_replica: MakeReplica = Replica, record_trace: bool = False
     ) -> None:
         self.plan = plan
-        self.world = World(plan, make_replica)
+        self.world = self.world_class(plan, make_replica)
         if record_trace:
             self.world.trace_lines = []
         self.purse = TransactionSigner(self.world.genesis)
@@ -429,7 +431,7 @@ class Simulation:
         world, model = self.world, self.world.chain.model
         positions = sorted((*model.bodies.values(), *model.ended.values()))
         hosts = [host for host in world.honest_hosts if host.core is not None]
-        with patch.object(verifier, "verify_vote", world.keys.verify):
+        with patch.object(trust, "verify_vote", world.keys.verify):
             for _ in range(min(RECEIPTS_SAMPLED, len(positions))):
                 host, (height, index) = self.rng.choice(hosts), self.rng.choice(positions)
                 self._check_receipt(host, height, index)
@@ -445,7 +447,7 @@ class Simulation:
         raws = [raw for _, raw in sorted(world.clients.raws.items())]
         lost = [raw for raw in raws if body_id(raw) not in world.chain.model.bodies]
         sampled = lost[:ABSENCES_SAMPLED] + raws[:RECEIPTS_SAMPLED]
-        with patch.object(verifier, "verify_vote", world.keys.verify):
+        with patch.object(trust, "verify_vote", world.keys.verify):
             for host in world.honest_hosts:
                 if host.core is not None:
                     check_absences(

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from tallystick.consensus.raft import Raft
 from tallystick.consensus.raft.messages import MESSAGE, AppendEntries, Countersignature, Message
-from tallystick.network.proofs import verifier
+from tallystick.network.proofs import trust, verifier
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.genesis import Genesis
 from tallystick.node.core.non_voter import NonVoterEngine
@@ -234,7 +234,7 @@ def test_receipts_of_every_epoch_verify_as_cft(
     settle_transaction(lab, 2, lab.change((3,), (NEW_NODE,)))
     lab.advance_time(3_000)
     last_height = settle_transaction(lab, NEW_NODE, lab.pay())
-    monkeypatch.setattr(verifier, "verify_vote", lab.keys.verify)
+    monkeypatch.setattr(trust, "verify_vote", lab.keys.verify)
     epochs = set()
     for height in range(1, last_height + 1):
         record = lab.get_replica(NEW_NODE).ledger.block(height)

@@ -5,7 +5,7 @@ pending blocks, and that non-inclusion proofs can be built from storage.
 import pytest
 from msgspec.structs import replace
 
-from tallystick.network.proofs import verifier
+from tallystick.network.proofs import trust, verifier
 from tallystick.network.proofs.expiry_windows import (
     OPEN_WINDOW,
     WINDOWS_KEY,
@@ -44,7 +44,7 @@ def lab(monkeypatch: pytest.MonkeyPatch) -> ReplicaNetwork:
             block_transactions_max=LEAVES_PER_BLOCK,
         )
     )
-    monkeypatch.setattr(verifier, "verify_vote", lab.keys.verify)
+    monkeypatch.setattr(trust, "verify_vote", lab.keys.verify)
     lab.submit_one(0, lab.issue(amount_minor=20_000))
     return lab
 
