@@ -10,6 +10,7 @@ from tests.mutants import (
     accusers,
     blinding,
     clocks,
+    disasters,
     disks,
     epochs,
     holding,
@@ -96,4 +97,5 @@ def test_required_mutants_are_registered() -> None:
         *waiting.WAITING,
         *clocks.CLOCKS,
         *liens.LIENS,
+        *disasters.DISASTERS,
     }
