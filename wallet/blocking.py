@@ -252,6 +252,26 @@ class BlockingWallet:
     collect_readiness = _wrap_async_method(Wallet.collect_readiness)
     raise_level = _wrap_async_method(Wallet.raise_level)
 
+    # Member banks
+    list_bank_standings = _wrap_async_method(Wallet.list_bank_standings)
+    bank_standing = _wrap_async_method(Wallet.bank_standing)
+    explain_decline = _wrap_async_method(Wallet.explain_decline)
+    plan_admission = _wrap_async_method(Wallet.plan_admission)
+    plan_bank_change = _wrap_async_method(Wallet.plan_bank_change)
+    plan_asset_change = _wrap_async_method(Wallet.plan_asset_change)
+    admit_bank = _wrap_async_method(Wallet.admit_bank)
+    suspend_bank = _wrap_async_method(Wallet.suspend_bank)
+    reinstate_bank = _wrap_async_method(Wallet.reinstate_bank)
+    retire_bank = _wrap_async_method(Wallet.retire_bank)
+    cancel_bank_departure = _wrap_async_method(Wallet.cancel_bank_departure)
+    change_asset = _wrap_async_method(Wallet.change_asset)
+    propose_root_key_recovery = _wrap_async_method(Wallet.propose_root_key_recovery)
+    withdraw_root_key_recovery = _wrap_async_method(Wallet.withdraw_root_key_recovery)
+    object_to_root_key_recovery = _wrap_async_method(Wallet.object_to_root_key_recovery)
+    appoint_recovery_endorser = _wrap_async_method(Wallet.appoint_recovery_endorser)
+    endorse_root_key_recovery = _wrap_async_method(Wallet.endorse_root_key_recovery)
+    complete_root_key_recovery = _wrap_async_method(Wallet.complete_root_key_recovery)
+
     # Earlier names, kept for compatibility
     appoint = _wrap_async_method(Wallet.appoint)
     change = apply_change

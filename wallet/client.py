@@ -30,6 +30,7 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet._api.approvals import REQUEST_EXPIRIES_MAX, ApprovalsMixin
 from tallystick.wallet._api.authorizations import AuthorizationsMixin
 from tallystick.wallet._api.bank_queries import BankQueriesMixin
+from tallystick.wallet._api.bank_standing import BankStandingMixin
 from tallystick.wallet._api.calendars import CalendarsMixin
 from tallystick.wallet._api.control_queries import ControlQueriesMixin
 from tallystick.wallet._api.controls import ControlsMixin
@@ -41,6 +42,7 @@ from tallystick.wallet._api.payment_requests import PaymentRequestsMixin
 from tallystick.wallet._api.queries import QueriesMixin
 from tallystick.wallet._api.queues import QueuesMixin
 from tallystick.wallet._api.reserved_funds import ReservedFundsMixin
+from tallystick.wallet._api.root_key_recovery import RootKeyRecoveryMixin
 from tallystick.wallet._api.signing_limits import SigningLimitsMixin
 from tallystick.wallet._api.submission import SubmissionMixin
 from tallystick.wallet.argument_checks import (
@@ -104,6 +106,7 @@ class Wallet(
     ApprovalsMixin,
     AuthorizationsMixin,
     BankQueriesMixin,
+    BankStandingMixin,
     CalendarsMixin,
     ControlQueriesMixin,
     ControlsMixin,
@@ -115,6 +118,7 @@ class Wallet(
     QueriesMixin,
     QueuesMixin,
     ReservedFundsMixin,
+    RootKeyRecoveryMixin,
     SigningLimitsMixin,
     SubmissionMixin,
 ):

@@ -72,7 +72,7 @@ def open_(
     """Open an account at your bank. The ledger assigns the account id."""
 
     async def call(wallet: "Wallet") -> "Outcome":
-        keys = [_parse_public_key(text) for text in key or []] or [
+        keys = [parse_public_key(text) for text in key or []] or [
             wallet.signer.key if wallet.signer else b""
         ]
         return await wallet.open_account(
@@ -105,7 +105,7 @@ def replace_keys(
     """Replace an account's keys. The old keys stop working immediately."""
 
     async def call(wallet: "Wallet") -> "Outcome":
-        keys = [_parse_public_key(text) for text in key]
+        keys = [parse_public_key(text) for text in key]
         return await wallet.replace_keys(
             keys, threshold, holder=holder or None, id=sender.id, timeout_s=sender.timeout_s
         )
@@ -230,7 +230,8 @@ def _read_balance(options: WalletOptions, confirmed: bool) -> "tuple[Balance, Te
     return options.run(call, key=not options.account)
 
 
-def _parse_public_key(text: str) -> bytes:
+def parse_public_key(text: str) -> bytes:
+    """Decode a public key from hex. Raises `NotSent` if it is not hex."""
     from tallystick.network.wire.reason_codes import RejectReason
 
     try:

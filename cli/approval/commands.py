@@ -48,6 +48,8 @@ from tallystick.cli.wallet_support.submission import send_and_report
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.wire.transactions import (
+    ChangeAsset,
+    ChangeBank,
     Instruction,
     Payment,
     RaiseLevel,
@@ -240,6 +242,8 @@ def _show_approval(approval: "Approval", wallet: "Wallet", json: bool) -> None:
         for time_field in ("customer_cutoff_ms", "interbank_cutoff_ms", "close_ms"):
             fields.pop(time_field, None)
         typer.echo("\n".join(map(escape_controls, description_lines)) + "\n")
+    if isinstance(approval.transaction, ChangeBank | ChangeAsset):  # described above
+        fields = {name: fields[name] for name in ("kind", "account", "id", "valid_until_ms")}
     if "decides" in fields:
         fields.pop("verdict" if "verdict" in fields else "action")  # "decides" as a number
     fields |= {f"leg {index}": format_leg(leg) for index, leg in enumerate(fields.pop("legs", ()))}

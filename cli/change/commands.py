@@ -143,10 +143,13 @@ def describe_transaction_change(
     from tallystick.cli.wallet_support.control_output import describe_control
     from tallystick.cli.wallet_support.queue_output import describe_queue_change
     from tallystick.network.wire import transactions as kinds
+    from tallystick.wallet.core.bank_changes import describe_bank_change
     from tallystick.wallet.core.change_description import NameFormatter, describe_change
 
     if isinstance(transaction, kinds.Change | kinds.ChangePolicy):
         yield from describe_change(transaction, terms, NameFormatter(genesis))
+    elif isinstance(transaction, kinds.ChangeBank | kinds.ChangeAsset):
+        yield from describe_bank_change(transaction, terms, NameFormatter(genesis))
     elif isinstance(
         transaction,
         kinds.LinkCustomer

@@ -1,10 +1,11 @@
-"""Checks that banks have replaced the public seeds of their root accounts."""
+"""Checks the root accounts that a token may read: their seeds, and their banks' standing."""
 
 import asyncio
 from pathlib import Path
 from typing import Final
 
 from tallystick.cli.doctor.findings import Finding, ok_finding, unchecked_finding, warning_finding
+from tallystick.cli.doctor.key_recovery import diagnose_standing
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.upgrade_readiness import REPLACE_SEED_COMMAND, SEEDS_LEVEL
 from tallystick.wallet.errors import Denied, WalletError
@@ -15,7 +16,7 @@ _SUBJECT: Final = "root account seed"
 
 
 def diagnose_seeds(network: Path, token_file: Path) -> list[Finding]:
-    """Return a finding for each bank whose root account the token may read."""
+    """Return the findings for each bank whose root account the token may read."""
 
     async def connect_and_check() -> list[Finding]:
         is_client = token_file.suffix == ".toml"
@@ -39,6 +40,8 @@ async def _check_readable_banks(wallet: Wallet) -> list[Finding]:
             refusal = error.message
         else:
             findings.append(_describe_seed(bank.name, is_public, level))
+            if level >= SEEDS_LEVEL:
+                findings += diagnose_standing(await wallet.bank_standing(bank.id))
     return findings or [unchecked_finding(_SUBJECT, refusal, "use a bank's token with read:own")]
 
 

@@ -35,8 +35,8 @@ def doctor(
         str,
         typer.Option(
             "--as",
-            help="Also check that this bank has replaced its root account's public seed, using "
-            "its token from the network directory.",
+            help="Also check this bank's status, its root account's seed and any pending recovery "
+            "of its root keys, using its token from the network directory.",
         ),
     ] = "",
     token_file: Annotated[
@@ -63,7 +63,9 @@ def doctor(
 
         findings += diagnose_seeds(network_path, token_file)
     elif network is not None or config is not None:
-        typer.echo("Pass --as or --token-file to also check your root account's seed.", err=True)
+        typer.echo(
+            "Pass --as or --token-file to also check your root account's seed and keys.", err=True
+        )
     worst = max(finding.verdict for finding in findings)
     document = {
         "severity": worst.name.lower(),

@@ -26,6 +26,7 @@ from tallystick.cli.wallet_support.output import (
     report_errors,
     show_json,
 )
+from tallystick.cli.wallet_support.submission import explain_outcome
 from tallystick.cli.wallet_support.verification_output import show_verification_result
 from tallystick.cli.wallet_support.wallet_factory import load_genesis_file
 from tallystick.common.atomic_files import check_writable, write_output
@@ -33,6 +34,7 @@ from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import BadFile
 
 if TYPE_CHECKING:
+    from tallystick.cli.wallet_support.submission import ExplainedOutcome
     from tallystick.network.wire.eip712 import Digester
     from tallystick.network.wire.transactions import Transaction
     from tallystick.wallet.client import Wallet
@@ -70,17 +72,18 @@ def show(
 
     digest_bytes = _parse_digest(digest) if digest else None
 
-    async def fetch_outcome(wallet: "Wallet") -> "tuple[Outcome, Terms]":
-        return await wallet.fetch_outcome(account, id_, digest_bytes), wallet.terms
+    async def fetch_outcome(wallet: "Wallet") -> "ExplainedOutcome":
+        outcome = await wallet.fetch_outcome(account, id_, digest_bytes)
+        return await explain_outcome(wallet, outcome)
 
     with report_errors(json):
         if out is not None:
             check_writable(out, replace=force)
-        outcome, terms = reader.run(fetch_outcome, key=False)
+        outcome, terms, decline = reader.run(fetch_outcome, key=False)
         receipt = getattr(outcome, "receipt", None)
         if out is not None and receipt is not None:
             write_output(out, receipt_to_bytes(receipt), replace=force)
-        show_outcome(outcome, terms, json)
+        show_outcome(outcome, terms, json, decline)
 
 
 @app.command()

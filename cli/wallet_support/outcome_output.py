@@ -32,6 +32,8 @@ from tallystick.network.proofs.payment_details import ACTION_RESULTS
 from tallystick.network.proofs.receipts import Receipt, Receipt2
 from tallystick.network.wire.transactions import (
     Change,
+    ChangeAsset,
+    ChangeBank,
     ChangePolicy,
     Decide,
     ExtendDay,
@@ -50,6 +52,7 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.codec import decode, unknown_kind_number
 from tallystick.wallet.core.account_limits import Bound
+from tallystick.wallet.core.bank_changes import BankDecline, describe_bank_change
 from tallystick.wallet.core.change_description import (
     FRAUD_SCORE,
     RULE_SCOPES,
@@ -167,6 +170,11 @@ def build_payment_document(
             "changes": changes,
             "signed_by": [witness.key.hex() for witness in transaction.witnesses],
         }
+    if isinstance(transaction, ChangeBank | ChangeAsset):
+        return document | {
+            "changes": describe_bank_change(transaction, terms, NameFormatter(None)),
+            "signed_by": [witness.key.hex() for witness in transaction.witnesses],
+        }
     if isinstance(transaction, SetCalendar):
         days = list(map(build_day_document, transaction.days))
         return document | {"changes": describe_queue_change(transaction)[:1], "days": days}
@@ -242,13 +250,17 @@ def exit_code_for_outcome(outcome: Outcome) -> int:
             return EXIT_NOT_FINAL
 
 
-def show_outcome(outcome: Outcome, terms: Terms, json: bool) -> None:
-    """Print an outcome. Unless it is settled, exit with the corresponding code."""
+def show_outcome(
+    outcome: Outcome, terms: Terms, json: bool, decline: BankDecline | None = None
+) -> None:
+    """Print an outcome and the cause of a decline. Unless it is settled, exit with its code."""
     document = build_outcome_document(outcome, terms)
+    if decline is not None:
+        document["cause"] = str(decline)
     if json:
         show_json(document)
     else:
-        _show_outcome_text(document, outcome.advice)
+        _show_outcome_text(document, escape_controls(decline or outcome.advice))
     if exit_code_for_outcome(outcome) != EXIT_OK:
         raise typer.Exit(exit_code_for_outcome(outcome))
 

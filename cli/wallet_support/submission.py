@@ -22,8 +22,11 @@ from tallystick.wallet.errors import BadFile
 if TYPE_CHECKING:
     from tallystick.network.wire.transactions import Transaction
     from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.bank_changes import BankDecline
     from tallystick.wallet.core.outcomes import Outcome
     from tallystick.wallet.core.tx_builder import Terms
+
+    ExplainedOutcome = tuple[Outcome, Terms, BankDecline | None]
 
 
 def id_or_random(id_: str) -> str:
@@ -60,24 +63,30 @@ def send_and_report(
     from tallystick.cli.wallet_support.approval_output import report_pending_approval
     from tallystick.wallet.history.approvals import ApprovalPending
 
-    async def send_with_terms(wallet: "Wallet") -> "tuple[Outcome | None, Terms]":
+    async def send_with_terms(wallet: "Wallet") -> "ExplainedOutcome | None":
         wallet.prepares_approvals = needs_key and bool(wallet.network.books_instances)
         try:
-            return await call(wallet), wallet.terms
+            return await explain_outcome(wallet, await call(wallet))
         except ApprovalPending as pending:
             report_pending_approval(pending, wallet, json)
         except ApprovalRequired as approval:
             await write_approval_request(wallet, approval, json)
-            return None, wallet.terms
+            return None
 
     with report_errors(json):
         SENT_RECORD.again = rerun_hint(id_)
         if options.approvals is not None:
             _check_approval_path(options.approvals)
-        outcome, terms = options.run(send_with_terms, key=needs_key)
-        if outcome is not None:
+        result = options.run(send_with_terms, key=needs_key)
+        if result is not None:
+            outcome, terms, decline = result
             SENT_RECORD.end(exit_code_for_outcome(outcome))
-            show_outcome(outcome, terms, json)
+            show_outcome(outcome, terms, json, decline)
+
+
+async def explain_outcome(wallet: "Wallet", outcome: "Outcome") -> "ExplainedOutcome":
+    """Return an outcome with the wallet's terms and the bank whose status declined it, if any."""
+    return outcome, wallet.terms, await wallet.explain_decline(outcome)
 
 
 def _check_approval_path(file: Path) -> None:

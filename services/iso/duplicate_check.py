@@ -30,6 +30,7 @@ from tallystick.services.iso.payment_status import (
     QUEUED,
     SETTLED,
     Verdict,
+    bank_decline_status,
     decode_missed_date,
     decode_refusal_note,
     expired_status,
@@ -167,7 +168,9 @@ class DuplicateCheck:
         except WalletError as error:
             return error
         if not isinstance(outcome, NoOutcome):
-            return earlier_from_outcome(outcome, self._wallet.now_ms())
+            earlier = earlier_from_outcome(outcome, self._wallet.now_ms())
+            decline = None if earlier.note else await self._wallet.explain_decline(outcome)
+            return replace(earlier, verdict=bank_decline_status(decline)) if decline else earlier
         if outcome.ever:
             return None
         try:

@@ -9,6 +9,7 @@ from typing import Final
 
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.core.bank_changes import BankDecline
 from tallystick.wallet.core.marker_transactions import REJECTION_PREFIX
 
 SETTLED: Final = "ACSC"
@@ -25,6 +26,8 @@ AFTER_CUTOFF: Final = "TM01"
 UNSETTLED_AT_CLOSE: Final = "ED05"
 BANK_UNREACHABLE: Final = "AB08"
 """The payee's bank could not be reached."""
+AGENT_SUSPENDED: Final = "AG10"
+CREDITOR_AGENT_SUSPENDED: Final = "AG11"
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,6 +156,15 @@ def ledger_rejection_status(reason: RejectReason) -> Verdict:
     """Return the RJCT status for a payment that the ledger has rejected for `reason`."""
     reason = _REPORTED_AS.get(reason, reason)
     return Verdict(REJECTED, _ISO_REASON_CODES.get(reason, "NARR"), reason.sentence)
+
+
+def bank_decline_status(decline: BankDecline) -> Verdict:
+    """Return the RJCT status for a payment that a bank's suspension or departure prevented.
+
+    A bank's status is public, so naming it tips off no customer.
+    """
+    code = AGENT_SUSPENDED if decline.is_payers_bank else CREDITOR_AGENT_SUSPENDED
+    return Verdict(REJECTED, code, f"{decline.title}: {decline.bank}.")
 
 
 def gateway_rejection_status(code: str, text: str) -> Verdict:

@@ -20,6 +20,7 @@ from tallystick.services.iso.payment_status import (
     PENDING,
     TOO_LATE,
     Verdict,
+    bank_decline_status,
     gateway_rejection_status,
     pending_status,
 )
@@ -117,6 +118,8 @@ class PaymentSubmitter:
                 verdicts[row.number] = Verdict(PENDING, None, text)
             elif reason is RejectReason.ID_TAKEN:
                 duplicates.append(payment)
+            elif decline := await self.wallet.explain_decline(outcome):
+                verdicts[row.number] = bank_decline_status(decline)
             else:
                 verdicts[row.number] = status_for_outcome(outcome)
         too_late = gateway_rejection_status(

@@ -27,6 +27,8 @@ from tallystick.network.wire.transactions import (
     Appoint,
     Attest,
     Change,
+    ChangeAsset,
+    ChangeBank,
     ChangeMembers,
     ChangePolicy,
     Decide,
@@ -458,7 +460,7 @@ def _clear_volatile_fields(transaction: Transaction) -> Transaction:
     if isinstance(transaction, OpenAccount | ReplaceSeed):
         transaction = msgspec.structs.replace(transaction, seed=bytes(16))
     # after it settles, the same change replaces different values
-    if isinstance(transaction, Appoint | SetCalendar):
+    if isinstance(transaction, Appoint | ChangeAsset | ChangeBank | SetCalendar):
         transaction = msgspec.structs.replace(transaction, replaces=ZERO)
     if isinstance(transaction, Change | ChangePolicy):
         cleared_lists = {

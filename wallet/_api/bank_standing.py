@@ -1,0 +1,152 @@
+"""`Wallet` methods that read the status of member banks from proven records."""
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
+
+from tallystick.network.proofs.bank_records import (
+    BankEntry,
+    BankFlag,
+    decode_recovery,
+)
+from tallystick.network.wire.bank_directory import Banks
+from tallystick.network.wire.ids import AccountId, ParticipantId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet.core.bank_changes import (
+    BankDecline,
+    BankStanding,
+    find_bank_decline,
+    list_bank_entries,
+)
+from tallystick.wallet.core.outcomes import Outcome, Rejected
+from tallystick.wallet.errors import NotAccepted, NotFound, WalletError
+
+EXPLANATION_TIMEOUT_S: Final = 10.0
+"""How long the search for the cause of a decline may delay the report of a final outcome."""
+
+
+class BankStandingMixin(WalletBase):
+    """The `Wallet` methods that report banks' status and pending root key recoveries."""
+
+    _known_entries: tuple[int, tuple[BankEntry, ...]] = 0, ()
+    """The banks as last read to explain a decline, and the height at which they were proven."""
+
+    async def list_bank_standings(self) -> tuple[BankStanding, ...]:
+        """Return the status and root key recovery of every bank, verified by proofs.
+
+        Returns:
+            One entry per current or former bank, sorted by id.
+
+        Raises:
+            Denied: The token is invalid or may not read this data.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
+        """
+        return tuple([await self._fetch_standing(entry) for entry in await self._list_banks()])
+
+    async def bank_standing(self, bank: str | int) -> BankStanding:
+        """Return a bank's status and the state of its root key recovery, verified by proofs.
+
+        Args:
+            bank: The bank's name or id.
+
+        Returns:
+            The bank's standing.
+
+        Raises:
+            NotFound: The network has no such bank.
+            Denied: The token is invalid or may not read this data.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
+        """
+        entries = {entry.id: entry for entry in await self._list_banks()}
+        banks = Banks.of(self.network.genesis, entries.values())
+        match = banks.find(bank)
+        if match is None:
+            message = f"the network has no bank {str(bank)!r}; it has {banks.describe()}"
+            raise NotFound(message, hint="`tallystick bank list` shows every bank.")
+        return await self._fetch_standing(entries[match.id])
+
+    async def explain_decline(self, outcome: Outcome) -> BankDecline | None:
+        """Return the bank whose suspension or departure explains a DECLINED payment.
+
+        The receipt gives only the reason DECLINED. This method compares it with the banks' current
+        status, which is public.
+
+        Args:
+            outcome: The payment's outcome.
+
+        Returns:
+            The cause, or None if the outcome has another reason or cause, the bank's status has
+            changed since, the token cannot tell which bank the account belongs to, or the nodes do
+            not respond within a few seconds.
+
+        Raises:
+            Closed: The wallet is closed.
+        """
+        self._check_open()
+        if isinstance(outcome, Rejected) and outcome.reason is RejectReason.DECLINED:
+            with suppress(WalletError, TimeoutError):  # the outcome is final without its cause
+                async with asyncio.timeout(EXPLANATION_TIMEOUT_S):
+                    return await self._find_decline(outcome)
+        return None
+
+    async def _find_decline(self, outcome: Rejected) -> BankDecline | None:
+        height = outcome.receipt.outcome.height
+        if self._known_entries[0] < height:  # a batch of declined payments needs one request
+            record = await self.state_record("banks")
+            entries = list_bank_entries(self.network.genesis, record.value)
+            self._known_entries = record.block.header.height, entries
+        entries = self._known_entries[1]
+        stopped = [entry for entry in entries if entry.flags and entry.height <= height]
+        sides = [(leg.payer, True) for leg in outcome.legs]
+        sides += [(leg.payee, False) for leg in outcome.legs]
+        for account, is_payer in dict.fromkeys(sides if stopped else ()):
+            bank_id = await self._find_bank_of(account, entries) if account else None
+            entry = next((entry for entry in stopped if entry.id == bank_id), None)
+            if entry and (
+                decline := find_bank_decline(entry.name, entry.flags, is_payers_bank=is_payer)
+            ):
+                return decline
+        return None
+
+    async def _find_bank_of(self, account: bytes, entries: Iterable[BankEntry]) -> int | None:
+        """Return the bank of a root account, or of an account that the token may read."""
+        for entry in entries:
+            if self.terms.root_account(ParticipantId(entry.id)) == account:
+                return entry.id
+        with suppress(WalletError):
+            return (await self.balance(AccountId(account))).participant
+        return None
+
+    async def _list_banks(self) -> tuple[BankEntry, ...]:
+        return list_bank_entries(self.network.genesis, await self._fetch_newer_record("banks"))
+
+    async def _fetch_standing(self, entry: BankEntry) -> BankStanding:
+        bank_id = ParticipantId(entry.id)
+        recovery = decode_recovery(await self._fetch_newer_record(f"recovery/{bank_id}"))
+        time_ms = self.checker.time_ms
+        endorser = recovery.get_endorser(time_ms)
+        return BankStanding(
+            id=entry.id,
+            name=entry.name,
+            root_account=self.terms.root_account(bank_id),
+            status=entry.status,
+            is_leaving=bool(entry.flags & BankFlag.LEAVING),
+            status_height=entry.height,
+            admitted_height=entry.admitted_height,
+            proposal=recovery.get_open_proposal(time_ms),
+            has_objected=recovery.has_objected,
+            endorser=None if endorser is None else AccountId(endorser.account),
+        )
+
+    async def _fetch_newer_record(self, name: str) -> bytes | None:
+        """Return a record's value, or None if it does not exist or the nodes predate it."""
+        try:
+            return (await self.state_record(name)).value
+        except NotAccepted as error:
+            if error.reason is not RejectReason.BAD_REQUEST:
+                raise
+            return None

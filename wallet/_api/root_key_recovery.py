@@ -1,0 +1,229 @@
+"""`Wallet` methods that recover a bank's lost root keys, and that let the bank prevent it."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from tallystick.network.proofs.bank_records import decode_recovery
+from tallystick.network.wire.bank_directory import Banks
+from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import ChangeBank
+from tallystick.network.wire.transactions.banks import BankAction
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet._api.bank_changes import BankChangesMixin
+from tallystick.wallet.argument_checks import parse_or_generate_id
+from tallystick.wallet.core.outcomes import Outcome, Settled
+from tallystick.wallet.errors import Archived, NotFound, NotSent
+
+
+class RootKeyRecoveryMixin(BankChangesMixin):
+    """The `Wallet` methods for the governor, the bank and its endorser in a root key recovery."""
+
+    async def propose_root_key_recovery(
+        self,
+        bank: str | int,
+        keys: Sequence[bytes],
+        threshold: int = 1,
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Propose new root keys for a bank that has lost its own. The governor signs.
+
+        The recovery can be completed after 7 days, for another 7 days, unless the bank objects.
+
+        Args:
+            bank: The bank's name or id.
+            keys: The public keys that the bank has generated.
+            threshold: How many of the keys must sign.
+            id: The idempotency key, as in `pay`. Random by default.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`.
+
+        Raises:
+            NotSent: An argument is invalid, or the wallet is not the governor's. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
+        """
+        draft = await self.plan_bank_change(
+            bank, BankAction.PROPOSE_KEYS, keys=keys, threshold=threshold, id=id
+        )
+        return await self._send_planned(draft, id, timeout_s)
+
+    async def withdraw_root_key_recovery(
+        self,
+        bank: str | int,
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Withdraw the open proposal of new root keys for a bank. The governor signs.
+
+        Args:
+            bank: The bank's name or id.
+            id: The idempotency key, as in `pay`. Random by default.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`.
+
+        Raises:
+            NotSent: The bank is unknown, or the wallet is not the governor's. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
+        """
+        draft = await self.plan_bank_change(bank, BankAction.WITHDRAW_PROPOSAL, id=id)
+        return await self._send_planned(draft, id, timeout_s)
+
+    async def object_to_root_key_recovery(
+        self,
+        *,
+        withdraw: bool = False,
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Object to the recovery of your bank's root keys. The bank's root account signs.
+
+        The objection applies to the open proposal and to all later ones. A suspended bank can
+        object too.
+
+        Args:
+            withdraw: Withdraw the objection instead.
+            id: The idempotency key, as in `pay`. Random by default.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`.
+
+        Raises:
+            NotSent: The wallet's account is not a bank's root account. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
+        """
+        action = BankAction.WITHDRAW_OBJECTION if withdraw else BankAction.OBJECT
+        draft = await self.plan_bank_change(await self._find_own_bank(), action, id=id)
+        return await self._send_planned(draft, id, timeout_s)
+
+    async def appoint_recovery_endorser(
+        self,
+        endorser: AccountId | str | None,
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Name the account that can override your bank's objection while the bank is suspended.
+
+        Without an endorser, a thief of the root keys can block a recovery permanently. The bank's
+        root account signs. The first appointment applies at once, and a change after 7 days.
+
+        Args:
+            endorser: An account at another bank than yours and the governor's, or None to remove
+                the endorser.
+            id: The idempotency key, as in `pay`. Random by default.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`.
+
+        Raises:
+            NotSent: `endorser` is malformed, or the wallet's account is not a root account.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
+        """
+        draft = await self.plan_bank_change(
+            await self._find_own_bank(), BankAction.APPOINT_ENDORSER, endorser=endorser, id=id
+        )
+        return await self._send_planned(draft, id, timeout_s)
+
+    async def endorse_root_key_recovery(
+        self,
+        bank: str | int,
+        keys: Sequence[bytes],
+        threshold: int = 1,
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Override a suspended bank's objection to the open proposal. The bank's endorser signs.
+
+        Args:
+            bank: The bank's name or id.
+            keys: The new root keys. Get them from the bank's officers, not from the governor. The
+                ledger rejects the endorsement unless they are the proposed ones.
+            threshold: How many of the keys must sign.
+            id: The idempotency key, as in `pay`. Random by default.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`.
+
+        Raises:
+            NotSent: An argument is invalid. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
+        """
+        draft = await self.plan_bank_change(
+            bank, BankAction.ENDORSE_KEYS, keys=keys, threshold=threshold, id=id
+        )
+        return await self._send_planned(draft, id, timeout_s)
+
+    async def complete_root_key_recovery(
+        self,
+        bank: str | int,
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Replace a bank's root keys with the proposed ones. The governor signs.
+
+        Args:
+            bank: The bank's name or id.
+            id: The idempotency key, as in `pay`. Random by default.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`.
+
+        Raises:
+            NotSent: No proposal is open, or the wallet is not the governor's. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
+        """
+        bank_id = self._resolve_bank(bank, await self._fetch_bank_entries())
+        record = await self.state_record(f"recovery/{bank_id}")
+        proposal = decode_recovery(record.value).proposal
+        if proposal is None:
+            completion = None if id is None else await self._find_completion(bank_id, id)
+            if completion is not None:
+                return completion
+            detail = f"no recovery of the root keys of {bank} is open; nothing was sent"
+            raise NotSent(RejectReason.NO_PROPOSAL, detail)
+        draft = await self.plan_bank_change(
+            bank_id,
+            BankAction.COMPLETE_RECOVERY,
+            keys=proposal.keys,
+            threshold=proposal.threshold,
+            id=id,
+        )
+        return await self._send_planned(draft, id, timeout_s)
+
+    async def _find_completion(self, bank: int, payment_id: PaymentId | str) -> Settled | None:
+        """Return the outcome of an earlier call with this id, which consumed the proposal."""
+        governor = await self._fetch_governor()
+        with suppress(NotFound, Archived):
+            outcome = await self.reader.resolve(governor, parse_or_generate_id(payment_id), None)
+            if isinstance(outcome, Settled):
+                match decode(outcome.receipt.transaction):
+                    case ChangeBank(action=BankAction.COMPLETE_RECOVERY) as change:
+                        return outcome if change.bank == bank else None
+        return None
+
+    async def _find_own_bank(self) -> ParticipantId:
+        """Return the bank whose root account is the wallet's account."""
+        for bank in Banks.of(self.network.genesis, await self._fetch_bank_entries()):
+            if self.terms.root_account(bank.id) == self.account:
+                return bank.id
+        detail = f"only a bank's root account can sign this, and {self.account.hex()} is not one"
+        raise NotSent(RejectReason.NOT_PERMITTED, detail)
