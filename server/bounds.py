@@ -115,8 +115,8 @@ RSA_BITS_MAX = 8_192
 JWKS_KEYS_MAX = 64
 """Maximum keys in a JWKS, enough for a provider that rotates its keys regularly."""
 
-ISSUERS_MAX = 64
-"""Maximum identity providers: one per bank and one for the network."""
+ISSUERS_MAX = 4_097
+"""Maximum identity providers: one for each of the at most 4,096 banks, and one for the network."""
 
 PRINCIPALS_MAX = 4_096
 """Maximum principals with a client certificate. Each certificate is loaded into the TLS context."""

@@ -6,6 +6,7 @@ from typing import Final
 
 from tallystick.cli.doctor.findings import Finding, ok_finding, unchecked_finding, warning_finding
 from tallystick.cli.doctor.key_recovery import diagnose_standing
+from tallystick.network.wire.bank_directory import Bank
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.upgrade_readiness import REPLACE_SEED_COMMAND, SEEDS_LEVEL
 from tallystick.wallet.errors import Denied, WalletError
@@ -39,18 +40,19 @@ async def _check_readable_banks(wallet: Wallet) -> list[Finding]:
         except Denied as error:
             refusal = error.message
         else:
-            findings.append(_describe_seed(bank.name, is_public, level))
+            findings.append(_describe_seed(bank, is_public, level))
             if level >= SEEDS_LEVEL:
                 findings += diagnose_standing(await wallet.bank_standing(bank.id))
     return findings or [unchecked_finding(_SUBJECT, refusal, "use a bank's token with read:own")]
 
 
-def _describe_seed(bank: str, is_public: bool, level: int) -> Finding:
-    subject = f"{_SUBJECT} of {bank}"
+def _describe_seed(bank: Bank, is_public: bool, level: int) -> Finding:
+    subject = f"{_SUBJECT} of {bank.name}"
     if not is_public:
         return ok_finding(subject, "replaced")
-    remedy = REPLACE_SEED_COMMAND.format(bank=bank)
+    remedy = REPLACE_SEED_COMMAND.format(bank=bank.name)
     if level < SEEDS_LEVEL:
         remedy = f"after the network's upgrade to protocol level {SEEDS_LEVEL}: {remedy}"
-    problem = "is in the genesis file, so other banks can work out its balances and daily totals"
+    source = "the genesis file" if bank.is_founder else "its admission"
+    problem = f"is in {source}, so other banks can work out its balances and daily totals"
     return warning_finding(subject, problem, remedy)

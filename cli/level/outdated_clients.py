@@ -50,12 +50,14 @@ def describe_clients(report: "OutdatedClients", genesis: "Genesis") -> Iterator[
 
 def build_clients_document(report: "OutdatedClients", genesis: "Genesis") -> dict[str, Any]:
     """Return the report as a JSON document, with each client's bank by name."""
-    bank_names: dict[int | None, str] = {bank.id: bank.name for bank in genesis.participants}
+    from tallystick.network.proofs.admissions import list_known_banks
+
+    banks = list_known_banks(genesis)
     clients = [
         {
             "subject": client.subject,
             "participant": client.participant,
-            "bank": bank_names.get(client.participant),
+            "bank": None if client.participant is None else banks.name_of(client.participant),
             "level": client.level,
             "last_seen_ms": client.last_seen_ms,
         }

@@ -63,6 +63,8 @@ class BankEntry(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
     """The block that last changed the entry, or 0 for a founder whose status never changed."""
     admitted_height: Height = 0
     """The block that admitted the bank, or 0 for a founder."""
+    seed: Annotated[bytes, Meta(max_length=16)] = b""
+    """An admitted bank's first root seed, which is public. It shows whether it was replaced."""
 
     @property
     def status(self) -> Literal["active", "suspended", "leaving", "left"]:
@@ -191,7 +193,7 @@ def apply_bank_change(
 ) -> BankEntry | None:
     """Return a bank's entry after a settled change. `founder_name` applies if it has no entry."""
     if change.action == BankAction.ADMIT:
-        return BankEntry(change.bank, change.name, 0, height, height)
+        return BankEntry(change.bank, change.name, 0, height, height, change.seed)
     if change.action not in STATUS_ACTIONS:
         return entry
     entry = entry or BankEntry(change.bank, founder_name)

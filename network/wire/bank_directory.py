@@ -29,6 +29,9 @@ class BankUpdate(Protocol):
     @property
     def flags(self) -> int: ...
 
+    @property
+    def seed(self) -> bytes: ...
+
 
 class BankSummary(NamedTuple):
     """A `BankUpdate` for sources that have no type of their own."""
@@ -36,6 +39,7 @@ class BankSummary(NamedTuple):
     id: int
     name: str
     flags: int = 0
+    seed: bytes = b""
 
 
 class Bank(ParticipantEntry, frozen=True):
@@ -45,7 +49,7 @@ class Bank(ParticipantEntry, frozen=True):
     since. `keys` and `seed` are empty if the source of an admitted bank does not list them.
 
     Attributes:
-        flags: The restrictions on the whole bank, or 0 if it is active.
+        flags: The `BankFlag` restrictions on the whole bank, or 0 if it is active.
         is_founder: Whether the genesis document lists the bank.
     """
 
@@ -80,11 +84,15 @@ class Banks:
         for update in updates:
             bank = changed.get(update.id) or self.get(update.id)
             if isinstance(update, Bank) and (bank is None or not bank.keys):
-                bank = update
+                changed[update.id] = update
             elif bank is None:
-                bank = Bank(ParticipantId(update.id), update.name, (), 1, b"")
-            changed[update.id] = structs.replace(bank, flags=update.flags)
-        if all(bank == self.get(bank.id) for bank in changed.values()):
+                bank_id = ParticipantId(update.id)
+                changed[bank_id] = Bank(bank_id, update.name, (), 1, update.seed, update.flags)
+            elif bank.flags != update.flags or (update.seed and not bank.seed):
+                changed[update.id] = structs.replace(
+                    bank, flags=update.flags, seed=bank.seed or update.seed
+                )
+        if not changed:
             return self
         banks = (self._by_id | changed).values()
         return Banks(sorted(banks, key=lambda bank: -1 if bank.is_founder else bank.id))

@@ -14,9 +14,11 @@ from aiohttp import web
 from tallystick.network.ethereum.addresses import derive_address
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import OpenAccount
+from tallystick.network.wire.transactions import ChangeBank, OpenAccount
+from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS
@@ -60,8 +62,12 @@ async def _was_opened_with_address(
     reader = request.app[PARTS].node.reader
     receipt = await request.app[CPU_THROTTLE].receipt(reader, int(position[1]), int(position[2]))
     transaction = TRANSACTION.decode(receipt.transaction)
-    return (
-        isinstance(transaction, OpenAccount)
-        and (receipt.outcome.status, receipt.outcome.opened) == (Status.SETTLED, account)
-        and [derive_address(key) for key in transaction.keys] == [eth_address]
-    )
+    if isinstance(transaction, OpenAccount):
+        opened = receipt.outcome.opened
+    elif isinstance(transaction, ChangeBank) and transaction.action == BankAction.ADMIT:
+        opened = account_id(transaction.chain, transaction.bank, 0)
+    else:
+        return False
+    return (receipt.outcome.status, opened) == (Status.SETTLED, account) and [
+        derive_address(key) for key in transaction.keys
+    ] == [eth_address]

@@ -9,8 +9,10 @@ from typing import Final
 
 from aiohttp import web
 
+from tallystick.network.proofs.bank_records import BANKS_KEY, decode_banks
 from tallystick.network.proofs.control_records import bank_role_key
 from tallystick.network.proofs.governance_records import CREDENTIAL_SIGNER, ROLE
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
@@ -48,6 +50,7 @@ async def get_root_keys(request: web.Request) -> web.Response:
         )
     response = schemas.RootKeysResponse(
         bank=bank,
+        name=Banks.of(parts.network.genesis, decode_banks(reader.record(BANKS_KEY))).name_of(bank),
         keys=[key.hex() for key in record.keys],
         threshold=record.threshold,
         credential_signer=_find_credential_signer(reader, bank),

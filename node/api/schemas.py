@@ -227,6 +227,8 @@ class RootKeysResponse(_Model):
     """The current keys and signing threshold of a bank's root account."""
 
     bank: int
+    name: str = ""
+    """The bank's name, which payers need for a bank that the genesis document does not list."""
     keys: list[Hex]
     threshold: int
     credential_signer: SigningKeys | None = None

@@ -37,7 +37,7 @@ class ControlQueriesMixin(WalletBase):
         return await read_controls(self.reader, self.checker, parse_account_id(account))
 
     async def has_public_seed(self, account: AccountId | str) -> bool:
-        """Return whether an account still has a seed from the genesis file, verified by proofs.
+        """Return whether an account still has a public seed, verified by proofs.
 
         Other banks can work out the balances of such an account until `replace_seed` is called.
         The token must be that of the account's bank or a supervisor.
@@ -46,7 +46,7 @@ class ControlQueriesMixin(WalletBase):
             account: The account to query. Only root accounts start with a public seed.
 
         Returns:
-            True if the account's current seed is in the genesis file.
+            True if the account's current seed is in the genesis file or in its bank's admission.
 
         Raises:
             NotSent: `account` is malformed.
@@ -56,7 +56,7 @@ class ControlQueriesMixin(WalletBase):
             Unreachable: No node responded.
         """
         key = (await self.controls(account)).proof.controls.key
-        return any(key.endswith(bank.seed) for bank in self.banks if bank.seed)
+        return any(key.endswith(bank.seed) for bank in await self.learn_banks() if bank.seed)
 
     async def review_change(self, change: Change | ChangePolicy) -> PlannedChange:
         """Describe a change that another person prepared, next to the values that it replaces.

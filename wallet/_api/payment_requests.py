@@ -241,7 +241,7 @@ class PaymentRequestsMixin(WalletBase):
                 RejectReason.BAD_FIELD,
                 f"the payee credential was issued by bank {payment_request.badge.bank}, which is "
                 "not on this network or was admitted after genesis",
-                hint="Use `verify_request`, or add the bank's admission receipt to trust.json.",
+                hint="Use `verify_request`, or `tallystick network trust --admission RECEIPT`.",
             )
         _, bank = self._parse_and_check_request(payment_request)
         origin = "genesis" if bank.is_founder else "original"

@@ -17,7 +17,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet._api.base import WalletBase
 from tallystick.wallet.argument_checks import convert_refusals, parse_account_id
 from tallystick.wallet.core.upgrade_readiness import Readiness, ReadyAnswer, verify_readiness
-from tallystick.wallet.errors import NotSent
+from tallystick.wallet.errors import Denied, NotSent, Unreachable
 from tallystick.wallet.history.client import When, format_time_param
 from tallystick.wallet.history.entries import Entry, Statement
 from tallystick.wallet.history.incoming import Incoming
@@ -381,7 +381,8 @@ class QueriesMixin(WalletBase):
         if bank is None:
             with suppress(NotSent):
                 return parse_account_id(counterparty).hex()
-            bank = await self.find_bank(name) if isinstance(counterparty, str) else None
+            with suppress(Denied, Unreachable):
+                bank = await self.find_bank(name)
         if bank is None:
             names = ", ".join([bank.name for bank in self.banks][:BANKS_LISTED_MAX])
             detail = (

@@ -74,17 +74,19 @@ class ReadSnapshot:
     """The network file, from which a shard names the instance that has another bank."""
     messages: MessageSource | None = None
     """Reads the ISO 20022 gateway's messages. If None, results include none."""
+    is_current_format: bool = True
+    """False in `Books.run_query_any_format` until an earlier release's tables are rebuilt."""
     _loaded_banks: list[Banks] = field(default_factory=list, repr=False, compare=False)
 
     @property
     def banks(self) -> Banks:
-        """Every bank that has been indexed, including those of other shards."""
+        """Every indexed bank, including those of other shards, with its latest flags."""
         if not self._loaded_banks:
             table = self.tables.banks.c
-            rows = self.connection.execute(select(table.number, table.name))
-            founders = Banks.of(self.genesis)
-            admitted = (BankSummary(*row) for row in rows if row.number not in founders)
-            self._loaded_banks.append(founders.with_updates(admitted))
+            query = select(table.number, table.name, table.flags)
+            # Tables of an earlier format have no flags, and no admitted banks.
+            rows = self.connection.execute(query) if self.is_current_format else ()
+            self._loaded_banks.append(Banks.of(self.genesis, (BankSummary(*row) for row in rows)))
         return self._loaded_banks[0]
 
 
@@ -211,6 +213,7 @@ class Books:
             shard=shard,
             network=self.network,
             messages=self.messages,
+            is_current_format=generation.format == FORMAT,
         )
 
     def _get_shard(self, connection: Connection, generation: int, height: int) -> Shard:

@@ -124,7 +124,7 @@ class GatewayAdmin:
         card = decode_descriptor(_read_descriptor_file(file))
         await self._prepare_store()
         await self.cards.trust(card)
-        return card, (await self.books.load_banks()).name_of(card.bank)
+        return card, (await self.cards.roots.list_banks()).name_of(card.bank)
 
     async def known(self) -> list[tuple[GatewayDescriptor, str]]:
         """Return the stored gateway descriptors of other banks, each with the bank's name."""
@@ -189,7 +189,7 @@ class GatewayAdmin:
 
     async def _find_bank_by_key(self, key: bytes) -> int:
         """Return the bank whose root account currently has this key."""
-        banks = sorted(await self.books.load_banks(), key=lambda bank: key not in bank.keys)
+        banks = sorted(await self.cards.roots.list_banks(), key=lambda bank: key not in bank.keys)
         for bank in banks:
             if key in (await self.cards.roots.of(bank.id)).keys:
                 return int(bank.id)

@@ -76,9 +76,7 @@ async def open_descriptor_store(
     except WalletError as error:
         raise OperationalError(str(error)) from None
     async with wallet:
-        yield DescriptorStore(
-            books.database, wallet.digester, LedgerRootKeys(wallet, books.find_bank)
-        )
+        yield DescriptorStore(books.database, wallet.digester, LedgerRootKeys(wallet))
 
 
 @asynccontextmanager

@@ -1,10 +1,10 @@
 """Looks up the current keys of a bank's root account, which authorize its gateway descriptor."""
 
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
-from tallystick.network.wire.bank_directory import Bank
+from tallystick.network.wire.bank_directory import Bank, Banks
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -37,13 +37,19 @@ class RootKeySource(Protocol):
         """
         ...
 
+    async def list_banks(self) -> Banks:
+        """Return the current banks. Raises `OperationalError` if the ledger cannot be queried."""
+        ...
+
 
 class AccountReader(Protocol):
-    """The part of a wallet that is needed to read an account."""
+    """The part of a wallet that is needed to find a bank and read an account."""
 
     terms: Terms
 
     async def balance(self, account: AccountId) -> Balance: ...
+    async def learn_banks(self) -> Banks: ...
+    async def find_bank(self, name_or_id: str | int) -> Bank | None: ...
 
 
 class LedgerRootKeys:
@@ -52,11 +58,9 @@ class LedgerRootKeys:
     def __init__(
         self,
         wallet: AccountReader,
-        find_bank: Callable[[int], Awaitable[Bank | None]],
         clock_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self._wallet = wallet
-        self._find_bank = find_bank
         self._clock_s = clock_s
         self._cache: dict[int, tuple[float, RootKeys]] = {}
 
@@ -66,7 +70,7 @@ class LedgerRootKeys:
             return keys
         root = self._wallet.terms.root_account(ParticipantId(bank))
         try:
-            if await self._find_bank(bank) is None:
+            if await self._wallet.find_bank(bank) is None:
                 raise Refused(RejectReason.BAD_FIELD, f"the network has no bank {bank}")
             balance = await self._wallet.balance(root)
         except WalletError as error:
@@ -76,3 +80,10 @@ class LedgerRootKeys:
         keys = RootKeys(balance.keys, balance.threshold)
         self._cache[bank] = self._clock_s(), keys
         return keys
+
+    async def list_banks(self) -> Banks:
+        try:
+            return await self._wallet.learn_banks()
+        except WalletError as error:
+            message = f"cannot read the list of banks from the ledger: {error.sentence}"
+            raise OperationalError(message) from None

@@ -70,7 +70,7 @@ def test_record_name_round_trips(name: str) -> None:
 def test_admission_stops_at_bank_limit_and_record_fits_state_row() -> None:
     s = BankScenario(7)
     entries = tuple(
-        BankEntry(bank, f"{bank:04}".ljust(64, "銀"), 4, 2**62, 2**62)
+        BankEntry(bank, f"{bank:04}".ljust(64, "銀"), 4, 2**62, 2**62, bytes(16))
         for bank in range(100, 100 + bounds.PARTICIPANTS_MAX - 4)
     )
     s.builder.ledger.records[BANKS_KEY] = BANKS.encode(BanksRecord(1, entries))

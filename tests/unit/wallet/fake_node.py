@@ -288,6 +288,8 @@ class FakeNode:
     """The root keys reported for every bank, with a threshold of one. None simulates a release
     without this route.
     """
+    admitted_name: str | None = ""
+    """The name reported for every bank. None simulates a node that does not know the bank."""
     url: str = ""
     key_hash: bytes = b""
     _runner: web.AppRunner | None = None
@@ -421,7 +423,10 @@ class FakeNode:
     async def _handle_root_keys(self, request: web.Request) -> web.Response:
         if self.root_keys is None:
             return problem_response(RejectReason.NOT_FOUND)
-        return web.json_response({"keys": [key.hex() for key in self.root_keys], "threshold": 1})
+        if self.admitted_name is None:
+            return problem_response(RejectReason.BAD_REQUEST)
+        keys = [key.hex() for key in self.root_keys]
+        return web.json_response({"keys": keys, "threshold": 1, "name": self.admitted_name})
 
     async def _handle_status(self, request: web.Request) -> web.Response:
         zeros = bytes(32).hex()

@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from tallystick.network.wire.bank_directory import BankSummary
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import NotSent, Unreachable
@@ -114,3 +115,37 @@ async def test_concurrent_calls_share_one_key_query(
     requests = [request_signed_by(OLD, world, f"order-{number}") for number in range(20)]
     assert await asyncio.gather(*map(payer.confirm_request, requests)) == requests
     assert len(paths) < 20
+
+
+ADMITTED = 77
+
+
+def request_of_admitted_bank(world: FakeCluster) -> PaymentRequest:
+    shop = Wallet(world.wallets[0].network, NEW, world.creditor, now_ms=lambda: world.now_ms)
+    shop.checker.banks = shop.banks.with_updates([BankSummary(ADMITTED, "bank-e")])
+    badge = shop.sign_payee_credential(world.creditor, "Shop", bank=ADMITTED)
+    return shop.request("1.00", "USD", "order-1", badge=badge)
+
+
+@pytest.mark.parametrize("dissent", ["Trusted Bank", None])
+async def test_one_validator_cannot_rename_or_hide_admitted_bank(
+    world: FakeCluster, dissent: str | None
+) -> None:
+    payer = await start_payer(world, *[NEW] * 4)
+    for node, name in zip(world.nodes, [dissent, *["bank-e"] * 3], strict=True):
+        node.admitted_name = name
+    assert await payer.pay_request(request_of_admitted_bank(world))
+    assert payer.banks.name_of(ADMITTED) == "bank-e"
+
+
+async def test_one_validator_cannot_invent_a_bank(world: FakeCluster) -> None:
+    payer = await start_payer(world, *[NEW] * 4)
+    for node in world.nodes[1:]:
+        node.admitted_name = None
+    with pytest.raises(Unreachable):
+        await payer.verify_request(request_of_admitted_bank(world), timeout_s=0.01)
+    world.nodes[0].admitted_name = None
+    with pytest.raises(NotSent, match="bank 77, which is not on this network"):
+        await payer.pay_request(request_of_admitted_bank(world))
+    assert ADMITTED not in payer.banks
+    assert not world.submitted

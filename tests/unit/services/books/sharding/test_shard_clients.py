@@ -128,6 +128,7 @@ async def test_retry_after_nodes_prune_id_never_reports_it_unused(
         ([1, "alder bank", str(BIRCH), 4], [], Verdict.OK, "all 4 banks"),
         ([1, 2, BIRCH], [], Verdict.ERROR, "no shard covers Cedar Bank"),
         ([1, 2, BIRCH], [UNREACHABLE_ENDPOINT], Verdict.WARNING, "no shard covers Cedar Bank"),
+        ([1, 2, BIRCH, 4, 9], [], Verdict.WARNING, "bank 9, which is not known to exist"),
         (["Elm"], [], Verdict.ERROR, "there is no bank 'Elm'"),
     ],
 )

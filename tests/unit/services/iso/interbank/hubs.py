@@ -21,6 +21,7 @@ from msgspec import structs
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.transport.tls import create_identity
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.services.books.database.connections import open_database
@@ -59,6 +60,9 @@ class FakeRootKeys:
 
     def __init__(self, ledger: FakeLedger) -> None:
         self._ledger = ledger
+
+    async def list_banks(self) -> Banks:
+        return Banks.of(self._ledger.genesis)
 
     async def of(self, bank: int) -> RootKeys:
         account = self._ledger.ledger.account(self._ledger.get_root_holder(bank).account)
