@@ -49,6 +49,33 @@ def test_customer_token_reads_only_keys_of_other_bank(member: NodeApiHarness) ->
     assert member.edge.call("GET", "/v1/banks/999/keys", token=token).code == "BAD_REQUEST"
 
 
+def test_keys_of_admitted_bank_are_served(member: NodeApiHarness) -> None:
+    token, accounts = member.issuer.token("submit", 77), member.node.reader.accounts
+    assert member.edge.call("GET", "/v1/banks/77/keys", token=token).code == "BAD_REQUEST"
+    accounts[account_id(member.parts.network.chain, ParticipantId(77), 0)] = accounts[OWN]
+    assert member.edge.call("GET", "/v1/banks/77/keys", token=token).document["bank"] == 77
+
+
+@pytest.mark.parametrize(
+    ("name", "is_customer", "is_readable"),
+    [
+        ("banks", True, True),
+        ("banks", False, True),
+        ("recovery/1", False, True),
+        ("recovery/1", True, False),
+        ("departure/77", False, True),
+        ("departure/1", False, False),
+    ],
+)
+def test_access_to_bank_records(
+    member: NodeApiHarness, name: str, is_customer: bool, is_readable: bool
+) -> None:
+    claims = {"accounts": [OWN.hex()]} if is_customer else {}
+    token = member.issuer.token("read:accounts" if is_customer else "read:own", 77, **claims)
+    reply = member.edge.call("GET", f"/v1/records?name={name}", token=token)
+    assert reply.status == (200 if is_readable else 403)
+
+
 def test_client_certificate_has_only_configured_scopes(member: NodeApiHarness) -> None:
     body = json.dumps({"transactions": [member.settled.hex()]}).encode()
     headers, client = {"Content-Type": "application/json"}, member.principal_files

@@ -165,6 +165,13 @@ def start_disputed_recovery() -> tuple[BankScenario, bytes, bytes]:
     return s, root, endorser
 
 
+def test_new_proposal_restarts_delay() -> None:
+    s = BankScenario(7)
+    s.expect(s.propose(BIRCH, key=87))
+    s.wait_for_delay()
+    s.expect(s.propose(BIRCH), (s.complete(BIRCH), "RECOVERY_TOO_EARLY"))
+
+
 def test_endorsement_does_not_shorten_delay() -> None:
     s, _, endorser = start_disputed_recovery()
     s.expect(s.endorse_keys(endorser, 10), (s.complete(10), "RECOVERY_TOO_EARLY"))

@@ -3,6 +3,7 @@
 Each one asserts its outcomes, and leaves the founding banks active.
 """
 
+from collections.abc import Iterator
 from typing import Any
 
 from tallystick.contracts.aml.rule_outcome import HOLD
@@ -320,10 +321,16 @@ def leave_with_duties(builder: HistoryBuilder) -> None:
     s.expect((s.add_validator(42, 15), "BANK_LEFT"))
 
 
-def recover_lost_keys(builder: HistoryBuilder) -> None:
-    """Cover a recovery without an objection, and withdrawn, replaced and expired proposals."""
+def recover_root_keys(builder: HistoryBuilder) -> None:
+    """Cover a recovery without an objection, and withdrawn, replaced and expired proposals.
+
+    The two disputes yield where they wait, and share this delay to keep the history short.
+    """
     s = BankScenario(builder)
-    (root,) = s.admit(16)
+    disputes = resist_hostile_governor(s), resist_thief(s)
+    for dispute in disputes:
+        next(dispute)
+    root, _ = s.admit(16, 23)
     keys = {"keys": public_keys(RECOVERED_KEY), "threshold": 1}
     s.expect(
         (s.change_bank(s.alder, 16, BankAction.PROPOSE_KEYS, **keys), "NOT_PERMITTED"),
@@ -331,23 +338,30 @@ def recover_lost_keys(builder: HistoryBuilder) -> None:
         s.propose(16),
         s.govern(16, BankAction.WITHDRAW_PROPOSAL),
         (s.complete(16), "NO_PROPOSAL"),
+        s.propose(16, key=87),
         s.propose(16),
+        s.propose(23),
     )
-    s.skip_to(builder.time_ms + RECOVERY_DELAY_MS + RECOVERY_WINDOW_MS)
-    s.expect((s.complete(16), "NO_PROPOSAL"), s.propose(16, key=87))
-    s.wait_for_delay()
-    s.expect((s.complete(16), "NO_PROPOSAL"), s.propose(16))
-    s.skip_to(builder.time_ms + RECOVERY_DELAY_MS - 1)
+    not_before_ms = builder.time_ms + RECOVERY_DELAY_MS
+    s.skip_to(not_before_ms - 1)
     s.expect((s.complete(16), "RECOVERY_TOO_EARLY"))
-    s.skip_to(builder.time_ms + 1)
-    s.expect(s.complete(16), (s.opening(root), "WRONG_KEYS"), (s.complete(16), "NO_PROPOSAL"))
+    s.skip_to(not_before_ms)
+    s.expect(
+        (s.complete(16, key=87), "NO_PROPOSAL"),
+        s.complete(16),
+        (s.opening(root), "WRONG_KEYS"),
+        (s.complete(16), "NO_PROPOSAL"),
+    )
     assert s.get_keys(root) == public_keys(RECOVERED_KEY)
     s.expect(s.opening(root))
+    for dispute in disputes:
+        next(dispute, None)
+    s.skip_to(not_before_ms + RECOVERY_WINDOW_MS)
+    s.expect((s.complete(23), "NO_PROPOSAL"))
 
 
-def resist_hostile_governor(builder: HistoryBuilder) -> None:
+def resist_hostile_governor(s: BankScenario) -> Iterator[None]:
     """Cover a governor that suspends, admits a puppet, assigns roles and proposes again."""
-    s = BankScenario(builder)
     root, rotating, puppet = s.admit(17, 18, 19)
     s.expect(
         (s.govern(17, BankAction.APPOINT_ENDORSER, endorser=puppet), "NOT_PERMITTED"),
@@ -362,15 +376,14 @@ def resist_hostile_governor(builder: HistoryBuilder) -> None:
         s.propose(18),
         s.rekey(rotating, key=86),
     )
-    s.wait_for_delay()
+    yield
     s.expect((s.complete(17), "RECOVERY_OBJECTED"), (s.complete(18), "RECOVERY_OBJECTED"))
     assert (s.get_keys(root), s.get_keys(rotating)) == (public_keys(17), public_keys(86))
     s.expect(s.act(root, BankAction.WITHDRAW_OBJECTION), s.complete(17))
 
 
-def resist_thief(builder: HistoryBuilder) -> None:
+def resist_thief(s: BankScenario) -> Iterator[None]:
     """Cover a thief who replaces the root keys and the endorser, queues a payment and objects."""
-    s = BankScenario(builder)
     root, endorser, accomplice = s.admit(20, 21, 22)
     (own_account,) = s.open(root)
     s.expect(
@@ -390,7 +403,7 @@ def resist_thief(builder: HistoryBuilder) -> None:
         (s.appoint_endorser(root, NO_ACCOUNT), "BANK_SUSPENDED"),
         s.transfer(s.savings, root, 100),
     )
-    s.wait_for_delay()
+    yield
     s.expect(
         (s.complete(20), "RECOVERY_OBJECTED"),
         (s.endorse_keys(accomplice, 20), "NOT_PERMITTED"),
@@ -412,7 +425,5 @@ SCENARIOS = (
     change_assets,
     leave_with_funds,
     leave_with_duties,
-    recover_lost_keys,
-    resist_hostile_governor,
-    resist_thief,
+    recover_root_keys,
 )

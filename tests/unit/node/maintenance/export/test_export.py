@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from tallystick.cli.audit.query import connect
 from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.ids import ParticipantId
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.maintenance.export import parquet_files
 from tallystick.node.maintenance.export.exporter import Exporter
@@ -27,6 +28,7 @@ from tests.unit.node.maintenance.export.histories import (
     upgrade_to,
 )
 from tests.unit.node.maintenance.stage import flip_byte
+from tests.vectors.levels.banks import BankScenario
 from tests.vectors.levels.play import HistoryBuilder, genesis
 from tests.vectors.levels.playing import SCENARIOS
 
@@ -196,3 +198,28 @@ def test_balances_reconcile_in_every_golden_scenario(level: int, tmp_path: Path)
         ) == query_nonzero_rows(
             "SELECT day, asset, sum(available_minor + reserved_minor) FROM balances GROUP BY ALL"
         )
+
+
+def test_admitted_bank_is_named_in_resumed_export(tmp_path: Path) -> None:
+    play = HistoryBuilder(1)
+    upgrade_to(play, *range(2, 8))
+    s = BankScenario(play)
+    root = play.root(ParticipantId(10))
+    s.expect(s.admission(10, "Cedar"), s.transfer(s.alice, root, 7))
+    play.advance_time(DAY_MS)
+    s.expect(s.transfer(root, s.bob, 2), s.change_asset(s.governor, "JPY", issuer=10))
+    play.advance_time(DAY_MS)
+    play.block()
+    records = certify_blocks(play)
+    for day in (FIRST, SECOND):
+        run_export(tmp_path, MemoryBlockSource(records), day)
+    ExportVerifier(tmp_path, genesis(), SECOND).run()
+    with connect(tmp_path) as database:
+        payments = (
+            "SELECT payer_bank, payee_bank FROM payments WHERE moved_minor < 10 ORDER BY height"
+        )
+        assert database.execute(payments).fetchall() == [("Alder", "Cedar"), ("Cedar", "Birch")]
+        balances = "SELECT available_minor FROM balances WHERE bank = 'Cedar' ORDER BY day"
+        assert database.execute(balances).fetchall() == [(7,), (5,)]
+        issuers = "SELECT issuer FROM assets WHERE asset = 'JPY' ORDER BY day"
+        assert database.execute(issuers).fetchall() == [("Birch",), ("Cedar",)]
