@@ -12,6 +12,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from tallystick.cli.bootstrap import tokens
 from tallystick.contracts.protocol_levels import LEVELS
+from tallystick.contracts.state import ASSET, asset_key
+from tallystick.network.proofs.bank_records import BANKS_KEY, decode_banks
+from tallystick.network.wire.bank_directory import Bank, Banks
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.ids import AccountId
 from tallystick.node.composition import Composed, compose_node, compose_observer
@@ -113,7 +116,6 @@ class NetworkRunner:
             ValueError: The asset is unknown, or the issuance did not settle.
         """
         issuers = {asset.code: asset.issuer for asset in self.file.genesis.assets}
-        names = {entry.id: entry.name for entry in self.file.genesis.participants}
 
         async def issue(issuer: str) -> Outcome:
             async with self.wallet(issuer) as mint:
@@ -123,7 +125,9 @@ class NetworkRunner:
             raise ValueError(
                 f"asset {asset!r} is not on this network (it has {', '.join(issuers)})"
             )
-        self._known(self._expect(self._wait(issue(names[issuers[asset]]))))
+        record = self._read_record(asset_key(asset))
+        issuer_id = issuers[asset] if record is None else ASSET.decode(record).issuer
+        self._known(self._expect(self._wait(issue(self._find_bank(issuer_id).name))))
 
     def open_account(self, participant: str, signer: Signer, tier: int = 1) -> AccountId:
         """Open a customer account at a participant.
@@ -147,6 +151,25 @@ class NetworkRunner:
 
         outcome = self._known(self._expect(self._wait(opened())))
         return require_present(outcome.opened, "an opened account has no id")
+
+    def _find_bank(self, name_or_id: str | int) -> Bank:
+        founders = Banks.of(self.file.genesis)
+        if bank := founders.find(name_or_id):
+            return bank
+        banks = founders.with_updates(decode_banks(self._read_record(BANKS_KEY)))
+        if bank := banks.find(name_or_id):
+            return bank
+        raise ValueError(f"there is no bank {name_or_id!r}; the banks are {banks.describe()}")
+
+    def _read_record(self, key: bytes) -> bytes | None:
+        """Return a state record from the running node that is furthest ahead, if there is one."""
+
+        async def read() -> bytes | None:
+            readers = [node.driver.reader for node in self._nodes.values()]
+            newest = max(readers, key=lambda reader: reader.height, default=None)
+            return None if newest is None else newest.record(key)
+
+        return self._wait(read()) if self._nodes else None
 
     def _known(self, outcome: Settled) -> Settled:
         """Wait until all running nodes and the books service have processed the block in which a
@@ -229,7 +252,7 @@ class NetworkRunner:
         """
         genesis = self.file.genesis
         bound = parse_account_id(account).hex()
-        bank = next(entry.id for entry in genesis.participants if entry.name == participant)
+        bank = self._find_bank(participant).id
         scopes = frozenset({Scope.SUBMIT, Scope.READ_ACCOUNTS})
         key = tokens.load_issuer(self.folder / "tokens")
         expires_s = int(time.time()) + 86_400
@@ -246,8 +269,7 @@ class NetworkRunner:
         Returns:
             The account id.
         """
-        entry = next(bank for bank in self.file.genesis.participants if bank.name == participant)
-        return Terms.of(self.file.genesis).root_account(entry.id)
+        return Terms.of(self.file.genesis).root_account(self._find_bank(participant).id)
 
     def node(self, name: str) -> Composed:
         """Return a running node, for inspection.

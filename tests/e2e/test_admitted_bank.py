@@ -197,6 +197,21 @@ def test_doctor_reports_public_seed_of_admitted_bank(
         assert not wallet.has_public_seed(bank.root)
 
 
+def test_running_network_funds_through_admitted_issuer(
+    network: RunningNetwork, bank: Applicant
+) -> None:
+    bank.admit()
+    assert network.account(bank.name) == bank.root
+    with network.blocking_wallet("central-bank") as governor:
+        assert governor.change_asset("EUR", issuer=bank.name)
+        try:
+            network.fund(bank.root, "1.00", "EUR")
+        finally:
+            assert governor.change_asset("EUR", issuer="central-bank")
+    with network.blocking_wallet(bank.name) as newcomer:
+        assert newcomer.balance().available["EUR"] == 101
+
+
 JAVASCRIPT = """
 import { open } from "tallystick";
 const [folder, as, account, request] = process.argv.slice(2);

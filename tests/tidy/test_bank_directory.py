@@ -19,7 +19,9 @@ ALLOWED = (
     "js/src/banks.js",
     "services/books/index/projection/table_generations.py",
     # Creating a network.
-    "cli/bootstrap/",
+    "cli/bootstrap/commands.py",
+    "cli/bootstrap/local_network.py",
+    "cli/bootstrap/network_init.py",
     "cli/founding/",
 )
 
