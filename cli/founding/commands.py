@@ -9,6 +9,7 @@ import typer
 from tallystick.cli.founding.options import Exchange, Folder, PasswordFile, exit_on_error
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
+from tallystick.cli.wallet_support.output import escape_controls
 from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
@@ -206,6 +207,13 @@ def launch(
     start: Annotated[
         bool, typer.Option(help="Start your node in the background unless it is running.")
     ] = True,
+    from_snapshot: Annotated[
+        bool,
+        typer.Option(
+            "--from-snapshot",
+            help="Joining later: start from a snapshot even if the validators have every block.",
+        ),
+    ] = False,
     configure_only: Annotated[
         bool, typer.Option("--configure-only", help="Only write your configuration and tokens.")
     ] = False,
@@ -223,10 +231,12 @@ def launch(
     """
     import asyncio
 
+    from tallystick.cli.bootstrap.network_runner import limit_logging_to_errors
     from tallystick.cli.founding.launch import Launch, Waiting
-    from tallystick.cli.founding.node_process import start_node_unless_running
+    from tallystick.cli.founding.node_process import is_node_running, needs_snapshot, start_node
     from tallystick.cli.founding.party_folder import PartyFolder
 
+    limit_logging_to_errors()
     with exit_on_error(as_json):
         party = PartyFolder.load(folder, password_file)
         founding = _configure_once(party, exchange)
@@ -234,10 +244,12 @@ def launch(
             _print_launched(party, None, as_json)
             return
         procedure, node = Launch(party, founding, exchange or party.path), None
-        if start and party.node_config.exists():
-            node = start_node_unless_running(party.node_config, from_snapshot=founding is None)
+        if start and (config := party.node_config).exists() and not is_node_running(config):
+            if founding is None and not from_snapshot:
+                from_snapshot = asyncio.run(needs_snapshot(config, timeout, _report))
+            node = start_node(config, from_snapshot=from_snapshot)
         try:
-            level = asyncio.run(procedure.run(timeout, node, _report_waiting))
+            level = asyncio.run(procedure.run(timeout, node, _report))
         except Waiting as reason:
             fail(
                 as_json,
@@ -262,8 +274,8 @@ def _configure_once(party: "PartyFolder", exchange: Path | None) -> "Founding | 
     return founding
 
 
-def _report_waiting(reason: str) -> None:
-    typer.echo(f"waiting for {reason}", err=True)
+def _report(message: str) -> None:
+    typer.echo(escape_controls(message), err=True)
 
 
 def _print_launched(party: "PartyFolder", level: int | None, as_json: bool) -> None:

@@ -96,7 +96,8 @@ class Launch:
                 if time.monotonic() >= deadline_s:
                     raise Waiting(reason)
                 if reason != last_reason:
-                    report(last_reason := reason)
+                    report(f"waiting for {reason}")
+                    last_reason = reason
                 await asyncio.sleep(POLL_INTERVAL_S)
 
     async def advance(self) -> int:

@@ -2,14 +2,21 @@
 
 import subprocess
 import sys
+import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError
-from tallystick.node.config import load_config
-from tallystick.node.storage.folder_lock import FolderInUse, FolderLock
+from tallystick.node.composition import create_peer_connections
+from tallystick.node.config import NodeConfig, load_config
+from tallystick.node.core.messages import BelowSnapshot, Blocks, BlocksRequest
+from tallystick.node.maintenance.peer_client import CatchUpClient
+from tallystick.node.runtime.clock import WallClock
+from tallystick.node.storage.folder_contents import list_user_entries
+from tallystick.node.storage.folder_lock import IN_USE, FolderInUse, FolderLock
 
 _LOG_TAIL_BYTES: Final = 4_096
 
@@ -29,13 +36,56 @@ class NodeProcess:
         raise OperationalError(f"the node exited with code {exit_code} ({self.log}): {last_line}")
 
 
-def start_node_unless_running(config: Path, *, from_snapshot: bool) -> NodeProcess | None:
-    """Start the node with `node.log` and `node.pid` next to `config`. Return None if it runs."""
-    settings = load_config(config)
+def is_node_running(config: Path) -> bool:
     try:
-        FolderLock(settings.data).release()
+        FolderLock(load_config(config).data).release()
     except FolderInUse:
-        return None
+        return True
+    return False
+
+
+async def needs_snapshot(config: Path, timeout_s: float, report: Callable[[str], None]) -> bool:
+    """Return whether a joining node must start with `--join`.
+
+    A node that executes every block can serve its party's books service. It therefore starts from
+    a snapshot only if the validators have pruned the first block.
+    """
+    settings = load_config(config)
+    if any(path.name != IN_USE for path in list_user_entries(settings.data)):
+        return True  # `--join` resumes a download, and has no effect on an existing ledger
+    reason = "the validators to add this node with `tallystick node add-peer`"
+    report(f"waiting for {reason}")
+    has_history = await _probe_first_block(settings, time.monotonic() + timeout_s)
+    if has_history is None:
+        raise OperationalError(f"still waiting for {reason}; repeat this command afterwards")
+    if not has_history:
+        report(
+            "warning: the validators have pruned old blocks, so the node starts from a snapshot. "
+            "Your books service needs those blocks: see docs/operations/found-a-network.md"
+        )
+    return not has_history
+
+
+async def _probe_first_block(settings: NodeConfig, deadline_s: float) -> bool | None:
+    """Return whether a validator still has block 1, or None if none responds in time."""
+    client = CatchUpClient(lambda: create_peer_connections(settings, WallClock()))
+    try:
+        while True:
+            responses = [
+                await client.ask(validator, BlocksRequest(1))
+                for validator in await client.list_validators()
+            ]
+            if any(isinstance(response, Blocks | BelowSnapshot) for response in responses):
+                return any(isinstance(response, Blocks) for response in responses)
+            if time.monotonic() >= deadline_s:
+                return None
+    finally:
+        await client.close()
+
+
+def start_node(config: Path, *, from_snapshot: bool) -> NodeProcess:
+    """Start the node, with `node.log` and `node.pid` next to `config`."""
+    settings = load_config(config)
     group = "node" if settings.role == "member" else "observer"
     command = [sys.executable, "-m", "tallystick", group, "run", "--config", str(config)]
     log = config.with_name("node.log")

@@ -163,9 +163,10 @@ def sign_digest(digest: bytes, signers: Iterable[KeySigner]) -> tuple[KeySignatu
 def create_party(folder: PartyFolder, options: DescriptorOptions) -> PartyDescriptor:
     """Create a party's keys in its empty folder, and return its signed descriptor."""
     party = options.party
-    folder.path.mkdir(parents=True, exist_ok=True, mode=0o700)
-    for name in ("wallets", "tokens"):
-        (folder.path / name).mkdir(mode=0o700)
+    # Services that run as other users must be able to reach their own files.
+    folder.path.mkdir(parents=True, exist_ok=True, mode=0o711)
+    (folder.path / "tokens").mkdir(mode=0o711)
+    (folder.path / "wallets").mkdir(mode=0o700)
     has_own_keys = bool(folder.settings.keystores)
     root_keys = folder.open_root_keys() if has_own_keys else [folder.create_key(party.name)]
     governor_key, encryption_key = None, None
