@@ -7,7 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from coincurve import PublicKey
 from msgspec.structs import replace
+from prometheus_client import CollectorRegistry
 from typer.testing import CliRunner, Result
 
 from tallystick.cli.bootstrap.tokens import issue_token, load_issuer
@@ -17,6 +19,9 @@ from tallystick.cli.founding.joint_governor import KeyHolder
 from tallystick.cli.founding.party_folder import PartyFolder, sign_digest
 from tallystick.cli.operator_commands import network_app, node_app
 from tallystick.common.clock import unix_ms
+from tallystick.common.key_source import ExternalKey
+from tallystick.network.pkcs11_session import TokenUri
+from tallystick.network.pkcs11_signing import SECP256K1, generate_token_key
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId, PaymentId
@@ -85,8 +90,6 @@ def edit_json(path: Path, edit: Callable[[Any], object]) -> None:
 
 
 def authenticate(node_folder: Path, token: str) -> Principal:
-    from prometheus_client import CollectorRegistry
-
     config = load_config(node_folder / "node" / "node.toml")
     audience = str(chain_of(genesis_hash(load_genesis(config.genesis))))
     store = CredentialStore(
@@ -115,7 +118,7 @@ def root(countersigned_template: Path, tmp_path: Path) -> Path:
 
 @pytest.fixture
 def founded(root: Path) -> Path:
-    """A ceremony in which every party has its configuration, and alpha has written an invitation."""
+    """A ceremony in which every party is configured, and alpha has written an invitation."""
     for name in PARTIES:
         require_success(configure(root, name))
     config = root / "alpha" / "node" / "node.toml"
@@ -409,3 +412,17 @@ def test_later_bank_with_conflicting_identity_is_refused(founded: Path) -> None:
         ("echo", ("--bank-id", 5), "specify --node-id"),
     ):
         assert_refused(describe(founded, name, *options, source="invitation.json"), cause)
+
+
+def test_party_founds_with_keys_in_a_token(tmp_path: Path, hsm: Any) -> None:
+    root_key, vote_key = hsm.uri("bank", "root"), hsm.uri("bank", "vote")
+    public_key = generate_token_key(TokenUri.parse(ExternalKey(root_key)), SECP256K1).public_key
+    require_success(run_network("charter", tmp_path / "exchange", *SOLE_BANK))
+    require_success(describe(tmp_path, "alpha", "--keystore", root_key, "--vote-key", vote_key))
+    require_success(countersign(tmp_path, "alpha", "--yes"))
+    require_success(configure(tmp_path, "alpha"))
+    (bank,) = load_genesis(tmp_path / "alpha" / "genesis.json").participants
+    assert bank.keys == (PublicKey(public_key).format(),)
+    config = load_config(tmp_path / "alpha" / "node" / "node.toml")
+    assert isinstance(config.vote_key, ExternalKey)
+    assert not (tmp_path / "alpha" / "node" / "keys" / "vote.key").exists()
