@@ -67,8 +67,8 @@ def _can_settle(nodes: "Sequence[NodeStatus]") -> bool | None:
 
 
 def _find_unlisted_validators(nodes: "Sequence[NodeStatus]") -> list[dict[str, Any]]:
-    """Return the validators that joined after network.json was written, according to the node with
-    the highest block.
+    """Return the validators that network.json does not list, according to the node with the highest
+    block.
     """
     statuses = [node.status for node in nodes if node.status is not None]
     newest = max(statuses, key=lambda report: report.height, default=None)
@@ -150,8 +150,8 @@ def _print_status_table(nodes: list[dict[str, Any]], unlisted: list[dict[str, An
         rows.append((member["name"], "not asked", *("",) * 7))
         reachability = "its peers can reach it" if member["up"] else "its peers cannot reach it"
         notes.append(
-            f"{member['name']}: validator {member['id']} joined after network.json was "
-            f"written, so its address is unknown; {reachability}"
+            f"{member['name']}: validator {member['id']} is not in network.json, so its address "
+            f"is unknown; {reachability}"
         )
     columns = ("node", "state", "height", "view", "leader", "root", "lag ms", "peers", "pool")
     show_table(columns, rows)

@@ -445,7 +445,7 @@ def test_status_names_validator_missing_from_network_file(desk: CliHarness) -> N
     desk.node.says = {"members": [listed, joined]}
     result = desk.run("status")
     assert result.exit_code == 0
-    assert "bank-h: validator 7 joined after network.json was written" in result.stdout
+    assert "bank-h: validator 7 is not in network.json" in result.stdout
     assert json.loads(desk.run("status", "--json").stdout)["unlisted"] == [joined]
 
 
