@@ -162,7 +162,7 @@ def assemble_founding(exchange: Path, now_ms: int) -> Founding:
     if missing := [party.name for party in charter.parties if party.name not in descriptors]:
         raise OperationalError(f"{exchange} lacks the descriptor of {', '.join(missing)}")
     ordered = tuple(descriptors[party.name] for party in charter.parties)
-    _check_nothing_is_shared(ordered)
+    _check_exclusive_resources(ordered)
     founding = Founding("tallystick/founding", 1, charter, ordered, ())
     if errors := validate_genesis(founding.build_genesis()):
         raise OperationalError(f"the genesis document would be invalid: {'; '.join(errors)}")
@@ -193,7 +193,7 @@ def _find_role_differences(descriptor: PartyDescriptor, party: Party) -> Iterato
             yield "share in the governor"
 
 
-def _check_nothing_is_shared(descriptors: Sequence[PartyDescriptor]) -> None:
+def _check_exclusive_resources(descriptors: Sequence[PartyDescriptor]) -> None:
     owners: dict[str, str] = {}
     for descriptor in descriptors:
         for resource in _iter_exclusive_resources(descriptor):

@@ -89,7 +89,7 @@ class Charter(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
         return next(party for party in self.parties if party.participant == GOVERNOR)
 
     def get_party(self, name: str) -> Party:
-        """Return the party with this name. Raise `OperationalError` if there is none."""
+        """Return the party with this name. Raise `OperationalError` for an unknown name."""
         return _get_party(self.parties, name)
 
 

@@ -241,7 +241,7 @@ def launch(
         party = PartyFolder.load(folder, password_file)
         founding = _configure_once(party, exchange)
         if configure_only:
-            _print_launched(party, None, as_json)
+            _print_launch_result(party, None, as_json)
             return
         procedure, node = Launch(party, founding, exchange or party.path), None
         if start and (config := party.node_config).exists() and not is_node_running(config):
@@ -256,7 +256,7 @@ def launch(
                 f"still waiting for {reason}",
                 "the launch is unfinished; repeat this command",
             )
-    _print_launched(party, level, as_json)
+    _print_launch_result(party, level, as_json)
 
 
 def _configure_once(party: "PartyFolder", exchange: Path | None) -> "Founding | None":
@@ -278,7 +278,7 @@ def _report(message: str) -> None:
     typer.echo(escape_controls(message), err=True)
 
 
-def _print_launched(party: "PartyFolder", level: int | None, as_json: bool) -> None:
+def _print_launch_result(party: "PartyFolder", level: int | None, as_json: bool) -> None:
     configs = {"node": party.node_config, "books": party.path / "books" / "books.toml"}
     paths = {name: str(path) if path.exists() else None for name, path in configs.items()}
     options = f"--network {quote(str(party.path))} --as {quote(party.name)}"

@@ -105,10 +105,10 @@ class KeyHolder:
                     continue  # sealed for another key holder
                 proposal = [approvals.from_bytes(line, wallet.digester) for line in lines]
                 for approval in proposal:
-                    self._check_proposed(approval, wallet, path)
+                    self._check_proposed_transaction(approval, wallet, path)
                 yield proposal
 
-    def _check_proposed(self, approval: Approval, wallet: Wallet, path: Path) -> None:
+    def _check_proposed_transaction(self, approval: Approval, wallet: Wallet, path: Path) -> None:
         charter, transaction = self.founding.charter, approval.transaction
         coordinator = self.founding.get_descriptor(charter.coordinator.name)
         if coordinator.governor_key not in dict(approval.signatures):

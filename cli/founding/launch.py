@@ -27,7 +27,7 @@ from tallystick.cli.level.upgrade import (
 )
 from tallystick.cli.wallet_support.approval_option import build_approval
 from tallystick.network.proofs.validator_set import MemberSet
-from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import RaiseLevel, ReplaceSeed, Transaction
 from tallystick.wallet.client import Wallet
@@ -133,7 +133,7 @@ class Launch:
             terms.lane,
             wallet.now_ms() + READINESS_RENEWAL_MS,
         )
-        own_id = wallet.network.endpoints[0].node
+        own_id = require_present(self._descriptor.node, "a validator has no node").id
         if any(statement.member == own_id for statement in published.ready):
             return
         levels = await collect_latest_readiness(wallet)

@@ -44,6 +44,11 @@ def is_node_running(config: Path) -> bool:
     return False
 
 
+def has_node_data(data: Path) -> bool:
+    """Return whether a node has written to this data directory."""
+    return data.is_dir() and any(path.name != IN_USE for path in list_user_entries(data))
+
+
 async def needs_snapshot(config: Path, timeout_s: float, report: Callable[[str], None]) -> bool:
     """Return whether a joining node must start with `--join`.
 
@@ -51,7 +56,7 @@ async def needs_snapshot(config: Path, timeout_s: float, report: Callable[[str],
     a snapshot only if the validators have pruned the first block.
     """
     settings = load_config(config)
-    if any(path.name != IN_USE for path in list_user_entries(settings.data)):
+    if has_node_data(settings.data):
         return True  # `--join` resumes a download, and has no effect on an existing ledger
     reason = "the validators to add this node with `tallystick node add-peer`"
     report(f"waiting for {reason}")

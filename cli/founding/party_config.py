@@ -13,6 +13,7 @@ from tallystick.cli.bootstrap.tokens import issue_token, load_issuer
 from tallystick.cli.founding.assembly import Founding
 from tallystick.cli.founding.charter import JOINT_GOVERNOR_NAME
 from tallystick.cli.founding.exchange import read_document, write_document
+from tallystick.cli.founding.node_process import has_node_data
 from tallystick.cli.founding.party_folder import LOOPBACK, PartyFolder
 from tallystick.cli.onboarding.node_descriptors import Invitation, build_card
 from tallystick.cli.onboarding.node_setup import select_listen_address, toml, write_node_files
@@ -23,6 +24,7 @@ from tallystick.cli.onboarding.token_issuers import (
 )
 from tallystick.common.address import format_url_host
 from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.party_descriptor import PartyDescriptor
@@ -47,6 +49,11 @@ def read_own_founding(folder: PartyFolder) -> Founding | None:
 def configure_founder(folder: PartyFolder, founding: Founding, now_ms: int) -> None:
     """Write a founder's files. `founding` must have every party's countersignature."""
     charter = founding.charter
+    if has_node_data(folder.node_config.with_name("data")):
+        raise OperationalError(
+            f"{folder.path / NETWORK_FILE} is missing, but the node has already run; restore that "
+            "file, because configuring the party again would discard later changes"
+        )
     guests = [
         founding.get_descriptor(party.name)
         for party in charter.parties
@@ -55,7 +62,8 @@ def configure_founder(folder: PartyFolder, founding: Founding, now_ms: int) -> N
     hosts = []
     if (host_name := charter.get_party(folder.name).hosted_by) is not None:
         host = founding.get_descriptor(host_name)
-        hosts = [_build_endpoint(host, node.host, node.api_port) for node in (host.node,) if node]
+        node = require_present(host.node, "a host has no node")
+        hosts = [_build_endpoint(host, node.host, node.api_port)]
     write_document(folder.path / _FOUNDING_FILE, founding)
     configure_party(folder, founding.build_invitation(), hosts, guests, now_ms)
 
@@ -141,7 +149,7 @@ def _write_tokens(
 def _create_books(folder: PartyFolder, descriptor: PartyDescriptor, *, is_hosted: bool) -> Endpoint:
     """Create the folder of a books service that follows the party's own node."""
     books, tokens = folder.path / "books", folder.path / "tokens"
-    shutil.rmtree(books, ignore_errors=True)  # left by an interrupted run, and never started
+    shutil.rmtree(books / "keys", ignore_errors=True)  # left by an interrupted run
     host = folder.settings.host or LOOPBACK
     plan = BooksPlan(
         books,

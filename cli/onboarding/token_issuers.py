@@ -46,8 +46,10 @@ def render_issuer_tables(descriptor: PartyDescriptor, *, is_own: bool) -> str:
     key_url, *provider_urls = check_token_sources(descriptor)
     bank = descriptor.participant or None
     scopes = BANK_SCOPES if bank else SUPERVISOR_SCOPES
-    permissions = (None, Scope) if is_own else (bank, scopes)
-    text = _render_table(descriptor.name, key_url, *permissions)
+    if is_own:
+        text = _render_table(descriptor.name, key_url, None, Scope)
+    else:
+        text = _render_table(descriptor.name, key_url, bank, scopes)
     text += f"keys = {toml(descriptor.token_keys)}\n"
     for url in provider_urls:
         text += _render_table(f"{descriptor.name[:56]} sign-on", url, bank, scopes)

@@ -117,7 +117,7 @@ def root(countersigned_template: Path, tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def founded(root: Path) -> Path:
+def configured_root(root: Path) -> Path:
     """A ceremony in which every party is configured, and alpha has written an invitation."""
     for name in PARTIES:
         require_success(configure(root, name))
@@ -126,38 +126,40 @@ def founded(root: Path) -> Path:
     return root
 
 
-def test_every_party_derives_the_same_genesis(founded: Path) -> None:
-    require_success(assemble(founded))
-    genesis = load_genesis(founded / "exchange" / "genesis.json")
-    assert all(NetworkFile.load(founded / name).genesis == genesis for name in PARTIES)
+def test_every_party_derives_the_same_genesis(configured_root: Path) -> None:
+    require_success(assemble(configured_root))
+    genesis = load_genesis(configured_root / "exchange" / "genesis.json")
+    assert all(NetworkFile.load(configured_root / name).genesis == genesis for name in PARTIES)
     governor, *banks = genesis.participants
     assert (governor.id, len(governor.keys), governor.threshold) == (genesis.governor, 3, 2)
     assert [bank.name for bank in banks] == ["alpha", "Bänk B", "central"]
     assert [member.name for member in genesis.members] == ["alpha", "Bänk B"]
-    config = load_config(founded / "Bänk B" / "node" / "node.toml")
+    config = load_config(configured_root / "Bänk B" / "node" / "node.toml")
     assert [peer.name for peer in config.peers] == ["alpha", "regulator"]
-    assert [node.name for node in NetworkFile.load(founded / "central").endpoints] == ["alpha"]
+    assert [node.name for node in NetworkFile.load(configured_root / "central").endpoints] == [
+        "alpha"
+    ]
 
 
-def test_node_accepts_only_its_own_and_hosted_tokens(founded: Path) -> None:
-    chain = chain_of(genesis_hash(load_genesis(founded / "alpha" / "genesis.json")))
-    issuer_key = load_issuer(founded / "central" / "tokens")
+def test_node_accepts_only_its_own_and_hosted_tokens(configured_root: Path) -> None:
+    chain = chain_of(genesis_hash(load_genesis(configured_root / "alpha" / "genesis.json")))
+    issuer_key = load_issuer(configured_root / "central" / "tokens")
 
     def issue_as_guest(participant: int | None) -> str:
         bank = None if participant is None else ParticipantId(participant)
         return issue_token(issuer_key, chain, "guest", Scope, bank, 2**40, ["00" * 20])
 
-    own_token = (founded / "central" / "tokens" / "central.jwt").read_text()
-    guest = authenticate(founded / "alpha", own_token)
+    own_token = (configured_root / "central" / "tokens" / "central.jwt").read_text()
+    guest = authenticate(configured_root / "alpha", own_token)
     assert (guest.participant, guest.scopes) == (4, BANK_SCOPES)
-    unrestricted = authenticate(founded / "alpha", issue_as_guest(None))
+    unrestricted = authenticate(configured_root / "alpha", issue_as_guest(None))
     assert unrestricted.participant == 4
     assert unrestricted.scopes <= BANK_SCOPES
     with pytest.raises(Refused, match="only for participant 4"):
-        authenticate(founded / "alpha", issue_as_guest(2))
-    for token in own_token, (founded / "alpha" / "tokens" / "alpha.jwt").read_text():
+        authenticate(configured_root / "alpha", issue_as_guest(2))
+    for token in own_token, (configured_root / "alpha" / "tokens" / "alpha.jwt").read_text():
         with pytest.raises(Refused, match="unknown key"):
-            authenticate(founded / "Bänk B", token)
+            authenticate(configured_root / "Bänk B", token)
 
 
 @pytest.mark.parametrize(
@@ -252,10 +254,16 @@ def test_launch_needs_every_countersignature(root: Path) -> None:
     assert not (root / "alpha" / "node" / "node.toml").exists()
 
 
-def test_interrupted_configuration_is_repeated(founded: Path) -> None:
-    (founded / "alpha" / "network.json").unlink()
-    require_success(configure(founded, "alpha"))
-    assert NetworkFile.load(founded / "alpha").books
+def test_interrupted_configuration_is_repeated(configured_root: Path) -> None:
+    (configured_root / "alpha" / "network.json").unlink()
+    require_success(configure(configured_root, "alpha"))
+    assert NetworkFile.load(configured_root / "alpha").books
+
+
+def test_node_that_has_run_is_not_configured_again(configured_root: Path) -> None:
+    (configured_root / "alpha" / "network.json").unlink()
+    (configured_root / "alpha" / "node" / "data" / "ledger").mkdir()
+    assert_refused(configure(configured_root, "alpha"), "the node has already run")
 
 
 def test_future_charter_is_refused(root: Path) -> None:
@@ -341,15 +349,15 @@ def test_bank_founds_with_several_existing_keys(tmp_path: Path) -> None:
     assert provider[1] in (tmp_path / "alpha" / "node" / "issuers.toml").read_text()
 
 
-def test_key_holder_signs_only_the_coordinators_launch(founded: Path) -> None:
+def test_key_holder_signs_only_the_coordinators_launch(configured_root: Path) -> None:
     def open_holder(name: str) -> KeyHolder:
-        folder = PartyFolder.load(founded / name)
+        folder = PartyFolder.load(configured_root / name)
         founding = party_config.read_own_founding(folder)
         assert founding is not None
-        return KeyHolder(folder, founding, founded / "exchange", folder.open_governor_key())
+        return KeyHolder(folder, founding, configured_root / "exchange", folder.open_governor_key())
 
     coordinator, central, regulator = map(open_holder, ("alpha", "central", "regulator"))
-    wallet, seed = Wallet(founded / "alpha"), bytes(range(16))
+    wallet, seed = Wallet(configured_root / "alpha"), bytes(range(16))
     governor = wallet.network.genesis.participants[0]
     account = wallet.terms.root_account(governor.id)
     envelope = tx_builder.build_envelope(
@@ -371,39 +379,50 @@ def test_key_holder_signs_only_the_coordinators_launch(founded: Path) -> None:
     central.sign_proposal(wallet)
     (approval,) = coordinator.add_published_signatures(coordinator.read_proposal(wallet))
     assert approval.is_complete
-    assert all(seed.hex() not in file.read_text() for file in (founded / "exchange").iterdir())
+    assert all(
+        seed.hex() not in file.read_text() for file in (configured_root / "exchange").iterdir()
+    )
 
 
-def test_later_bank_gets_a_joining_node_and_its_own_issuer(founded: Path) -> None:
+def test_later_bank_gets_a_joining_node_and_its_own_issuer(configured_root: Path) -> None:
     options = "--bank-id", 5, "--node-id", 2
-    require_success(describe(founded, "echo", *options, source="invitation.json"))
-    file, genesis = founded / "echo.descriptor.json", NetworkFile.load(founded / "alpha").genesis
+    require_success(describe(configured_root, "echo", *options, source="invitation.json"))
+    file, genesis = (
+        configured_root / "echo.descriptor.json",
+        NetworkFile.load(configured_root / "alpha").genesis,
+    )
     assert read_bank_descriptor(file, genesis).participant == 5
-    assert load_config(founded / "echo" / "node" / "node.toml").joining
-    config = founded / "alpha" / "node" / "node.toml"
+    assert load_config(configured_root / "echo" / "node" / "node.toml").joining
+    config = configured_root / "alpha" / "node" / "node.toml"
     result = require_success(run_node("add-peer", file, "--config", config))
     assert read_descriptor(file).fingerprint in result.stdout
     assert load_config(config).peers[-1].name == "echo"
     options = "--subject", "app", "--scope", "submit", "--participant", "echo"
-    token = require_success(run_network("token", founded / "echo", *options)).stdout.strip()
-    assert authenticate(founded / "echo", token).participant == 5
+    token = require_success(run_network("token", configured_root / "echo", *options)).stdout.strip()
+    assert authenticate(configured_root / "echo", token).participant == 5
     with pytest.raises(BadFile, match="made for a charter or for another network"):
-        read_bank_descriptor(founded / "exchange" / "alpha.descriptor.json", genesis)
+        read_bank_descriptor(configured_root / "exchange" / "alpha.descriptor.json", genesis)
 
 
-def test_validator_hosts_a_later_bank(founded: Path) -> None:
-    file = founded / "echo.descriptor.json"
+def test_validator_hosts_a_later_bank(configured_root: Path) -> None:
+    file = configured_root / "echo.descriptor.json"
     options = "--bank-id", 5, "--out", file
-    require_success(describe(founded, "echo", *options, source="Bänk B/network.json"))
-    command = "host-bank", file, "--config", founded / "Bänk B" / "node" / "node.toml", "--json"
+    require_success(describe(configured_root, "echo", *options, source="Bänk B/network.json"))
+    command = (
+        "host-bank",
+        file,
+        "--config",
+        configured_root / "Bänk B" / "node" / "node.toml",
+        "--json",
+    )
     assert_refused(run_node(*command, "--bank-id", 6), "is for bank number 5, not 6")
     for is_new in True, False:
         assert json.loads(run_node(*command, "--bank-id", 5).stdout)["added"] is is_new
-    token = (founded / "echo" / "tokens" / "echo.jwt").read_text()
-    assert authenticate(founded / "Bänk B", token).participant == 5
+    token = (configured_root / "echo" / "tokens" / "echo.jwt").read_text()
+    assert authenticate(configured_root / "Bänk B", token).participant == 5
 
 
-def test_later_bank_with_conflicting_identity_is_refused(founded: Path) -> None:
+def test_later_bank_with_conflicting_identity_is_refused(configured_root: Path) -> None:
     for name, options, cause in (
         ("ALPHA", ("--bank-id", 5, "--node-id", 2), "differs only in case from 'alpha'"),
         ("echo", ("--bank-id", 2, "--node-id", 2), "belongs to alpha"),
@@ -411,7 +430,7 @@ def test_later_bank_with_conflicting_identity_is_refused(founded: Path) -> None:
         ("echo", ("--node-id", 2), "requires --bank-id"),
         ("echo", ("--bank-id", 5), "specify --node-id"),
     ):
-        assert_refused(describe(founded, name, *options, source="invitation.json"), cause)
+        assert_refused(describe(configured_root, name, *options, source="invitation.json"), cause)
 
 
 def test_party_founds_with_keys_in_a_token(tmp_path: Path, hsm: Any) -> None:
