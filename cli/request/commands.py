@@ -22,6 +22,7 @@ from tallystick.cli.wallet_support.options import (
 from tallystick.cli.wallet_support.output import report_errors, show_json
 from tallystick.cli.wallet_support.submission import send_and_report
 from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.errors import BadFile, NotSent
 
@@ -329,7 +330,7 @@ async def _find_delegating_bank(wallet: "Wallet") -> int | None:
         return None
     bank_id = (await wallet.balance()).participant
     await wallet.badges.require_bank(bank_id)
-    if account == wallet.terms.root_account(bank_id):
+    if account == wallet.terms.root_account(ParticipantId(bank_id)):
         return None
     signer = (await wallet.badges.fetch_keys(bank_id)).credential_signer
     if signer is None or key not in signer.keys:

@@ -34,7 +34,7 @@ class BankUpdate(Protocol):
 
 
 class BankSummary(NamedTuple):
-    """A `BankUpdate` for sources that have no type of their own."""
+    """A `BankUpdate` as a plain tuple, such as a database row."""
 
     id: int
     name: str
