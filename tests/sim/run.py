@@ -36,12 +36,14 @@ from tests.sim.checkers.ballots import RaftMessageChecker
 from tests.sim.checkers.controls import ControlsChecker
 from tests.sim.checkers.epochs import BallotsByEpoch
 from tests.sim.checkers.queues import QueueChecker
+from tests.sim.consortium import ConsortiumWorkload
 from tests.sim.crypto import TransactionSigner
 from tests.sim.disk import SimStore
 from tests.sim.hostile import ByzantineValidator
 from tests.sim.nemesis import Nemesis
 from tests.sim.plan import (
     BUSY_FROM,
+    CONSORTIUM_FROM,
     EPOCH_MS,
     HOLDS_FROM,
     IDEAL_CONDITIONS,
@@ -73,6 +75,7 @@ WORKLOADS = {
     QUEUEING_FROM: QueueingWorkload,
     BUSY_FROM: BusyDay,
     STRICT_FROM: StrictDayWorkload,
+    CONSORTIUM_FROM: ConsortiumWorkload,
 }
 """The workloads of protocol level 4 and later, by their first seed in ascending order."""
 

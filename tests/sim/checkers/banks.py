@@ -42,7 +42,7 @@ class BankChecker:
     def is_suspended(self, account: bytes) -> bool:
         return self.roots.get(account, account) in self.suspended
 
-    def check_settled(self, transaction: Transaction) -> None:
+    def check_transaction(self, transaction: Transaction) -> None:
         """Check that the banks' statuses allow a transaction that has settled."""
         is_capture = isinstance(transaction, Instruction) and transaction.is_authorization
         for movement in list_movements(transaction):

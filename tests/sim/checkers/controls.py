@@ -100,7 +100,7 @@ class ControlsChecker:
             ):
                 self._check_unrestricted(transaction)
             if is_settled and not (is_later_outcome and changes_before != self.statuses.changes):
-                self.statuses.check_settled(transaction)
+                self.statuses.check_transaction(transaction)
             if is_settled:
                 self._apply_settled(transaction, outcome)
             if (

@@ -1,0 +1,57 @@
+"""Tests that banks join, are suspended and leave under faults, and that planted bugs show."""
+
+import pytest
+
+from tallystick.contracts import banks
+from tallystick.contracts.aml import controls
+from tests.sim.plan import CONSORTIUM_FROM, Engine
+from tests.sim.run import run_seed
+from tests.sim.test_seeds import describe_failures
+
+COMMON_CASES = {"Bank: ADMIT", "Bank: SUSPEND", "Bank: suspended with payments queued"}
+"""The cases that occur in about half of the seeds."""
+CASES = {
+    *COMMON_CASES,
+    "Bank: REINSTATE",
+    "Bank: COMPLETE_LEAVING",
+    "Bank: admitted bank paid",
+    "ChangeBank BANK_HOLDS_FUNDS",
+}
+
+
+@pytest.mark.parametrize("engine", ["pbft", "raft"])
+@pytest.mark.parametrize(
+    ("seed_count", "cases"),
+    [
+        pytest.param(3, COMMON_CASES, marks=pytest.mark.slow, id="short"),
+        pytest.param(24, CASES, marks=pytest.mark.campaign, id="long"),
+    ],
+)
+def test_bank_changes_keep_every_invariant(
+    engine: Engine, seed_count: int, cases: set[str]
+) -> None:
+    results = [run_seed(CONSORTIUM_FROM + number, engine=engine) for number in range(seed_count)]
+    assert describe_failures(results, engine) == []
+    assert not cases.difference(*(result.outcomes for result in results))
+
+
+def find_first_violation(seed_count: int) -> str:
+    violations = (run_seed(CONSORTIUM_FROM + number).violation for number in range(seed_count))
+    return str(next(filter(None, violations), None))
+
+
+@pytest.mark.slow
+def test_checker_detects_ignored_suspension(monkeypatch: pytest.MonkeyPatch) -> None:
+    decode_flags = controls.decode_bank_flags
+    monkeypatch.setattr(
+        controls,
+        "decode_bank_flags",
+        lambda value: {bank: flags for bank, flags in decode_flags(value).items() if flags != 1},
+    )
+    assert "a suspended bank" in find_first_violation(8)
+
+
+@pytest.mark.campaign
+def test_checker_detects_departure_with_funds(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(banks, "_has_funds", lambda *_: False)
+    assert "a bank that has left holds funds" in find_first_violation(40)
