@@ -136,6 +136,10 @@ export function open(
  */
 export function open(options: {
   genesis: string | Uint8Array;
+  /** The content of trust.json. Without it, the client fetches the validator set changes it needs. */
+  trust?: string | Uint8Array | null;
+  /** Receives the new content of trust.json when the client learns of a validator set change. */
+  onTrustChange?: (trust: string) => void | Promise<void>;
   nodes: string[];
   books?: string[];
   token: string;
@@ -145,8 +149,8 @@ export function open(options: {
   account?: string | null;
 }): Promise<Network>;
 
-/** Verifies a receipt, a non-inclusion proof or a state record offline. */
-export function verdictOf(proof: Uint8Array, genesis: Uint8Array): {
+/** Verifies a receipt, a non-inclusion proof or a state record offline. After epoch 64, pass trust.json. */
+export function verdictOf(proof: Uint8Array, genesis: Uint8Array, trust?: string | Uint8Array | null): {
   /** The proof verifies and its result is final. A rejected payment is ok; a held one is not. */
   ok: boolean;
   /** The proof verifies. */

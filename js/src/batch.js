@@ -2,6 +2,7 @@
 // each. It does not access files or the network.
 //
 //   {"genesis": base64}                     selects the network for the following lines
+//   {"genesis": base64, "trust": base64}    also selects its trust.json
 //   {"receipt": base64}                     verifies a proof
 //   {"receipt": base64, "flips": [[offset, byte] …]}   verifies copies with one byte changed
 //   {"vote" | "spend": [key, message, signature]}  verifies a signature (all in hex)
@@ -17,23 +18,25 @@ import { verifyProofFile, verifyProofForNetwork } from "./verdict.js";
 import { deriveNetwork } from "./verify.js";
 
 let genesis = null;
+let trust = null;
 let network = null;
 
 function handleCommand(command) {
   if (command.genesis !== undefined) {
     genesis = Buffer.from(command.genesis, "base64");
+    trust = command.trust === undefined ? null : Buffer.from(command.trust, "base64");
     network = null;
     return { genesis: genesis.length };
   }
   if (command.flips !== undefined) return verifyMutations(Buffer.from(command.receipt, "base64"), command.flips);
-  if (command.receipt !== undefined) return verifyProofFile(Buffer.from(command.receipt, "base64"), genesis);
+  if (command.receipt !== undefined) return verifyProofFile(Buffer.from(command.receipt, "base64"), genesis, trust);
   if (command.vote !== undefined) return verifyVoteSignature(...command.vote.map(fromHex));
   if (command.spend !== undefined) return verifySpendSignature(...command.spend.map(fromHex));
   return Array.from(REASONS.values());
 }
 
 function verifyMutations(receipt, flips) {
-  network ??= deriveNetwork(parseGenesis(genesis));
+  network ??= deriveNetwork(parseGenesis(genesis), trust);
   return flips.map(([offset, byte]) => {
     const mutated = Uint8Array.from(receipt);
     mutated[offset] = byte;

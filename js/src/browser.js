@@ -13,8 +13,8 @@ const RESPONSE_TIMEOUT_MS = 30_000;
 const ACCEPT_HEADER = `*/*; tallystick-level=${CLIENT_LEVEL}`;
 
 /**
- * Returns a `Network` client for one payer. The options are { genesis, nodes: [url], books: [url],
- * token, secret or signer, account }.
+ * Returns a `Network` client for one payer. The options are { genesis, trust, onTrustChange,
+ * nodes: [url], books: [url], token, secret or signer, account }.
  */
 export async function open({ nodes, books = [], token, ...clientOptions }) {
   const toTransport = (baseUrl) => createFetchTransport(baseUrl, token);

@@ -45,10 +45,14 @@ export class Network {
   #signer;
   #servers;
 
-  /** `nodes` and `books`: one function for each server, as `gather.js` describes it. */
-  constructor({ genesis, nodes, books = [], secret, signer, account = null }) {
+  /**
+   * `nodes` and `books`: one function for each server, as `gather.js` describes it.
+   * `trust`: the content of trust.json. `onTrustChange` receives the new content when it grows.
+   */
+  constructor({ genesis, trust = null, onTrustChange = null, nodes, books = [], secret, signer, account = null }) {
     if (secret && signer) throw new Refused("BAD_FIELD", "pass `secret` or `signer`, not both");
-    this.network = deriveNetwork(parseGenesis(typeof genesis === "string" ? encodeUtf8(genesis) : genesis));
+    this.network = deriveNetwork(parseGenesis(typeof genesis === "string" ? encodeUtf8(genesis) : genesis), trust);
+    this.onTrustChange = onTrustChange;
     this.nodes = nodes;
     this.books = books;
     this.secret = typeof secret === "string" ? fromHex(secret.replace(/^0x/, "")) : secret;

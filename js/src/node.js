@@ -3,15 +3,16 @@
 
 import "./node_crypto.js";
 
-import { createDecipheriv, createHash, pbkdf2Sync, scryptSync } from "node:crypto";
-import { existsSync, readFileSync } from "node:fs";
+import { createDecipheriv, createHash, pbkdf2Sync, randomUUID, scryptSync } from "node:crypto";
+import { existsSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import { Agent, request } from "node:https";
 import { dirname, join } from "node:path";
 import { connect } from "node:tls";
 
 import { keccak_256 } from "@noble/hashes/sha3.js";
 
-import { toHex } from "./bytes.js";
+import { encodeUtf8, toHex } from "./bytes.js";
+import { parseJson, stringifyJson } from "./json.js";
 import { CLIENT_LEVEL } from "./kinds.js";
 import { Network } from "./network.js";
 import { Refused } from "./refused.js";
@@ -50,14 +51,28 @@ export async function open(folder, { as = "", keystore, password, secret, signer
   const createTransports = (entries) =>
     (Array.isArray(entries) ? entries : []).map((entry) => createPinnedTransport(entry, bearerToken));
   const genesis = readFileSync(join(configDir, config.genesis));
+  const trustPath = join(dirname(join(configDir, config.genesis)), "trust.json");
   return new Network({
     genesis,
+    trust: existsSync(trustPath) ? readFileSync(trustPath) : null,
+    onTrustChange: (text) => saveTrust(trustPath, text),
     nodes: createTransports(config.endpoints),
     books: createTransports(selectBooksEndpoints(config, bearerToken)),
     secret: secretKey,
     signer,
     account,
   });
+}
+
+/** Atomically stores new validator set changes, and keeps what other programs have added to the file. */
+function saveTrust(path, text) {
+  const trust = parseJson(encodeUtf8(text));
+  const stored = existsSync(path) ? parseJson(readFileSync(path)) : null;
+  if (stored?.get("epochs").length >= trust.get("epochs").length) return;
+  if (stored?.has("admissions")) trust.set("admissions", stored.get("admissions"));
+  const tempPath = `${path}.${randomUUID()}.new`;
+  writeFileSync(tempPath, `${stringifyJson(trust, 0)}\n`, { flush: true });
+  renameSync(tempPath, path);
 }
 
 /**

@@ -1,4 +1,4 @@
-// The verifier's web page. It takes two files and shows each check with an explanation. File
+// The verifier's web page. It takes the files and shows each check with an explanation. File
 // contents are always rendered as text, never as HTML.
 
 import { toHex } from "./bytes.js";
@@ -37,7 +37,7 @@ const ASSURANCE_LABELS = {
   CFT: "CFT: a majority signed; validators are assumed to be honest, although they may crash",
 };
 
-const files = { genesis: null, receipt: null };
+const files = { genesis: null, trust: null, receipt: null };
 const getElement = (id) => document.getElementById(id);
 
 function appendElement(parent, tag, text, className = "") {
@@ -62,7 +62,7 @@ function renderResult() {
   if (files.genesis === null || files.receipt === null) return;
   const kind = detectProofKind(files.receipt);
   const file = kind === "receipt" ? expandSingleLineReceipt(files.receipt) : files.receipt;
-  const verdict = verifyProofFile(file, files.genesis);
+  const verdict = verifyProofFile(file, files.genesis, files.trust);
   const explanations = kind === "absence" ? { ...EXPLANATIONS, ...ABSENCE_EXPLANATIONS } : EXPLANATIONS;
   if (verdict.refused !== undefined) {
     const { file: fileRole, code, detail } = verdict.refused;
@@ -125,7 +125,7 @@ function renderFacts(verdict, kind, file) {
   }
 }
 
-for (const fileRole of ["genesis", "receipt"]) {
+for (const fileRole of ["genesis", "receipt", "trust"]) {
   const dropZone = getElement(`drop-${fileRole}`);
   getElement(`file-${fileRole}`).addEventListener("change", ({ target }) => {
     if (target.files.length > 0) loadFile(fileRole, target.files[0]);

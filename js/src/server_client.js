@@ -8,6 +8,7 @@ import { gatherResponses, hedgeRequests } from "./gather.js";
 import { parseJson, stringifyJson } from "./json.js";
 import { getPaidLegs, isAuthorization } from "./legs.js";
 import { Refused } from "./refused.js";
+import { getStartEpoch } from "./trust.js";
 import { OutcomeUnknown } from "./unknown.js";
 import { verifyReceipt } from "./verify.js";
 
@@ -38,8 +39,8 @@ async function postTransaction(node, raw, payeeCredential) {
 
 export class ServerClient {
   /** `needed`: how many nodes must agree where there is no proof. */
-  constructor({ network, nodes, books, account, needed }) {
-    Object.assign(this, { network, nodes, books, account, needed });
+  constructor({ network, nodes, books, account, needed, onTrustChange = null }) {
+    Object.assign(this, { network, nodes, books, account, needed, onTrustChange });
   }
 
   /**
@@ -56,7 +57,7 @@ export class ServerClient {
         const { status, bytes } = await postTransaction(node, raw, payeeCredential);
         const response = parseJson(bytes);
         const result = response.get("results")?.[0];
-        if (result?.get("receipt")) return this.#verifyOutcome(result.get("receipt"), transaction, { digest, raw });
+        if (result?.get("receipt")) return await this.#verifyOutcome(result.get("receipt"), transaction, { digest, raw });
         const code = String(result?.get("reason") ?? response.get("code") ?? status);
         const detail = String(result?.get("detail") ?? response.get("detail") ?? "");
         if (result?.get("state") === "refused" || NOT_ACCEPTED_STATUSES.includes(status) || code === "NOT_READY")
@@ -82,13 +83,27 @@ export class ServerClient {
     throw refusals[0];
   }
 
+  /** Verifies a receipt, after fetching the validator set changes that it needs and does not carry. */
+  async #verifyReceipt(proof) {
+    const { trust } = this.network;
+    const knownEpoch = trust.epoch;
+    await trust.fetchSteps(this.nodes, getStartEpoch(proof.block.epochs));
+    const verdict = verifyReceipt(proof, this.network);
+    try {
+      if (trust.epoch > knownEpoch) await this.onTrustChange?.(trust.toText());
+    } catch {
+      // The outcome must still be reported. The next client fetches the changes again.
+    }
+    return verdict;
+  }
+
   /**
    * Verifies a receipt for this account and id, and returns its outcome. `sent` holds the submitted
    * digest and bytes, or is null to accept any transaction with the id.
    */
-  #verifyOutcome(document, { id }, sent) {
+  async #verifyOutcome(document, { id }, sent) {
     const proof = parseProof(encodeUtf8(`${stringifyJson(document, 2)}\n`), "receipt");
-    const verdict = verifyReceipt(proof, this.network);
+    const verdict = await this.#verifyReceipt(proof);
     if (!verdict.ok) throw new Error(`a node's receipt failed verification: ${verdict.checks.at(-1).sentence}`);
     const { outcome, transaction } = proof;
     const matchesId = bytesEqual(outcome.id, id) && toHex(outcome.account) === this.account;
@@ -198,7 +213,7 @@ export class ServerClient {
       const { status, bytes } = await server("GET", `/v1/receipts/${this.account}/${toHex(id)}${query}`, null);
       if (status === 410) return (parseJson(bytes).get("height") ?? null) === null ? PRUNED : USED;
       if (status !== 200) return status === 404 ? UNUSED : NO_RESPONSE;
-      const outcome = this.#verifyOutcome(parseJson(bytes), { id }, null);
+      const outcome = await this.#verifyOutcome(parseJson(bytes), { id }, null);
       return ID_NOT_CONSUMED_REASONS.includes(outcome.reason) ? UNUSED : outcome;
     } catch {
       return NO_RESPONSE;

@@ -135,7 +135,7 @@ const CERTIFICATE = struct("Certificate", {
 });
 const PATH = list(HASH, 0, 64);
 const ANCHOR = struct("Anchor", { header: HEADER, result: RESULT, path: PATH });
-const EPOCH_STEP = struct("EpochStep", {
+export const EPOCH_STEP = struct("EpochStep", {
   header: HEADER,
   result: RESULT,
   certificate: CERTIFICATE,

@@ -11,11 +11,13 @@ const VERIFIERS = { receipt: verifyReceipt, absence: verifyAbsence, record: veri
 
 /**
  * Returns the verification result from `verify.js`, or { refused: { file, code, detail } } if a
- * file cannot be parsed. `file` is "genesis", "receipt", "absence" or "record". Any error other
+ * file cannot be parsed. `file` is "genesis", "trust", "receipt", "absence" or "record". Any error other
  * than `Refused` is a bug, and is thrown.
  */
-export function verifyProofFile(proofBytes, genesisBytes) {
-  const network = parseOrRefuse("genesis", () => deriveNetwork(parseGenesis(genesisBytes)));
+export function verifyProofFile(proofBytes, genesisBytes, trustFile = null) {
+  let network = parseOrRefuse("genesis", () => deriveNetwork(parseGenesis(genesisBytes)));
+  if (network.refused === undefined && trustFile !== null)
+    network = parseOrRefuse("trust", () => deriveNetwork(network.genesis, trustFile));
   return network.refused === undefined ? verifyProofForNetwork(network, proofBytes) : network;
 }
 
@@ -25,8 +27,8 @@ export function verifyProofFile(proofBytes, genesisBytes) {
  * `reserved`: it proves that the payer's funds were reserved as of its block.
  * `legs`: the amounts that it proves were paid.
  */
-export function verifyPaymentProof(proofBytes, genesisBytes) {
-  const verdict = verifyProofFile(proofBytes, genesisBytes);
+export function verifyPaymentProof(proofBytes, genesisBytes, trustFile = null) {
+  const verdict = verifyProofFile(proofBytes, genesisBytes, trustFile);
   const genuine = verdict.ok === true;
   const legs =
     verdict.status === "SETTLED" ? listPaidLegs(parseProof(proofBytes, "receipt"), parseGenesis(genesisBytes)) : [];

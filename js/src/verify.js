@@ -6,20 +6,22 @@
 // `tallystick receipt verify`, so that tests can compare the two verifiers.
 
 import { buildAbsenceSteps } from "./absence.js";
+import { checkCommitCertificate, checkEpochStep, checkHeader, checkLink, getMembers } from "./blocks.js";
 import { bytesEqual, compareBytes, concatBytes, taggedHash, toHex } from "./bytes.js";
 import { encodeTransaction, isUndecoded, undecodableMessage } from "./document.js";
 import { computeDomainSeparator, hashTransaction } from "./eip712.js";
 import { findFieldError } from "./fields.js";
 import { isLowS, verifySpendSignature } from "./keys.js";
 import { findKindName } from "./kinds.js";
-import { buildValidatorSet, checkCertificate } from "./members.js";
-import { computeRootFromPath, hashLeaf, verifyInclusion } from "./merkle.js";
+import { buildValidatorSet } from "./members.js";
+import { computeRootFromPath, hashLeaf } from "./merkle.js";
 import { packBinary, packInteger } from "./msgpack.js";
 import { BYTES_ONLY_REASONS, INTERIM_REASONS, checkOutcome, encodeOutcome, wasOrderedEarlier } from "./outcome.js";
 import { lookUpReason } from "./reasons.js";
 import { Refused, assertProof } from "./refused.js";
-import { EPOCH_MEMBERS, GENESIS, HEADER, RESULT } from "./shapes.js";
+import { GENESIS } from "./shapes.js";
 import { verifyStateProof } from "./state.js";
+import { EPOCHS_PROVEN_MAX, EPOCHS_RECENT, Trust, getStartEpoch } from "./trust.js";
 
 export const EXIT_VERIFIED = 0;
 export const EXIT_NOT_VERIFIED = 1;
@@ -31,14 +33,15 @@ const SIGNATURES_MAX = 10;
 
 /**
  * Derives a network's hash, chain id and first validator set from its genesis document. Throws
- * `Refused(BAD_FIELD)` if the set is invalid.
+ * `Refused(BAD_FIELD)` if the set is invalid. `trustFile` is the content of trust.json, or null.
  */
-export function deriveNetwork(genesis) {
+export function deriveNetwork(genesis, trustFile = null) {
   const hash = taggedHash("genesis", GENESIS.encode(genesis));
   const chainSeed = BigInt(`0x${toHex(taggedHash("chain-id", hash).subarray(0, 8))}`);
   const chain = 1n + (chainSeed % (2n ** 52n - 1n));
   const members = buildValidatorSet(0n, genesis.members, genesis.engine);
-  return { genesis, hash, chain, members, separator: computeDomainSeparator(chain, hash) };
+  const network = { genesis, hash, chain, members, separator: computeDomainSeparator(chain, hash) };
+  return { ...network, trust: new Trust(network, trustFile) };
 }
 
 /**
@@ -105,25 +108,21 @@ function buildBlockSteps(block, network) {
   const certifiedHeader = block.anchor === null ? block.header : block.anchor.header;
 
   function checkEpochChanges() {
-    let previousEndHeight = 0n;
+    const { trust } = network;
+    const startEpoch = getStartEpoch(block.epochs);
+    assertProof(
+      startEpoch === 0 || block.epochs.length === EPOCHS_RECENT,
+      `a proof after epoch ${EPOCHS_PROVEN_MAX} must carry exactly the last ${EPOCHS_RECENT} validator set changes`,
+    );
+    let previous = trust.getStep(startEpoch);
     for (const step of block.epochs) {
-      const { header, result, certificate } = step;
-      checkHeader(header, network, members);
-      assertProof(
-        header.height > previousEndHeight,
-        `the last block of epoch ${members.epoch} is not after the end of the previous epoch`,
-      );
-      previousEndHeight = header.height;
-      const commitsToMembers = bytesEqual(result.next_epoch, taggedHash("members", EPOCH_MEMBERS.encode(step.members)));
-      assertProof(
-        commitsToMembers && step.members.epoch === members.epoch + 1n,
-        `the block that closes epoch ${members.epoch} names other members`,
-      );
-      assertProof(bytesEqual(computeLink(header, result), certificate.link), "the certificate is about another link");
-      checkCommitCertificate(certificate, header, network, members);
-      members = buildValidatorSet(step.members.epoch, step.members.members, network.genesis.engine);
+      checkEpochStep(step, previous, network);
+      trust.checkConsistency(step);
+      previous = step;
     }
-    const changeCount = block.epochs.length;
+    if (startEpoch > 0) trust.extend(block.epochs.slice(trust.epoch - startEpoch));
+    members = getMembers(previous, network);
+    const changeCount = startEpoch + block.epochs.length;
     const validatorSet = `the validator set of epoch ${changeCount}`;
     if (changeCount === 0) return `${validatorSet} is derived from the genesis document`;
     return `${changeCount} certified changes lead from genesis to ${validatorSet}`;
@@ -141,47 +140,6 @@ function buildBlockSteps(block, network) {
     ["link", () => checkLink(block, network, members)],
     ["certificate", checkBlockCertificate],
   ];
-}
-
-const hashHeader = (header) => taggedHash("block", HEADER.encode(header));
-const computeLink = (header, result) => taggedHash("link", hashHeader(header), taggedHash("result", RESULT.encode(result)));
-
-function checkHeader(header, { chain, genesis }, members) {
-  assertProof(header.version === 1n, `header version ${header.version} is not known`);
-  assertProof(header.chain === chain, "the block belongs to another network");
-  assertProof(header.lane === genesis.lane, "the block belongs to another lane");
-  assertProof(header.height >= 1n, "height 0 is the genesis document and has no header");
-  assertProof(header.epoch === members.epoch, `the members of epoch ${header.epoch} are unknown`);
-  return `the block is at height ${header.height} of network ${chain}, lane ${header.lane}`;
-}
-
-function checkLink({ header, result, anchor, certificate }, network, members) {
-  const link = computeLink(header, result);
-  if (anchor === null) {
-    assertProof(bytesEqual(link, certificate.link), "the certificate is about another link");
-    return `the block hash ${toHex(link)} matches the quorum certificate`;
-  }
-  checkHeader(anchor.header, network, members);
-  const anchorLink = computeLink(anchor.header, anchor.result);
-  assertProof(bytesEqual(anchorLink, certificate.link), "the certificate is about another link");
-  const { height: size, history_root: root } = anchor.header;
-  assertProof(
-    verifyInclusion(hashLeaf(link), header.height, size, anchor.path, root),
-    "the later block's history does not lead to this block's link",
-  );
-  return `the block hash ${toHex(link)} is in the history tree certified at height ${size}`;
-}
-
-/** Checks that a quorum of `members` voted COMMIT for this header's epoch, height and parent. */
-function checkCommitCertificate(certificate, header, { chain, genesis }, members) {
-  assertProof(certificate.phase === "COMMIT", "the certificate does not commit, it only prepares");
-  assertProof(certificate.epoch === header.epoch, "the certificate is of another epoch");
-  assertProof(certificate.height === header.height, "the certificate is of another height");
-  assertProof(bytesEqual(certificate.parent_link, header.parent_link), "the certificate names another parent");
-  checkCertificate(certificate, chain, genesis.lane, members);
-  const signers = certificate.votes.map((vote) => vote.signer).join(", ");
-  const quorumText = `${members.quorum} of ${members.count}`;
-  return `validators ${signers} committed block ${header.height}; the quorum is ${quorumText}`;
 }
 
 // Receipt checks: the payer's transaction is in the block, with the outcome that the quorum signed.

@@ -43,15 +43,15 @@ MUTANTS = {
         "one member signs twice",
     ),
     "a-prepare-is-taken-for-a-commit": (
-        "verify.js",
+        "blocks.js",
         'certificate.phase === "COMMIT"',
         "true",
         "votes to prepare",
     ),
     "the-new-members-may-certify-the-block-that-names-them": (
-        "verify.js",
-        "checkCommitCertificate(certificate, header, network, members);\n      members = buildValidatorSet(step.members.epoch, step.members.members, network.genesis.engine);",
-        "members = buildValidatorSet(step.members.epoch, step.members.members, network.genesis.engine);",
+        "blocks.js",
+        "  checkCommitCertificate(certificate, header, network, members);",
+        "",
         "the new members sign themselves in",
     ),
     "an-epoch-reaches-back": (
