@@ -26,6 +26,7 @@ from tallystick.network.wire.transactions import (
     Decide,
     ExtendDay,
     Instruction,
+    LiftEpochLimit,
     LinkCustomer,
     ManageQueue,
     OpenAccount,
@@ -137,7 +138,7 @@ def _extra_cost_for_type(transaction: Transaction) -> int:
             + WORK_LIMITS * bool(transaction.limits)
             + WORK_LEG * set_count
         )
-    if isinstance(transaction, ChangeAsset | Decide | Restrict | Seize):
+    if isinstance(transaction, ChangeAsset | Decide | LiftEpochLimit | Restrict | Seize):
         return WORK_PAYMENT_ENDS
     if isinstance(transaction, LinkCustomer):
         return WORK_LEG * len(transaction.holders)

@@ -2,14 +2,18 @@
 
 The governor can add and remove validators, and a bank can replace its own validator with a
 pre-approved spare id. At most one change settles per block, and that block ends its epoch. The new
-set votes from the next block, which is proposed only after this one is final. Validator ids and
-keys are never reused.
+set votes from the next block, which is proposed only after this one is final. Keys are never
+reused.
+
+From level 7, a bank can also give its validator new keys under the same id, and a retired id can be
+used again. Both are safe because every vote names its epoch. Verifiers of earlier releases cannot
+follow more than 64 changes, so the 65th requires the governor's `LiftEpochLimit`.
 
 Stopping consensus at the end of an epoch is handled in `tallystick.consensus` and
 `tallystick.node.core`.
 """
 
-from tallystick.contracts import outcomes
+from tallystick.contracts import outcomes, validator_keys
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.execution_cost import WORK_CHECKPOINT_KEY
 from tallystick.contracts.outcomes import Decision
@@ -24,6 +28,13 @@ from tallystick.contracts.state import (
     decode_record,
     participant_key,
 )
+from tallystick.contracts.validator_keys import (
+    EPOCH_LIMIT_LIFTED_KEY,
+    NUMBER_RECORD,
+    RETIRED_TLS_KEY,
+    RETIRED_VOTE_KEY,
+    NumberRecord,
+)
 from tallystick.network.wire import bls, bounds
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.genesis import Genesis
@@ -35,7 +46,8 @@ from tallystick.network.wire.membership import (
     SpareEntry,
     find_member_count_error,
 )
-from tallystick.network.wire.transactions import ActivateSpare, ChangeMembers
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import ActivateSpare, ChangeMembers, LiftEpochLimit
 
 
 def build_genesis_membership(genesis: Genesis) -> dict[bytes, bytes]:
@@ -61,12 +73,12 @@ def change_members(working: WorkingSet, change: ChangeMembers, _: Account) -> De
         return outcomes.NOT_PERMITTED
     if working.membership is not None:
         return outcomes.EPOCH_CLOSING
-    if current.epoch >= bounds.EPOCHS_PROVEN_MAX:
+    if _is_at_epoch_limit(working, current):
         return outcomes.TOO_MANY_EPOCHS
     members = {entry.id: entry for entry in current.members}
     if not members.keys() >= set(change.leaving):
         return outcomes.UNKNOWN_MEMBER
-    used_ids = _collect_used_ids(current)
+    used_ids = _collect_used_ids(working, current)
     new_ids = [entry.id for entry in change.joining] + [entry.id for entry in change.spares]
     if not used_ids.isdisjoint(new_ids):
         return outcomes.MEMBER_ID_USED
@@ -74,7 +86,7 @@ def change_members(working: WorkingSet, change: ChangeMembers, _: Account) -> De
     for participant in banks + [entry.participant for entry in change.spares]:
         if working.state.record(participant_key(participant)) is None:
             return outcomes.UNKNOWN_PARTICIPANT
-    if not _are_keys_unused(current, change.joining):
+    if not _are_keys_unused(working, current, change.joining):
         return outcomes.MEMBER_KEY_USED
     if not all(is_valid_vote_key(entry.vote_key) for entry in change.joining):
         return outcomes.BAD_VOTE_KEY
@@ -93,11 +105,14 @@ def change_members(working: WorkingSet, change: ChangeMembers, _: Account) -> De
 
 
 def activate_spare(working: WorkingSet, transaction: ActivateSpare, account: Account) -> Decision:
-    """Replace a bank's validator with a new one that has new keys and a pre-approved replacement
-    id. The request must come from the bank's root account.
+    """Replace a bank's validator with one that has new keys. The bank's root account must send it.
+
+    The new validator takes a spare id. From level 7, the old id becomes the bank's next spare. The
+    validator may instead keep its id, and then also its TLS key: this is a key rotation.
 
     Rejects with the first that applies of UNKNOWN_MEMBER, NOT_PERMITTED, EPOCH_CLOSING,
-    TOO_MANY_EPOCHS, UNKNOWN_SPARE, MEMBER_KEY_USED, BAD_VOTE_KEY and BAD_CHECKPOINT_KEY.
+    TOO_MANY_EPOCHS, UNKNOWN_SPARE, MEMBER_KEY_USED, BAD_VOTE_KEY, ROTATION_TOO_SOON and
+    BAD_CHECKPOINT_KEY.
     """
     current = _read_membership(working)
     old_member = next((entry for entry in current.members if entry.id == transaction.member), None)
@@ -107,9 +122,11 @@ def activate_spare(working: WorkingSet, transaction: ActivateSpare, account: Acc
         return outcomes.NOT_PERMITTED
     if working.membership is not None:
         return outcomes.EPOCH_CLOSING
-    if current.epoch >= bounds.EPOCHS_PROVEN_MAX:
+    rotates_keys = working.level.rotates_validator_keys
+    keeps_id = rotates_keys and transaction.spare == old_member.id
+    if _is_at_epoch_limit(working, current, bounds.EPOCHS_RESERVED if keeps_id else 0):
         return outcomes.TOO_MANY_EPOCHS
-    if SpareEntry(transaction.spare, old_member.participant) not in current.spares:
+    if not keeps_id and SpareEntry(transaction.spare, old_member.participant) not in current.spares:
         return outcomes.UNKNOWN_SPARE
     new_member = MemberEntry(
         transaction.spare,
@@ -118,17 +135,43 @@ def activate_spare(working: WorkingSet, transaction: ActivateSpare, account: Acc
         transaction.vote_key,
         transaction.tls_key_hash,
     )
-    if not _are_keys_unused(current, (new_member,)):
+    kept_tls_key = old_member.tls_key_hash if keeps_id else None
+    if not _are_keys_unused(working, current, (new_member,), kept_tls_key):
         return outcomes.MEMBER_KEY_USED
     if not is_valid_vote_key(transaction.vote_key):
         return outcomes.BAD_VOTE_KEY
+    if rotates_keys and validator_keys.was_rekeyed_today(working, new_member.id):
+        return outcomes.rejected(RejectReason.ROTATION_TOO_SOON)
     if not _are_checkpoint_keys_valid(current, transaction.checkpoint_keys, 1):
         return outcomes.BAD_CHECKPOINT_KEY
     next_members = (*(entry for entry in current.members if entry.id != old_member.id), new_member)
     spares = tuple(spare for spare in current.spares if spare.id != transaction.spare)
+    if rotates_keys:
+        validator_keys.record_rekeying(working, new_member.id)
+        spares += () if keeps_id else (SpareEntry(old_member.id, old_member.participant),)
     return _close_epoch(
         working, current, [old_member], next_members, spares, transaction.checkpoint_keys
     )
+
+
+def lift_epoch_limit(working: WorkingSet, transaction: LiftEpochLimit, _: Account) -> Decision:
+    """Permit more than 64 validator set changes, permanently.
+
+    Rejects with NOT_PERMITTED unless the governor sends it.
+    """
+    if not is_governor(working, transaction.account):
+        return outcomes.NOT_PERMITTED
+    record_governor_activity(working)
+    if working.record(EPOCH_LIMIT_LIFTED_KEY) is None:
+        record = NumberRecord(1, _read_membership(working).epoch)
+        working.written_records[EPOCH_LIMIT_LIFTED_KEY] = NUMBER_RECORD.encode(record)
+    return outcomes.SETTLED
+
+
+def _is_at_epoch_limit(working: WorkingSet, current: Membership, reserved: int = 0) -> bool:
+    """Return whether the limit applies and leaves no more than `reserved` changes."""
+    is_exhausted = current.epoch + reserved >= bounds.EPOCHS_PROVEN_MAX
+    return is_exhausted and working.record(EPOCH_LIMIT_LIFTED_KEY) is None
 
 
 def _read_membership(working: WorkingSet) -> Membership:
@@ -139,24 +182,35 @@ def _read_membership(working: WorkingSet) -> Membership:
     return require_present(current, "the ledger has no validator set record")
 
 
-def _collect_used_ids(current: Membership) -> set[NodeId]:
-    """Return all validator ids that are taken: those of current and former validators, and those
-    reserved for replacements.
+def _collect_used_ids(working: WorkingSet, current: Membership) -> set[NodeId]:
+    """Return the ids of the validators and spares, and before level 7 of former validators."""
+    used_ids = {entry.id for entry in current.members} | {entry.id for entry in current.spares}
+    if working.level.rotates_validator_keys:
+        return used_ids
+    return used_ids | {entry.id for entry in current.retired}
+
+
+def _are_keys_unused(
+    working: WorkingSet,
+    current: Membership,
+    joining: tuple[MemberEntry, ...],
+    kept_tls_key: bytes | None = None,
+) -> bool:
+    """Return whether the joining validators' keys are distinct and have never been used before.
+
+    `kept_tls_key` is exempt.
     """
-    members = {entry.id for entry in current.members}
-    spares = {entry.id for entry in current.spares}
-    return members | spares | {entry.id for entry in current.retired}
-
-
-def _are_keys_unused(current: Membership, joining: tuple[MemberEntry, ...]) -> bool:
-    """Return whether the joining validators' keys are distinct and have never been used before."""
-    vote_keys = {member.vote_key for member in current.members} | {
-        member.vote_key for member in current.retired
-    }
+    vote_keys = {member.vote_key for member in current.members}
+    vote_keys |= {member.vote_key for member in current.retired}
     tls_keys = {member.tls_key_hash for member in current.members}
     tls_keys |= {member.tls_key_hash for member in current.retired}
     for entry in joining:
-        if entry.vote_key in vote_keys or entry.tls_key_hash in tls_keys:
+        if entry.vote_key in vote_keys or entry.tls_key_hash in tls_keys - {kept_tls_key}:
+            return False
+        if working.level.rotates_validator_keys and (
+            working.record(RETIRED_VOTE_KEY + entry.vote_key) is not None
+            or working.record(RETIRED_TLS_KEY + entry.tls_key_hash) is not None
+        ):
             return False
         vote_keys.add(entry.vote_key)
         tls_keys.add(entry.tls_key_hash)
@@ -188,6 +242,9 @@ def _close_epoch(
     new_checkpoint_keys: tuple[CheckpointKey, ...],
 ) -> Decision:
     """Store the next epoch's validator set, which ends the current epoch, and return SETTLED."""
+    if working.level.rotates_validator_keys:
+        validator_keys.retire_keys(working, departed, next_members, current.epoch + 1)
+        departed = []
     retired = [RetiredValidator(entry.id, entry.vote_key, entry.tls_key_hash) for entry in departed]
     members = tuple(sorted(next_members, key=lambda entry: entry.id))
     keys = dict(zip([entry.id for entry in current.members], current.checkpoint_keys, strict=False))

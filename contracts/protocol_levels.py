@@ -103,6 +103,8 @@ class Level(Struct, array_like=True, frozen=True):
     """Whether a bank's attester can pause its pending payments and freeze its customers."""
     changes_banks: bool = False
     """Whether a bank's status restricts it, and blocks check the accounts of leaving banks."""
+    rotates_validator_keys: bool = False
+    """Whether validator ids can get new keys (see `tallystick.contracts.validator_keys`)."""
 
 
 _FIRST_KINDS: Final = (
@@ -212,6 +214,7 @@ _LEVEL_7: Final = replace(
         (25, "set_signing_limits"),
         (26, "change_bank"),
         (27, "change_asset"),
+        (28, "lift_epoch_limit"),
     ),
     records=(
         *(record for record in _LEVEL_6.records if record[0] != "netting"),
@@ -223,6 +226,9 @@ _LEVEL_7: Final = replace(
         ("former-keys", 1),
         ("pause", 1),
         ("recovery", 1),
+        ("epoch-limit-lifted", 1),
+        ("rekeyed", 1),
+        ("retired-key", 1),
         ("signing-limits", 1),
     ),
     golden="6e77ff4398fb0e121075710d212ad136f95b61ca6eef05c9ebe56a626dd2d11c",
@@ -236,6 +242,7 @@ _LEVEL_7: Final = replace(
     expiry_by_bank=True,
     pauses=True,
     changes_banks=True,
+    rotates_validator_keys=True,
 )
 
 LEVELS: Final = {

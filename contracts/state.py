@@ -243,7 +243,7 @@ class Participant(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tr
 
 
 class RetiredValidator(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The id and keys of a former validator, none of which may be reused."""
+    """A validator that left before level 7. Later ones are in `contracts.validator_keys`."""
 
     id: MemberId
     vote_key: Hash

@@ -50,7 +50,7 @@ from tallystick.contracts.invariants import (
     check_supply,
 )
 from tallystick.contracts.issuance import change_asset, issue, redeem
-from tallystick.contracts.membership import activate_spare, change_members
+from tallystick.contracts.membership import activate_spare, change_members, lift_epoch_limit
 from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.pause_control import attest_or_pause
 from tallystick.contracts.pending import read_pending_record
@@ -128,6 +128,7 @@ _CONTRACTS: Final[dict[str, Contract]] = {
     "set_signing_limits": set_signing_limits,
     "change_bank": change_bank,
     "change_asset": change_asset,
+    "lift_epoch_limit": lift_epoch_limit,
 }
 """The contracts, keyed by their names in the protocol level table."""
 

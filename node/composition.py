@@ -46,7 +46,7 @@ from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.core.observer_replica import ObserverReplica
 from tallystick.node.core.replica import Replica
 from tallystick.node.maintenance.backup_segments import BACKED_UP, WIRE_CHUNK_BYTES
-from tallystick.node.node_keys import KeyFiles, adopt_storage_key, open_vote_signer
+from tallystick.node.node_keys import KeyFiles, ValidatorKeys, adopt_storage_key
 from tallystick.node.observer.http_app import make_observer_app
 from tallystick.node.observer.monitor import Observer
 from tallystick.node.preflight import (
@@ -58,7 +58,6 @@ from tallystick.node.preflight import (
     load_peers,
     read_certificate_key_hash,
 )
-from tallystick.node.runtime.checkpoint_key import NodeSigners
 from tallystick.node.runtime.clock import Clock, WallClock
 from tallystick.node.runtime.config_reload import ConfigReloader
 from tallystick.node.runtime.crash_report import reserve_space
@@ -143,10 +142,9 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
     genesis = load_genesis(config)
     check_node_id(config, genesis)
     key_files = KeyFiles.from_config(config)
-    signer = open_vote_signer(config, key_files)
-    checkpoint_signer = load_checkpoint_signer(config, genesis, key_files)
+    signer = ValidatorKeys(config, key_files, load_checkpoint_signer(config, genesis, key_files))
     shared = _SharedComponents(config, genesis, clock, key_files)
-    shared.watch_vote_key(signer)
+    shared.watch_vote_key(signer.vote)
     with ExitStack() as cleanup:
         guard = GuardFile(require_present(config.guard, "validator has no double-sign guard"))
         cleanup.callback(guard.close)
@@ -154,12 +152,13 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         cleanup.callback(store.close)
         replica = _construct_core(lambda: Replica(genesis, store, signer, guard, clock.steady_ms()))
         check_not_removed(config, replica.ledger)
-        checkpoint_key = None if checkpoint_signer is None else checkpoint_signer.public_key
-        check_members(config, replica.ledger, signer.public_key, checkpoint_key)
+        signer.adopt_staged_keys(replica.ledger.members)
+        checkpoint_key = None if signer.checkpoint is None else signer.checkpoint.public_key
+        check_members(config, replica.ledger, signer.vote.public_key, checkpoint_key)
         shared.attach_ledger(replica.ledger)
-        replica.checkpoints.signer = checkpoint_signer
+        replica.checkpoints.signer, replica.select_keys = signer.checkpoint, signer.select_keys
         writer = DiskWriter(store, guard, health=shared.health)
-        driver = shared.build_driver(replica, writer, NodeSigners(signer, checkpoint_signer))
+        driver = shared.build_driver(replica, writer, signer)
         driver.leadership.readiness = ReadinessSigner(signer, replica.ledger, config.data)
         # The driver's reader would start a delayed write for every submission.
         rules = LedgerAssessmentRules(lambda: replica.reader, shared.network.digest)
@@ -288,7 +287,7 @@ class _SharedComponents:
         self.network.set_validator_provider(lambda: (ledger.members, ledger.voters))
 
     def build_driver(
-        self, replica: Any, writer: DiskWriter, signer: NodeSigners | None
+        self, replica: Any, writer: DiskWriter, signer: ValidatorKeys | None
     ) -> Driver[Any, Any]:
         """Create the driver for `replica`. `signer` is None for a node that does not sign."""
         return Driver(

@@ -13,12 +13,13 @@ from typing import Final, Self
 import structlog
 
 from tallystick.common.key_source import ExternalKey
+from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.transport.tls import Identity
 from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.config import NodeConfig
 from tallystick.node.runtime.checkpoint_key import FileCheckpointSigner
-from tallystick.node.runtime.token_vote_signer import TokenVoteSigner
+from tallystick.node.runtime.token_vote_signer import TokenVoteSigner, VoteKeyUnavailable
 from tallystick.node.runtime.vote_signer import FileVoteSigner, read_private_file
 from tallystick.node.storage import key_files
 from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
@@ -63,6 +64,11 @@ class KeyFiles:
             )
         return password
 
+    def find_storage_key(self, path: Path, key_id: str) -> KeyEncryptionKey:
+        """Return the storage key with the id `key_id`, which encrypts the key file `path`."""
+        configured = (key for key in self.storage_keys() if key.id == key_id)
+        return next(configured, None) or open_key(FIRST_STORAGE_KEY, path.parent)
+
     def read_plaintext(self, path: Path) -> bytes:
         """Return the content of a key file, decrypted if necessary."""
         content = _read_key_file(path)
@@ -102,7 +108,82 @@ class KeyFiles:
 def list_key_files(config: NodeConfig, *, tls: bool = True) -> list[Path]:
     """Return the paths of a node's private keys, except its storage key."""
     keys = (config.vote_key, config.checkpoint_key, config.tls_key if tls else None)
-    return [key for key in keys if isinstance(key, Path)]
+    paths = [key for key in keys if isinstance(key, Path)]
+    return paths + [staged for staged in map(get_staged_path, paths) if staged.exists()]
+
+
+def get_staged_path(path: Path) -> Path:
+    """Return where a key rotation keeps the successor of a key file until it is installed."""
+    return path.with_name(f"{path.name}.next")
+
+
+def open_staged_keys(
+    config: NodeConfig, files: KeyFiles
+) -> tuple[FileVoteSigner, FileCheckpointSigner | None] | None:
+    """Open the new keys of a rotation, or return None if no rotation is in progress."""
+    if not isinstance(config.vote_key, Path) or not get_staged_path(config.vote_key).exists():
+        return None
+    vote = files.open_vote_key(NodeId(config.id), get_staged_path(config.vote_key))
+    if (path := config.checkpoint_key) is None:
+        return vote, None
+    staged_path = get_staged_path(path)  # it is installed before the vote key
+    return vote, files.open_checkpoint_key(staged_path if staged_path.exists() else path)
+
+
+class ValidatorKeys:
+    """A running validator's vote key and checkpoint key. Implements `node.core.ports.VoteSigner`.
+
+    When an epoch lists the keys that a rotation has staged, they replace the current ones.
+    """
+
+    def __init__(
+        self, config: NodeConfig, files: KeyFiles, checkpoint: FileCheckpointSigner | None
+    ) -> None:
+        self._config, self._files = config, files
+        self.node = NodeId(config.id)
+        self.vote = open_vote_signer(config, files)
+        self.checkpoint = checkpoint
+
+    def sign(self, message: bytes) -> bytes:
+        return self.vote.sign(message)
+
+    def seal(self) -> None:
+        """Discard both keys so that this process can no longer sign."""
+        self.vote.seal()
+        if self.checkpoint is not None:
+            self.checkpoint.seal()
+
+    def adopt_staged_keys(self, members: MemberSet) -> bool:
+        """Switch to the staged keys if `members` lists them for this node.
+
+        Returns False if it lists a vote key that this node does not have.
+        """
+        listed_key = members.vote_keys.get(self.node)
+        if listed_key in (None, self.vote.public_key):
+            return True
+        staged = open_staged_keys(self._config, self._files)
+        if staged is None or staged[0].public_key != listed_key:
+            return False
+        self.seal()
+        self.vote, self.checkpoint = staged[0], self.checkpoint and staged[1]
+        _log.info("validator keys rotated", epoch=members.epoch, vote_key=listed_key.hex())
+        return True
+
+    def select_keys(self, members: MemberSet) -> FileCheckpointSigner | None:
+        """Prepare to sign in a new epoch, and return its checkpoint signer.
+
+        Raises `VoteKeyUnavailable`, which stops the node, if it lacks the listed key.
+        """
+        try:
+            if self.adopt_staged_keys(members):
+                return self.checkpoint
+        except OperationalError as error:
+            raise VoteKeyUnavailable(f"cannot open the rotated keys: {error}") from None
+        raise VoteKeyUnavailable(
+            f"epoch {members.epoch} lists a vote key for validator {self.node} that this node does "
+            "not have. Restore the .next key files of the rotation, or replace the validator with "
+            "its spare. A new node that reuses an id must start with --join"
+        )
 
 
 def open_vote_signer(config: NodeConfig, files: KeyFiles) -> FileVoteSigner | TokenVoteSigner:

@@ -79,14 +79,14 @@ def check_not_removed(config: NodeConfig, ledger: Ledger) -> None:
     """Check that this validator has not been removed. A removed validator cannot sign or connect,
     and would wait forever.
     """
-    if was_removed(ledger, NodeId(config.id)):
+    if was_removed(ledger, NodeId(config.id), read_certificate_key_hash(config.tls_certificate)):
         raise OperationalError(removal_message(config))
 
 
 def removal_message(config: NodeConfig) -> str:
     """Return the error message for a validator that was removed from the network."""
     return (
-        f"{config.name} ({config.id}) was removed from the validator set, and its id and keys "
+        f"{config.name} ({config.id}) was removed from the validator set, and its keys "
         "cannot be reused. The bank must rejoin with a spare id or as a new member"
     )
 

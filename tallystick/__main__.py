@@ -25,7 +25,9 @@ from tallystick.cli.earlier_names import CommandWithEarlierFlags
 from tallystick.cli.evidence import commands as evidence
 from tallystick.cli.iso import commands as iso
 from tallystick.cli.level import commands as protocol_upgrade
+from tallystick.cli.members import commands as members
 from tallystick.cli.personal_data import erasure_certificates
+from tallystick.cli.trust.commands import update_trust
 from tallystick.cli.wallet_commands import register_commands
 from tallystick.cli.wallet_support.help_sections import SectionedHelp
 from tallystick.cli.wallet_support.interrupts import mark_single_command_process
@@ -80,9 +82,14 @@ def _register_node_commands() -> None:
             no_args_is_help=True, help="Show and upgrade the network's protocol level."
         )
         network.add_typer(protocol_upgrade.app, name="level")
+        network.command("trust")(update_trust)
         app.add_typer(network, name="network")
         return
+    from tallystick.cli.node.key_rotation import rotate_keys
+
+    members.app.command("rotate-keys")(rotate_keys)
     operator_cli.network_app.add_typer(protocol_upgrade.app, name="level")
+    operator_cli.network_app.command("trust")(update_trust)
     operator_cli.network_app.add_typer(operator_cli.edge_app, name="edge")
     operator_cli.network_app.command("alarms", cls=CommandWithEarlierFlags)(
         operator_cli.write_alarms

@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.output import is_interactive
 from tallystick.cli.wallet_support.submission import Sending
+from tallystick.wallet.errors import BadFile
 
 if TYPE_CHECKING:
     from tallystick.network.wire.membership import CheckpointKey
@@ -20,6 +22,12 @@ if TYPE_CHECKING:
 
 DESCRIPTOR_BYTES_MAX = 64 * 1024
 """Maximum size of a node descriptor file. A typical one is about 2,000 bytes."""
+
+_LIFT_LIMIT_WARNING = (
+    "This permanently permits more than 64 validator set changes. After the 65th, wallets and "
+    "verifiers that support only protocol level 6 or earlier refuse all new receipts, and offline "
+    "verification needs trust.json. `tallystick network level clients` lists outdated clients."
+)
 
 app = typer.Typer(no_args_is_help=True, help="Add, remove or replace validators.")
 
@@ -130,6 +138,34 @@ def change(
             checkpoint_keys=checkpoint_keys,
             id=parse_id(sender.id),
             now_ms=wallet.now_ms(),
+        )
+
+    sender.sign_and_send(build_transaction)
+
+
+@app.command("lift-limit")
+@expand_option_groups
+def lift_limit(
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    *,
+    sender: Sending,
+) -> None:
+    """Permit more than 64 validator set changes. The governor's root account must sign.
+
+    After the 65th change, software that supports only protocol level 6 or earlier cannot verify new
+    receipts or send payments. This cannot be undone.
+    """
+    from tallystick.network.wire.transactions import LiftEpochLimit
+    from tallystick.wallet.core.tx_builder import build_envelope, parse_id
+
+    def build_transaction(wallet: "Wallet") -> "Transaction":
+        if not yes:
+            typer.echo(_LIFT_LIMIT_WARNING, err=True)
+            if not (is_interactive() and typer.confirm("Lift the limit?", err=True)):
+                raise BadFile("not confirmed; nothing was signed", hint="Pass --yes to confirm.")
+        id_ = parse_id(sender.id)
+        return LiftEpochLimit(
+            *build_envelope(wallet.terms, wallet.account, id_, wallet.now_ms(), None)
         )
 
     sender.sign_and_send(build_transaction)

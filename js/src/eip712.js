@@ -36,6 +36,7 @@ const TYPES = parseTypeFields({
   SetSigningLimits: `${COMMON_FIELDS},SigningLimit[] limits`,
   ChangeBank: `${COMMON_FIELDS},uint32 bank,uint8 action,string name,bytes[] keys,uint8 threshold,bytes16 seed,address endorser,bytes32 replaces`,
   ChangeAsset: `${COMMON_FIELDS},string asset,uint32 issuer,uint64 supplyCapMinor,bytes32 replaces`,
+  LiftEpochLimit: COMMON_FIELDS,
   Member: "uint16 id,string name,uint32 participant,bytes32 voteKey,bytes32 tlsKeyHash",
   Spare: "uint16 id,uint32 participant",
   CheckpointKey: "uint16 member,bytes key,bytes possession",
@@ -83,6 +84,7 @@ export const KIND_TYPES = {
   SET_SIGNING_LIMITS: "SetSigningLimits",
   CHANGE_BANK: "ChangeBank",
   CHANGE_ASSET: "ChangeAsset",
+  LIFT_EPOCH_LIMIT: "LiftEpochLimit",
 };
 
 /** Returns the 32-byte domain separator, which binds a signature to one network. */

@@ -174,6 +174,7 @@ export const TRANSACTION_SCHEMAS = {
     replaces: HASH,
   }),
   CHANGE_ASSET: kind(27, "ChangeAsset", { asset: ASSET, issuer: U32, supply_cap_minor: AMOUNT, replaces: HASH }),
+  LIFT_EPOCH_LIMIT: kind(28, "LiftEpochLimit", {}),
 };
 
 /** Returns the name of the kind with this number, or undefined if this release does not know it. */

@@ -54,13 +54,13 @@ const REASON_ROWS = [
   [122n, "MISSING_RULE", true, "No AML limit is set for this asset and tier, so payments are not allowed."],
   [130n, "UNKNOWN_MEMBER", true, "The id does not belong to a validator in the current epoch."],
   [131n, "UNKNOWN_SPARE", true, "The id is not an approved spare id of this participant."],
-  [132n, "MEMBER_ID_USED", true, "The id is already assigned to a current validator, a former validator or a spare. Ids cannot be reused."],
+  [132n, "MEMBER_ID_USED", true, "The id belongs to a validator or a spare. Before protocol level 7, the id of a former validator cannot be used either."],
   [133n, "MEMBER_KEY_USED", true, "The vote key or TLS key belongs to a current or former validator. Keys cannot be reused."],
   [134n, "MEMBER_COUNT", true, "The change would leave an invalid number of validators. A network needs 1 to 64, and PBFT does not allow 2 or 3."],
   [135n, "EPOCH_CLOSING", true, "Another validator set change in this block ends the epoch. Sign and submit this change again for the next epoch."],
   [136n, "UNKNOWN_PARTICIPANT", true, "The participant does not exist on this ledger."],
   [137n, "TOO_MANY_SPARES", true, "The change would exceed the limit on unused spare ids."],
-  [139n, "TOO_MANY_EPOCHS", true, "The network has reached the maximum number of validator set changes that a receipt can prove."],
+  [139n, "TOO_MANY_EPOCHS", true, "The network has reached its limit of 64 validator set changes, or 56 for a key rotation. From protocol level 7, the governor can lift the limit."],
   [140n, "BAD_VOTE_KEY", true, "A vote key is not a valid Ed25519 public key."],
   [141n, "BAD_CHECKPOINT_KEY", true, "A checkpoint key is missing, belongs to another validator, or has an invalid proof of possession."],
   [150n, "STALE", true, "A value that this change replaces was modified after the change was prepared. Prepare the change again."],
@@ -139,6 +139,7 @@ const REASON_ROWS = [
   [316n, "RECOVERY_OBJECTED", true, "The bank has objected. Only the endorser that it appointed can override that, and only while the bank is suspended."],
   [317n, "ENDORSER_NOT_INDEPENDENT", true, "The endorser must be at another active bank that is not the governor's, and whose root keys were not recovered after the appointment."],
   [318n, "CAP_BELOW_SUPPLY", true, "The supply cap would be lower than the asset's current supply."],
+  [330n, "ROTATION_TOO_SOON", true, "The bank has already given this validator id new keys today (UTC)."],
 ];
 
 /** Files write the reasons from this number on as numbers, so that earlier releases can read them. */

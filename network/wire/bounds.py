@@ -142,6 +142,9 @@ EPOCHS_PROVEN_MAX = 64
 Up to this epoch, a proof carries every change since genesis.
 """
 
+EPOCHS_RESERVED = 8
+"""How many of the first 64 validator set changes key rotations must leave for other changes."""
+
 EPOCHS_RECENT = 4
 """The number of validator set changes that a proof carries after epoch `EPOCHS_PROVEN_MAX`."""
 

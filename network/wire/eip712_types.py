@@ -15,6 +15,7 @@ from tallystick.network.wire.transactions import (
     ExtendDay,
     Instruction,
     Issue,
+    LiftEpochLimit,
     LinkCustomer,
     ManageQueue,
     OpenAccount,
@@ -210,6 +211,7 @@ TYPES: Final[dict[type[Transaction], tuple[Field, ...]]] = {
         ("address", "endorser"),
         ("bytes32", "replaces"),
     ),
+    LiftEpochLimit: _COMMON,
     ChangeAsset: (
         *_COMMON,
         ("string", "asset"),

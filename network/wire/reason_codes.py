@@ -142,8 +142,8 @@ class RejectReason(ReasonFields):
     UNKNOWN_SPARE = outcome(131, "The id is not an approved spare id of this participant.")
     MEMBER_ID_USED = outcome(
         132,
-        "The id is already assigned to a current validator, a former validator or a spare. "
-        "Ids cannot be reused.",
+        "The id belongs to a validator or a spare. Before protocol level 7, the id of a former "
+        "validator cannot be used either.",
     )
     MEMBER_KEY_USED = outcome(
         133,
@@ -163,8 +163,8 @@ class RejectReason(ReasonFields):
     TOO_MANY_SPARES = outcome(137, "The change would exceed the limit on unused spare ids.")
     TOO_MANY_EPOCHS = outcome(
         139,
-        "The network has reached the maximum number of validator set changes that a receipt "
-        "can prove.",
+        "The network has reached its limit of 64 validator set changes, or 56 for a key "
+        "rotation. From protocol level 7, the governor can lift the limit.",
     )
 
     BAD_VOTE_KEY = outcome(140, "A vote key is not a valid Ed25519 public key.")
@@ -410,6 +410,9 @@ class RejectReason(ReasonFields):
     )
     CAP_BELOW_SUPPLY = outcome(
         318, "The supply cap would be lower than the asset's current supply."
+    )
+    ROTATION_TOO_SOON = outcome(
+        330, "The bank has already given this validator id new keys today (UTC)."
     )
 
 

@@ -1,14 +1,13 @@
 """Decides which peers may connect, based on the validator set recorded in the ledger.
 
-A current validator may connect with the TLS key that it joined with. An id or key that was removed
-from the validator set is always refused. Any other peer that the operator has configured may
-connect, because a replacement validator or a new bank must follow the chain before its epoch
-starts; until then it is served only final blocks. `network.transport` performs the handshake.
+A current validator may connect with its listed TLS key. A retired TLS key is always refused, as is
+a retired id before level 7. Any other peer that the operator has configured may connect, because a
+replacement validator or a new bank must follow the chain before its epoch starts; until then it is
+served only final blocks. `network.transport` performs the handshake.
 """
 
-from collections.abc import Sequence
-
-from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, RetiredValidator, decode_record
+from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, decode_record, read_level
+from tallystick.contracts.validator_keys import RETIRED_TLS_KEY
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.ledger.ledger import Ledger
 
@@ -20,17 +19,20 @@ def may_connect(ledger: Ledger, node: NodeId, tls_key_hash: bytes) -> bool:
     for entry in ledger.voters:
         if entry.id == node or entry.tls_key_hash == tls_key_hash:
             return (entry.id, entry.tls_key_hash) == (node, tls_key_hash)
-    return all(
-        retired.id != node and retired.tls_key_hash != tls_key_hash
-        for retired in _list_retired_validators(ledger)
+    return not was_removed(ledger, node, tls_key_hash)
+
+
+def was_removed(ledger: Ledger, node: NodeId, tls_key_hash: bytes | None = None) -> bool:
+    """Return whether the node with this id and TLS key has permanently left the validator set.
+
+    From level 7 an id can be used again, so only the key counts.
+    """
+    state = ledger.state
+    membership = decode_record(MEMBERSHIP, state.record(MEMBERS_KEY))
+    reuses_ids = read_level(state).rotates_validator_keys
+    if tls_key_hash is not None and state.record(RETIRED_TLS_KEY + tls_key_hash) is not None:
+        return True
+    return membership is not None and any(
+        retired.tls_key_hash == tls_key_hash or (retired.id == node and not reuses_ids)
+        for retired in membership.retired
     )
-
-
-def was_removed(ledger: Ledger, node: NodeId) -> bool:
-    """Return whether this node id was removed from the validator set. Removal is permanent."""
-    return any(retired.id == node for retired in _list_retired_validators(ledger))
-
-
-def _list_retired_validators(ledger: Ledger) -> Sequence[RetiredValidator]:
-    membership = decode_record(MEMBERSHIP, ledger.state.record(MEMBERS_KEY))
-    return () if membership is None else membership.retired

@@ -6,6 +6,7 @@ that have left no longer count. `node.core.replica` creates the new engine, and
 `contracts.membership` decides when an epoch ends.
 """
 
+from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import body_ids
 from tallystick.node.core.effects import Answer
@@ -21,16 +22,21 @@ NON_VOTER_POLL_MS = 200
 
 
 def discard_epoch_state(
-    ledger: Ledger, validator: ProposalValidator, pool: Mempool, forwarding: Forwarding
+    ledger: Ledger,
+    previous: MemberSet,
+    validator: ProposalValidator,
+    pool: Mempool,
+    forwarding: Forwarding,
 ) -> None:
     """Discard the previous epoch's proposals so that their transactions can be proposed again, and
-    drop the signatures of validators that left.
+    drop the signatures of validators that left or have new keys.
     """
     validator.on_view_entered()
     pool.requeue_proposed()
+    unchanged = dict(previous.vote_keys.items() & ledger.members.vote_keys.items())
     for batch in forwarding.out.values():
         for signatures in (batch.claims, batch.holders):
-            for member in [signer for signer in signatures if signer not in ledger.members]:
+            for member in [signer for signer in signatures if signer not in unchanged]:
                 del signatures[member]
 
 

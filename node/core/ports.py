@@ -2,10 +2,11 @@
 implementations.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
-from typing import Protocol
+from typing import Protocol, TypeAlias
 
+from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.ids import NodeId
 
 Pairs = dict[bytes, bytes | None]
@@ -82,6 +83,12 @@ class CheckpointSigner(Protocol):
     def sign(self, message: bytes) -> bytes:
         """Return the deterministic 96-byte signature of `message`."""
         ...
+
+
+SelectKeys: TypeAlias = Callable[[MemberSet], CheckpointSigner | None]
+"""Makes the `VoteSigner` use the key that a validator set lists, and returns the matching
+checkpoint signer.
+"""
 
 
 class GuardRecord(Protocol):

@@ -28,7 +28,7 @@ from tallystick.node.core.mempool.intake import Intake
 from tallystick.node.core.mempool.prechecks import create_mempool
 from tallystick.node.core.outage_timers import StallTimes
 from tallystick.node.core.peers import Peers
-from tallystick.node.core.ports import GuardRecord, Store, VerifyVote, VoteSigner
+from tallystick.node.core.ports import GuardRecord, SelectKeys, Store, VerifyVote, VoteSigner
 from tallystick.node.core.proposals.block_builder import BlockBuilder
 from tallystick.node.core.proposals.censorship_detection import CensorshipDetector
 from tallystick.node.core.proposals.validation import ProposalValidator
@@ -72,6 +72,8 @@ class Replica:
         self._evidence = EvidenceStore(store)
         self.reads = QuorumReads(now_ms)
         self.peers = Peers()
+        self.select_keys: SelectKeys = lambda _: self.checkpoints.signer
+        """Called at each epoch change, before anything is signed in the new epoch."""
         self.halted: str | None = None
         self._after_sync_work: dict[int, AfterSyncWork] = {}
         self._postponed_writes: dict[bytes, bytes | None] = {}
@@ -79,7 +81,7 @@ class Replica:
         self._next_resend_ms = now_ms + RESEND_MS
         self._quiet_until_ms = 0  # no timer other than the engine's fires before this
         self._token = self._arrived = 0
-        self._started = False
+        self._started = self._has_voted = False
         self._store = store
         self._step = Step()
         self._guard_to_rewrite = recovery.find_guard_to_rewrite(self.ledger, guard)
@@ -124,7 +126,8 @@ class Replica:
     def _start_engine(self, restored: engine_api.Restored, now_ms: int) -> None:
         """Start the consensus engine for the ledger's current epoch."""
         ledger = self.ledger
-        self._epoch, self._work = ledger.members.epoch, (0, 0, 0)
+        self._members, self._work = ledger.members, (0, 0, 0)
+        self._has_voted |= self.is_voter
         self.stall_times = StallTimes.from_members(
             self.me, ledger.members.ids, ledger.height, now_ms
         )
@@ -132,22 +135,22 @@ class Replica:
         self.censorship_detector = CensorshipDetector.from_parameters(
             self.pool, ledger.genesis.parameters
         )
-        engine_name = ledger.genesis.engine
         setup = recovery.build_engine_setup(ledger, self.me)
-        self._engine = create_engine(engine_name, setup, self._crypto, restored, now_ms)
+        self._engine = create_engine(ledger.genesis.engine, setup, self._crypto, restored, now_ms)
 
     def _switch_epoch(self, now_ms: int) -> None:
         """Replace the consensus engine once an epoch's last block is final. The new engine starts
         with no signed statements.
         """
-        step = self._step
+        step, previous = self._step, self._members
+        self.checkpoints.signer = self.select_keys(self.ledger.members)
         guard = step.pairs.get(schema.GUARD) or self._store.get(schema.GUARD)
         step.pairs[schema.ENGINE] = None
         self._start_engine(recovery.build_next_epoch_state(self.ledger, self.me, guard), now_ms)
         epoch_change.discard_epoch_state(
-            self.ledger, self.proposal_validator, self.pool, self._batches.forwarding
+            self.ledger, previous, self.proposal_validator, self.pool, self._batches.forwarding
         )
-        step.trace("epoch", epoch=self._epoch, votes=self.is_voter)
+        step.trace("epoch", epoch=self._members.epoch, votes=self.is_voter)
         for peer in self.peers.members:
             self.stall_times.on_peer_up(peer)
             self._drive_engine(engine_api.PeerUp(peer), now_ms)
@@ -377,7 +380,7 @@ class Replica:
                 had_effects = True
                 if (response := self._perform_effect(effect, now_ms)) is not None:
                     queue.append(response)
-            if self._epoch != self.ledger.members.epoch:
+            if self._members.epoch != self.ledger.members.epoch:
                 self._switch_epoch(now_ms)
                 return True
         return had_effects
@@ -520,7 +523,5 @@ class Replica:
 
     def status(self) -> NodeStatus:
         chain = self._engine.status(), self.ledger, self.proposal_validator, self.catch_up
-        pending_count = len(self.pool)
-        return build_node_status(
-            *chain, self.peers, self.stall_times, self.clock, pending_count, self.halted
-        )
+        activity = self.peers, self.stall_times, self.clock, len(self.pool)
+        return build_node_status(*chain, *activity, self.halted, self._has_voted)

@@ -66,7 +66,7 @@ _BLOCKS_PRUNED = (
     "`tallystick ledger repair --from-snapshot`"
 )
 REMOVED_FROM_VALIDATORS = (
-    "operator action: this node was removed from the validator set, and its id and keys "
+    "operator action: this node was removed from the validator set, and its keys "
     "cannot be reused; the bank must rejoin under a spare id or as a new member"
 )
 _READ_DIAGNOSIS = "operator action: the node has halted; read its diagnosis before restarting it"

@@ -37,12 +37,13 @@ def build_node_status(
     clock: WallClockTracker,
     pool_size: int,
     halted: str | None,
+    has_voted: bool = False,
 ) -> NodeStatus:
     """Return a validator's status. Times are converted from the monotonic clock to wall-clock
     time.
     """
     waiting = refine_stall(engine.waiting, stall_times, validator, catch_up, peers.members, halted)
-    if stall_times.me not in ledger.members and was_removed(ledger, stall_times.me):
+    if stall_times.me not in ledger.members and (has_voted or was_removed(ledger, stall_times.me)):
         waiting = replace(
             waiting, phase=Phase.PEOPLE, awaited=(), needed=0, unblocks=REMOVED_FROM_VALIDATORS
         )

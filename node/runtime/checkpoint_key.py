@@ -13,9 +13,8 @@ from pathlib import Path
 
 from tallystick.common.atomic_files import create_private_file
 from tallystick.network.wire import bls
-from tallystick.network.wire.errors import InvariantError, OperationalError
-from tallystick.node.runtime.token_vote_signer import TokenVoteSigner
-from tallystick.node.runtime.vote_signer import FileVoteSigner, read_private_file
+from tallystick.network.wire.errors import InvariantError, OperationalError, require_present
+from tallystick.node.runtime.vote_signer import read_private_file
 
 _HEADING = "tallystick checkpoint key 1"
 _FILE = re.compile(rf"{_HEADING}\r?\n([0-9a-f]{{64}})\s*")
@@ -45,25 +44,13 @@ class FileCheckpointSigner:
             raise InvariantError("a halted node was asked to sign a checkpoint")
         return self._key.sign(message)
 
+    def prove_possession(self) -> bytes:
+        """Return the 96-byte proof of possession that the ledger requires for a new key."""
+        return require_present(self._key, "the checkpoint key was discarded").prove_possession()
+
     def seal(self) -> None:
         """Discard the key so that this process can no longer sign checkpoints."""
         self._key = None
-
-
-class NodeSigners:
-    """A node's vote signer and checkpoint signer, grouped so that both can be disabled together."""
-
-    def __init__(
-        self, vote: FileVoteSigner | TokenVoteSigner, checkpoint: FileCheckpointSigner | None
-    ) -> None:
-        self._vote = vote
-        self._checkpoint = checkpoint
-
-    def seal(self) -> None:
-        """Discard both keys so that this process can no longer sign."""
-        self._vote.seal()
-        if self._checkpoint is not None:
-            self._checkpoint.seal()
 
 
 def write_checkpoint_key(

@@ -342,6 +342,7 @@ BUILDERS: Final[dict[type[tx.Transaction], tuple[Builder, ...]]] = {
     ),
     tx.SetSigningLimits: (_build_signing_limits,),
     tx.ChangeBank: (_build_admissions,),
+    tx.LiftEpochLimit: (lambda c: _repeat_transaction(c, tx.LiftEpochLimit),),
     tx.ChangeAsset: (_build_asset_changes,),
 }
 """The builders for each transaction type. `RaiseLevel` is always alone in its block."""

@@ -21,6 +21,7 @@ from tallystick.network.wire.transactions import (
     ExtendDay,
     Instruction,
     Leg,
+    LiftEpochLimit,
     LinkCustomer,
     ManageQueue,
     NewRole,
@@ -110,6 +111,7 @@ class ExampleTransactions:
         self.admission = self._build_signed(ChangeBank, 0xC0, bank=5, action=1, **admitted)
         terms = {"issuer": 2, "supply_cap_minor": 10**12, "replaces": b"\x5d" * 32}
         self.asset_change = self._build_signed(ChangeAsset, 0xC1, asset="USD", **terms)
+        self.limit_lifting = self._build_signed(LiftEpochLimit, 0xC2)
 
     def _build_payments(self, bank_a: AccountId, bank_b: AccountId, seller: AccountId) -> None:
         shares = Leg(bank_a, seller, "USD", 9_000), Leg(bank_a, bank_b, "USD", 1_000)
@@ -180,6 +182,7 @@ class ExampleTransactions:
             self.signing_limits,
             self.admission,
             self.asset_change,
+            self.limit_lifting,
         ]
 
 

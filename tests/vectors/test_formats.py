@@ -324,6 +324,7 @@ KINDS = {
     25: "SetSigningLimits",
     26: "ChangeBank",
     27: "ChangeAsset",
+    28: "LiftEpochLimit",
 }
 SPEC_TYPES = read_spec_types()
 TYPES_BY_KIND = {number: SPEC_TYPES[name] for number, name in KINDS.items()}

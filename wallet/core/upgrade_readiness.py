@@ -81,6 +81,7 @@ LEVEL_FEATURES: Final[Mapping[int, tuple[str, ...]]] = {
         "one bank's unfunded payments no longer reduce what netting settles for other banks",
         "a bank can delegate opening accounts, issuing and payee credentials to other accounts",
         "an account with several keys can let one key pay up to its signing limits",
+        "validator keys can be rotated, and the governor can permit more than 64 validator changes",
         "the execution time and the size of every block are limited",
         (
             "each bank must then run `tallystick account replace-seed`; until it has, other banks "

@@ -82,6 +82,7 @@ __all__ = [
     "KeyBytes",
     "Lane",
     "Leg",
+    "LiftEpochLimit",
     "LinkCustomer",
     "ManageQueue",
     "MemberId",
@@ -185,12 +186,19 @@ class ActivateSpare(Envelope, frozen=True, tag=5):
     """
 
     member: MemberId
-    """The validator id to retire permanently, from the next epoch."""
+    """The validator id whose keys are retired from the next epoch."""
     spare: MemberId
+    """The new validator's id. From level 7, it may equal `member`."""
     vote_key: Bytes32
     tls_key_hash: Bytes32
     checkpoint_keys: Annotated[tuple[CheckpointKey, ...], Meta(max_length=1)] = ()
     """The spare's checkpoint key. Not needed in a network without checkpoints."""
+    witnesses: Witnesses = ()
+
+
+class LiftEpochLimit(Envelope, frozen=True, tag=28):
+    """The governor's permission for more than 64 validator set changes."""
+
     witnesses: Witnesses = ()
 
 
@@ -403,6 +411,7 @@ Transaction: TypeAlias = (
     | SetSigningLimits
     | ChangeBank
     | ChangeAsset
+    | LiftEpochLimit
 )
 
 MovesMoney: TypeAlias = Transfer | Issue | Payment
@@ -435,6 +444,7 @@ KINDS: tuple[type[Transaction], ...] = (
     SetSigningLimits,
     ChangeBank,
     ChangeAsset,
+    LiftEpochLimit,
 )
 
 

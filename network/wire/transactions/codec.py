@@ -70,6 +70,7 @@ ALL_KIND_NAMES: Final = KIND_NAMES | {
     25: "SET_SIGNING_LIMITS",
     26: "CHANGE_BANK",
     27: "CHANGE_ASSET",
+    28: "LIFT_EPOCH_LIMIT",
 }
 """The name of every transaction type that this release knows, for display and API responses."""
 

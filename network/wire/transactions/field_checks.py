@@ -25,6 +25,7 @@ from tallystick.network.wire.transactions import (
     ExtendDay,
     Instruction,
     Issue,
+    LiftEpochLimit,
     LinkCustomer,
     ManageQueue,
     OpenAccount,
@@ -173,6 +174,6 @@ def find_field_error(transaction: Transaction) -> str | None:
         return find_bank_change_error(transaction) or find_keys_error(
             transaction.keys, transaction.threshold
         )
-    if isinstance(transaction, Attest | ReplaceSeed):
+    if isinstance(transaction, Attest | LiftEpochLimit | ReplaceSeed):
         return None
     return find_member_change_error(transaction)

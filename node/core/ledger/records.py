@@ -11,6 +11,7 @@ from hashlib import sha256
 from typing import Final
 
 from tallystick.contracts.aml.measures import MEASURES
+from tallystick.contracts.validator_keys import RETIRED_TLS_KEY, RETIRED_VOTE_KEY
 from tallystick.network.proofs.control_records import (
     BANK_LIMITS,
     CONTROLS,
@@ -48,7 +49,7 @@ them for records that do not exist.
 _FILTERED: Final = CONTROLS, PENDING
 _COUNTED: Final = CONTROLS, CUSTOMER, SIGNING_LIMITS_KEY
 _PER_ITEM: Final = WAITING, ATTESTED, PENDING, APPROVAL, APPROVAL_SEEDS, PAUSE, DEAL, FORMER_KEYS
-_UNCACHED: Final = *_PER_ITEM, DUE, TIER_KEY
+_UNCACHED: Final = *_PER_ITEM, DUE, TIER_KEY, RETIRED_TLS_KEY, RETIRED_VOTE_KEY
 """Key prefixes of records that are not cached, because they can be numerous and each is read only a
 few times.
 """

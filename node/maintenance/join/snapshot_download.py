@@ -16,7 +16,6 @@ import structlog
 
 from tallystick.network.proofs.quorum_certificates import Certificate, Verify
 from tallystick.network.proofs.receipts import EpochStep
-from tallystick.network.proofs.trust import Trust
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError, Refused
@@ -43,6 +42,7 @@ from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.prune.block_completion import LocalBlocks
 from tallystick.node.maintenance.verify.checked_reads import Damaged
 from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
+from tallystick.node.maintenance.verify.validator_sets import Epochs
 
 FAILURES_MAX = 24
 """Consecutive failed requests after which the download gives up: six for each of four
@@ -178,14 +178,15 @@ class SnapshotFetcher:
 
         Raises `Refused` for a forged change, so that a peer cannot send pages forever.
         """
-        steps, verified = list(first_steps), Trust(self.genesis)
-        while bounds.EPOCHS_PROVEN_MAX <= len(steps) < epoch:
-            verified.extend(steps[verified.epoch :])
-            response = await self._request_with_retry(peer, EpochsRequest(len(steps) + 1))
-            has_no_repeats = verified.epoch == len(steps)
-            if not (has_no_repeats and isinstance(response, EpochsResponse) and response.epochs):
+        steps, page, epochs = list(first_steps), first_steps, Epochs(self.genesis, self.verify)
+        while len(page) == bounds.EPOCHS_PROVEN_MAX and len(steps) < epoch:
+            for step in page:
+                epochs.apply_epoch_step(step)
+            if page[-1].members.epoch != len(steps):
                 break
-            steps += response.epochs[: epoch - len(steps)]
+            response = await self._request_with_retry(peer, EpochsRequest(len(steps) + 1))
+            page = response.epochs if isinstance(response, EpochsResponse) else ()
+            steps += page[: epoch - len(steps)]
         return steps
 
     def _load_local_blocks(self, builder: SnapshotBuilder, first_available: int) -> bool:

@@ -111,7 +111,7 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         ),
         RejectReason.MEMBER_ID_USED: Advice(
             "Validator id already used",
-            f"Choose an id that no validator has ever had, {_RESIGN_ADVICE}",
+            f"Choose an id that no validator or spare has, {_RESIGN_ADVICE}",
         ),
         RejectReason.MEMBER_KEY_USED: Advice(
             "Validator key already used", f"Generate new keys for the node, {_RESIGN_ADVICE}"
@@ -136,7 +136,11 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         ),
         RejectReason.TOO_MANY_EPOCHS: Advice(
             "Maximum number of validator changes reached",
-            "Keep the current validators. Receipts cannot prove any further changes.",
+            "Ask the network's governor to run `tallystick members lift-limit`.",
+        ),
+        RejectReason.ROTATION_TOO_SOON: Advice(
+            "Validator keys already replaced today",
+            "Try again after midnight UTC. In an emergency, activate a spare id instead.",
         ),
         RejectReason.BAD_VOTE_KEY: Advice(
             "Invalid vote key", f"Generate a new vote key for the node, {_RESIGN_ADVICE}"

@@ -132,7 +132,9 @@ def test_removed_validator_refuses_to_start(network: Path) -> None:
 
     with pytest.raises(OperationalError, match=r"bank-a \(0\) was removed from the validator set"):
         check_not_removed(config, make_ledger_without(first))
-    check_not_removed(config, make_ledger_without(structs.replace(first, id=9)))
+    check_not_removed(
+        config, make_ledger_without(structs.replace(first, id=9, tls_key_hash=bytes(32)))
+    )
 
 
 def test_locked_database_or_missing_guard_fails_and_unlocks(network: Path, tmp_path: Path) -> None:

@@ -57,6 +57,7 @@ from tests.vectors.levels import (
     instructions,
     pauses,
     queues,
+    rotation,
     seeds,
     settlement,
 )
@@ -477,6 +478,7 @@ SCENARIOS = {
         *pauses.SCENARIOS,
         *delegation.SCENARIOS,
         *budgets.SCENES,
+        *rotation.SCENARIOS,
         *banks.SCENARIOS,
     ),
 }

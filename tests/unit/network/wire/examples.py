@@ -30,6 +30,7 @@ from tallystick.network.wire.transactions import (
     Instruction,
     Issue,
     Leg,
+    LiftEpochLimit,
     LinkCustomer,
     NewAsset,
     NewLimit,
@@ -351,6 +352,7 @@ EVERY_KIND: tuple[Transaction, ...] = (
     set_signing_limits(),
     admit_bank(),
     change_asset(),
+    LiftEpochLimit(*_COMMON),
 )
 
 

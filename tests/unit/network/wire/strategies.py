@@ -19,6 +19,7 @@ from tallystick.network.wire.transactions import (
     Instruction,
     Issue,
     Leg,
+    LiftEpochLimit,
     LinkCustomer,
     NewAsset,
     NewLimit,
@@ -373,4 +374,5 @@ TRANSACTIONS: st.SearchStrategy[Transaction] = st.one_of(
     SIGNING_LIMIT_CHANGES,
     BANK_CHANGES,
     ASSET_CHANGES,
+    st.builds(LiftEpochLimit, **_COMMON),
 )

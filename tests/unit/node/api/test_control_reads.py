@@ -130,7 +130,7 @@ async def test_node_cannot_hide_restriction_from_bank(
     api: ApiCaller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     harness = api.harness
-    monkeypatch.setattr("tallystick.network.proofs.verifier.verify_vote", harness.keys.verify)
+    monkeypatch.setattr("tallystick.network.proofs.trust.verify_vote", harness.keys.verify)
     harness.restrict(RestrictionFlag.REVIEW)
     harness.ordered(BANK, LinkCustomer, BANK, customer=PSEUDONYM, holders=(harness.customer,))
     assert await api.allowed_callers("controls") == {"bank", "supervisor"}

@@ -1,0 +1,158 @@
+"""The `tallystick members rotate-keys` command, which gives a running validator new keys.
+
+The validator keeps its id, address and TLS key, so neither its peers nor its clients must act. The
+node opens the staged keys by itself when the ledger lists them (`node.node_keys.ValidatorKeys`).
+"""
+
+import math
+import time
+from typing import TYPE_CHECKING, Final
+
+import typer
+
+from tallystick.cli.operator_support.options import Config, load_node_settings
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.output import show_json
+from tallystick.cli.wallet_support.submission import Sender, Sending
+from tallystick.network.wire.errors import OperationalError, require_present
+from tallystick.wallet.errors import BadFile, OutcomeUnknown
+
+if TYPE_CHECKING:
+    from tallystick.cli.node.rotation_files import RotationFiles
+    from tallystick.network.wire.membership import MemberEntry
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.outcomes import Outcome
+
+POLL_INTERVAL_S: Final = 0.2
+_RESUME_HINT: Final = "Keep the .next key files, and run the same command again."
+
+
+@expand_option_groups
+def rotate_keys(config: Config, *, sender: Sending) -> None:
+    """Replace your validator's vote key and checkpoint key while it runs.
+
+    Run this as the node's user, on its machine. Your bank's root account signs. The old keys are
+    destroyed once the validator has voted with the new ones. To finish a rotation that was
+    interrupted or needed several signatures, run the command again.
+    """
+    from tallystick.cli.node.rotation_files import RotationFiles
+
+    settings = load_node_settings(config, sender.json)
+
+    async def rotate(wallet: "Wallet") -> "Outcome":
+        try:
+            files = RotationFiles(settings)
+            with files.lock():
+                return await _Rotation(wallet, sender, files, settings.id).run()
+        except OperationalError as error:
+            raise BadFile(str(error)) from None
+
+    sender.send(rotate)
+
+
+class _Rotation:
+    def __init__(
+        self, wallet: "Wallet", sender: Sender, files: "RotationFiles", member: int
+    ) -> None:
+        self._wallet, self._sender, self._files, self._member = wallet, sender, files, member
+
+    async def run(self) -> "Outcome":
+        """Complete the rotation and exit, or return the outcome of a transaction that failed."""
+        from tallystick.wallet.core.outcomes import Settled
+
+        entry, _, _ = await self._fetch_entry()
+        staged = self._files.read_staged_keys()
+        if staged is None or staged[0] != entry.vote_key:
+            outcome = await self._send_rotation(entry)
+            # A transaction from an interrupted run may have installed the same keys first.
+            if not isinstance(outcome, Settled) and (await self._fetch_entry())[0] == entry:
+                return outcome
+        entry, epoch = await self._wait_for_new_key()
+        self._files.install_staged_keys()
+        if self._sender.json:
+            show_json({"member": entry.id, "epoch": epoch, "vote_key": entry.vote_key.hex()})
+        else:
+            typer.echo(
+                f"Validator {entry.id} votes with the key {entry.vote_key.hex()} in epoch {epoch}.\n"
+                "The old keys are destroyed. Back up the new ones, and delete your copies of the "
+                "old ones."
+            )
+        raise typer.Exit
+
+    async def _fetch_entry(self) -> "tuple[MemberEntry, int, bool]":
+        """Return the validator's proven entry, its epoch, and whether that epoch has a block."""
+        from tallystick.contracts.state import MEMBERSHIP
+
+        record = await self._wallet.state_record("members")
+        membership = MEMBERSHIP.decode(record.value or b"")
+        entry = next((entry for entry in membership.members if entry.id == self._member), None)
+        if entry is None:
+            raise OperationalError(
+                f"node {self._member} is not a validator in epoch {membership.epoch}"
+            )
+        return entry, membership.epoch, record.block.header.epoch == membership.epoch
+
+    async def _send_rotation(self, entry: "MemberEntry") -> "Outcome":
+        from tallystick.wallet.core.tx_builder import build_activate_spare, parse_id
+
+        wallet, files = self._wallet, self._files
+        await self._check_preconditions(entry)
+        if files.read_staged_keys() is None:
+            files.stage_keys()
+        vote_key, checkpoint_keys = require_present(files.read_staged_keys(), "no keys are staged")
+        transaction = build_activate_spare(
+            wallet.terms,
+            account=wallet.account,
+            member=entry.id,
+            spare=entry.id,
+            vote_key=vote_key,
+            tls_key_hash=entry.tls_key_hash,
+            checkpoint_keys=checkpoint_keys,
+            id=parse_id(self._sender.id),
+            now_ms=wallet.now_ms(),
+        )
+        return await wallet.send(wallet.sign(transaction), timeout_s=self._sender.timeout_s)
+
+    async def _check_preconditions(self, entry: "MemberEntry") -> None:
+        from tallystick.contracts.protocol_levels import LEVELS
+
+        if self._files.read_current_key() != entry.vote_key:
+            raise OperationalError(
+                f"{self._files.paths[-1]} is not the key that the ledger lists for validator {entry.id}"
+            )
+        if self._wallet.account != self._wallet.terms.root_account(entry.participant):
+            raise OperationalError(
+                f"the root account of participant {entry.participant}, which operates validator "
+                f"{entry.id}, must sign; select it with --as or --keystore"
+            )
+        level = LEVELS.get((await self._wallet.level()).level)
+        if level is not None and not level.rotates_validator_keys:
+            raise OperationalError(
+                "key rotation requires protocol level 7; the governor upgrades the network with "
+                "`tallystick network level raise --latest`"
+            )
+        if not self._files.is_node_running():
+            raise OperationalError(
+                f"validator {entry.id} is not running from these files. Start it, or run this "
+                "command on its machine"
+            )
+
+    async def _wait_for_new_key(self) -> "tuple[MemberEntry, int]":
+        """Wait until the network has a block of an epoch with the staged key, and this validator
+        can no longer sign in an earlier one. Until then, consensus may need the old key.
+        """
+        import asyncio
+
+        vote_key, _ = require_present(self._files.read_staged_keys(), "no keys are staged")
+        deadline_s = time.monotonic() + (self._sender.timeout_s or math.inf)
+        while True:
+            entry, epoch, has_block = await self._fetch_entry()
+            if entry.vote_key == vote_key and has_block and self._files.has_voted_in(epoch):
+                return entry, epoch
+            if time.monotonic() > deadline_s:
+                raise OutcomeUnknown(
+                    f"The ledger lists the new keys, but validator {entry.id} has not voted with "
+                    "them yet, so the old keys are kept. Check that it is running.",
+                    hint=_RESUME_HINT,
+                )
+            await asyncio.sleep(POLL_INTERVAL_S)

@@ -1,0 +1,1 @@
+"""The `tallystick network trust` command."""

@@ -1,0 +1,179 @@
+"""Tests of `members rotate-keys` and `members lift-limit`, with real nodes, TLS and key files."""
+
+import json
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import typer
+from typer.testing import CliRunner
+
+from tallystick import Settled, load_genesis, verify_receipt
+from tallystick.cli.node.key_rotation import rotate_keys
+from tallystick.cli.node.rotation_files import RotationFiles
+from tallystick.cli.trust.commands import update_trust
+from tallystick.cli.wallet_commands import register_commands
+from tallystick.network.proofs.checkpoints import verify_checkpoint
+from tallystick.network.wire.genesis import Parameters
+from tallystick.node.config import load_config
+from tallystick.node.storage.key_files import read_storage_key_id
+from tallystick.testing import RunningNetwork, running_network
+from tests.unit.public_api.test_members import wait_for_epoch, wait_until
+
+pytestmark = pytest.mark.slow
+
+PARAMETERS = Parameters(idle_block_ms=300, checkpoint_ms=500)
+
+
+def run_cli(network: RunningNetwork, bank: str, *args: object) -> tuple[int, Any]:
+    app = typer.Typer()
+    register_commands(app)
+    app.command("rotate-keys")(rotate_keys)
+    app.command("trust")(update_trust)
+    env = {"TALLYSTICK_NETWORK": str(network.folder), "TALLYSTICK_AS": bank}
+    result = CliRunner().invoke(app, [*map(str, args), "--json"], env=env, catch_exceptions=False)
+    return result.exit_code, json.loads(result.stdout)
+
+
+def get_config(network: RunningNetwork, name: str) -> Path:
+    return network.folder / "nodes" / name / "node.toml"
+
+
+def rotate(network: RunningNetwork, name: str, *args: object, bank: str = "") -> tuple[int, Any]:
+    command = "rotate-keys", "--config", get_config(network, name)
+    return run_cli(network, bank or name, *command, *args)
+
+
+def list_staged_files(network: RunningNetwork, name: str) -> list[str]:
+    return sorted(path.name for path in get_config(network, name).parent.glob("keys/*.next"))
+
+
+def assert_votes_are_needed_and_valid(network: RunningNetwork, *stopped: str) -> None:
+    """Settle a payment with a bare quorum, as a client that has seen no validator change."""
+    for name in stopped:
+        network.stop_node(name)
+    try:
+        with network.blocking_wallet("central-bank") as wallet:
+            outcome = wallet.issue(network.account("bank-a"), "1.00", "USD")
+        assert isinstance(outcome, Settled)
+        assert verify_receipt(outcome.receipt, load_genesis(network.genesis_file))
+    finally:
+        for name in stopped:
+            network.start_node(name)
+
+
+@pytest.fixture(scope="module")
+def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+    folder = tmp_path_factory.mktemp("rotation") / "network"
+    with running_network(folder, parameters=PARAMETERS, latest_level=True) as running:
+        running.fund(running.account("bank-a"), "100.00")
+        yield running
+
+
+def test_rotation_replaces_and_destroys_keys_without_restart(
+    network: RunningNetwork, tmp_path: Path
+) -> None:
+    keys = get_config(network, "bank-b").parent / "keys"
+    storage_key_id = read_storage_key_id((keys / "vote.key").read_bytes())
+    for name in ("vote.key", "checkpoint.key"):
+        os.link(keys / name, tmp_path / name)
+
+    exit_code, result = rotate(network, "bank-b")
+
+    assert (exit_code, result["member"]) == (0, 1)
+    assert list_staged_files(network, "bank-b") == []
+    for name in ("vote.key", "checkpoint.key"):
+        assert set((tmp_path / name).read_bytes()) == {0}
+        assert read_storage_key_id((keys / name).read_bytes()) == storage_key_id is not None
+    with network.blocking_wallet("bank-a") as wallet:
+        # The acknowledgements do not say which epoch's keys signed them.
+        assert wallet.pay(network.account("bank-c"), "1.00", "USD", wait="accepted") is not None
+    assert_votes_are_needed_and_valid(network, "bank-d")
+
+    exit_code, result = rotate(network, "bank-b")
+    assert (exit_code, result["reason"]) == (1, "ROTATION_TOO_SOON")
+
+
+@pytest.mark.parametrize("name", ["bank-a", "bank-c"])
+def test_interrupted_rotation_survives_restart_and_resumes(
+    network: RunningNetwork, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    """The command stops before it installs any key of bank A, and between those of bank C."""
+    install_keys = RotationFiles.install_staged_keys
+
+    def fail_to_install(files: RotationFiles) -> None:
+        files.paths = files.paths[: name == "bank-c"]
+        install_keys(files)
+        raise OSError(5, "Input/output error")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(RotationFiles, "install_staged_keys", fail_to_install)
+        assert "Input/output error" in rotate(network, name)[1]["error"]["sentence"]
+    assert "vote.key.next" in list_staged_files(network, name)
+    network.stop_node(name)
+    network.start_node(name)
+    epoch = network.node(name).driver.status().epoch
+
+    exit_code, result = rotate(network, name)
+
+    assert (exit_code, result["epoch"], list_staged_files(network, name)) == (0, epoch, [])
+    network.stop_node(name)
+    network.start_node(name)
+    wait_for_epoch(network, epoch, *network.running)
+    network.stop_node("bank-d")
+    try:
+        reader, height = network.node(name).driver.reader, network.node(name).driver.status().height
+        wait_until(lambda: reader.checkpoint(None)[0].checkpoint.statement.height > height, "none")
+        assert verify_checkpoint(reader.checkpoint(None)[0], network.file.genesis).ok
+    finally:
+        network.start_node("bank-d")
+
+
+def test_rotation_is_refused_before_any_key_is_created(network: RunningNetwork) -> None:
+    exit_code, result = rotate(network, "bank-d", bank="bank-a")
+    assert exit_code == 2
+    assert "which operates validator 3, must sign" in result["error"]["sentence"]
+
+    with RotationFiles(load_config(get_config(network, "bank-d"))).lock():
+        assert "another command is rotating" in rotate(network, "bank-d")[1]["error"]["sentence"]
+
+    copy = network.folder / "nodes" / "copy"
+    shutil.copytree(get_config(network, "bank-d").parent, copy, ignore=lambda *_: ["data"])
+    (copy / "data").mkdir()
+    _, result = rotate(network, "copy", bank="bank-d")
+    assert "not running from these files" in result["error"]["sentence"]
+    assert list_staged_files(network, "bank-d") == list_staged_files(network, "copy") == []
+
+
+def test_rotation_with_approval_file_finishes_on_second_run(
+    network: RunningNetwork, tmp_path: Path
+) -> None:
+    approval = tmp_path / "rotation.json"
+    rotate(network, "bank-d", "--approvals", approval)
+    assert list_staged_files(network, "bank-d") == ["checkpoint.key.next", "vote.key.next"]
+    assert run_cli(network, "bank-d", "approval", "sign", approval)[0] == 0
+    assert run_cli(network, "bank-d", "approval", "send", approval)[0] == 0
+
+    assert rotate(network, "bank-d")[0] == 0
+    assert list_staged_files(network, "bank-d") == []
+    assert_votes_are_needed_and_valid(network, "bank-a")
+
+
+def test_lifting_the_limit_needs_the_governor_and_confirmation(network: RunningNetwork) -> None:
+    exit_code, result = run_cli(network, "central-bank", "members", "lift-limit")
+    assert (exit_code, result["error"]["hint"]) == (2, "Pass --yes to confirm.")
+    exit_code, result = run_cli(network, "bank-a", "members", "lift-limit", "--yes")
+    assert (exit_code, result["reason"]) == (1, "NOT_PERMITTED")
+    assert run_cli(network, "central-bank", "members", "lift-limit", "--yes")[0] == 0
+
+
+def test_rotation_needs_level_7_and_works_with_raft(tmp_path: Path) -> None:
+    with running_network(tmp_path / "network", 2, "raft", PARAMETERS) as network:
+        assert "requires protocol level 7" in rotate(network, "bank-a")[1]["error"]["sentence"]
+        network.raise_to_latest_level()
+        for name in network.running:
+            assert rotate(network, name)[0] == 0
+        assert_votes_are_needed_and_valid(network)
