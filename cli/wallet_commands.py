@@ -25,6 +25,7 @@ import typer
 from tallystick.cli.account import commands as accounts
 from tallystick.cli.account import history, signing_limits
 from tallystick.cli.approval import commands as approvals
+from tallystick.cli.bank import commands as banks
 from tallystick.cli.calendar import commands as calendars
 from tallystick.cli.change import commands as governance
 from tallystick.cli.checkpoint import commands as checkpoints
@@ -56,6 +57,7 @@ def register_commands(app: typer.Typer) -> None:
     app.add_typer(receipts.app, name="receipt")
     app.add_typer(state_records.app, name="record")
     app.add_typer(membership.app, name="members")
+    app.add_typer(banks.app, name="bank")
     app.add_typer(evidence.app, name="evidence")
     app.add_typer(checkpoints.app, name="checkpoint")
     app.add_typer(holds.app, name="holds")

@@ -37,7 +37,7 @@ SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
         "cases",
         "personal-data",
     ),
-    "Governance": ("change", "issue", "redeem", "members"),
+    "Governance": ("change", "issue", "redeem", "bank", "members"),
     "Node operators": ("network", "node", "observer", "status", "why-stalled", "doctor", "ledger"),
     "Services and integrations": ("books", "iso", "relay", "web3"),
     "Auditors": ("receipt", "record", "checkpoint", "evidence", "audit"),

@@ -203,7 +203,7 @@ class BankChangesMixin(WalletBase):
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
-        return await self._send_planned(await self.plan_admission(bank, id=id), id, timeout_s)
+        return await self._submit_change(await self.plan_admission(bank, id=id), id, timeout_s)
 
     async def suspend_bank(
         self,
@@ -228,7 +228,7 @@ class BankChangesMixin(WalletBase):
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         draft = await self.plan_bank_change(bank, BankAction.SUSPEND, id=id)
-        return await self._send_planned(draft, id, timeout_s)
+        return await self._submit_change(draft, id, timeout_s)
 
     async def reinstate_bank(
         self,
@@ -253,7 +253,7 @@ class BankChangesMixin(WalletBase):
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         draft = await self.plan_bank_change(bank, BankAction.REINSTATE, id=id)
-        return await self._send_planned(draft, id, timeout_s)
+        return await self._submit_change(draft, id, timeout_s)
 
     async def retire_bank(
         self,
@@ -283,7 +283,7 @@ class BankChangesMixin(WalletBase):
         """
         action = BankAction.COMPLETE_LEAVING if final else BankAction.START_LEAVING
         draft = await self.plan_bank_change(bank, action, id=id)
-        return await self._send_planned(draft, id, timeout_s)
+        return await self._submit_change(draft, id, timeout_s)
 
     async def cancel_bank_departure(
         self,
@@ -308,7 +308,7 @@ class BankChangesMixin(WalletBase):
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         draft = await self.plan_bank_change(bank, BankAction.CANCEL_LEAVING, id=id)
-        return await self._send_planned(draft, id, timeout_s)
+        return await self._submit_change(draft, id, timeout_s)
 
     async def change_asset(
         self,
@@ -337,9 +337,9 @@ class BankChangesMixin(WalletBase):
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         draft = await self.plan_asset_change(asset, issuer=issuer, supply_cap=supply_cap, id=id)
-        return await self._send_planned(draft, id, timeout_s)
+        return await self._submit_change(draft, id, timeout_s)
 
-    async def _send_planned(
+    async def _submit_change(
         self,
         draft: ChangeBank | ChangeAsset,
         payment_id: PaymentId | str | None,
@@ -422,6 +422,6 @@ def _find_conflict(admission: ChangeBank, banks: Banks) -> NotSent | None:
             return NotSent(
                 RejectReason.BAD_KEY,
                 f"a root key of {admission.name} is also a root key of {bank.name}",
-                hint="Ask the applicant for a new descriptor with keys of its own.",
+                hint="Ask the applicant for a new descriptor with its own keys.",
             )
     return None

@@ -104,7 +104,7 @@ class BankStandingMixin(WalletBase):
         sides = [(leg.payer, True) for leg in outcome.legs]
         sides += [(leg.payee, False) for leg in outcome.legs]
         for account, is_payer in dict.fromkeys(sides if stopped else ()):
-            bank_id = await self._find_bank_of(account, entries) if account else None
+            bank_id = await self._find_account_bank(account, entries) if account else None
             entry = next((entry for entry in stopped if entry.id == bank_id), None)
             if entry and (
                 decline := find_bank_decline(entry.name, entry.flags, is_payers_bank=is_payer)
@@ -112,7 +112,7 @@ class BankStandingMixin(WalletBase):
                 return decline
         return None
 
-    async def _find_bank_of(self, account: bytes, entries: Iterable[BankEntry]) -> int | None:
+    async def _find_account_bank(self, account: bytes, entries: Iterable[BankEntry]) -> int | None:
         """Return the bank of a root account, or of an account that the token may read."""
         for entry in entries:
             if self.terms.root_account(ParticipantId(entry.id)) == account:

@@ -50,7 +50,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         draft = await self.plan_bank_change(
             bank, BankAction.PROPOSE_KEYS, keys=keys, threshold=threshold, id=id
         )
-        return await self._send_planned(draft, id, timeout_s)
+        return await self._submit_change(draft, id, timeout_s)
 
     async def withdraw_root_key_recovery(
         self,
@@ -75,7 +75,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         draft = await self.plan_bank_change(bank, BankAction.WITHDRAW_PROPOSAL, id=id)
-        return await self._send_planned(draft, id, timeout_s)
+        return await self._submit_change(draft, id, timeout_s)
 
     async def object_to_root_key_recovery(
         self,
@@ -104,7 +104,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         """
         action = BankAction.WITHDRAW_OBJECTION if withdraw else BankAction.OBJECT
         draft = await self.plan_bank_change(await self._find_own_bank(), action, id=id)
-        return await self._send_planned(draft, id, timeout_s)
+        return await self._submit_change(draft, id, timeout_s)
 
     async def appoint_recovery_endorser(
         self,
@@ -116,7 +116,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         """Name the account that can override your bank's objection while the bank is suspended.
 
         Without an endorser, a thief of the root keys can block a recovery permanently. The bank's
-        root account signs. The first appointment applies at once, and a change after 7 days.
+        root account signs. The first appointment applies immediately, a change after 7 days.
 
         Args:
             endorser: An account at another bank than yours and the governor's, or None to remove
@@ -135,7 +135,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         draft = await self.plan_bank_change(
             await self._find_own_bank(), BankAction.APPOINT_ENDORSER, endorser=endorser, id=id
         )
-        return await self._send_planned(draft, id, timeout_s)
+        return await self._submit_change(draft, id, timeout_s)
 
     async def endorse_root_key_recovery(
         self,
@@ -167,7 +167,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         draft = await self.plan_bank_change(
             bank, BankAction.ENDORSE_KEYS, keys=keys, threshold=threshold, id=id
         )
-        return await self._send_planned(draft, id, timeout_s)
+        return await self._submit_change(draft, id, timeout_s)
 
     async def complete_root_key_recovery(
         self,
@@ -207,7 +207,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
             threshold=proposal.threshold,
             id=id,
         )
-        return await self._send_planned(draft, id, timeout_s)
+        return await self._submit_change(draft, id, timeout_s)
 
     async def _find_completion(self, bank: int, payment_id: PaymentId | str) -> Settled | None:
         """Return the outcome of an earlier call with this id, which consumed the proposal."""

@@ -6,6 +6,7 @@ from typing import Final
 from tallystick.network.proofs.payment_refs import decode_refund_reference, get_payment_reference
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
+    ChangeBank,
     Decide,
     Instruction,
     Payment,
@@ -14,10 +15,52 @@ from tallystick.network.wire.transactions import (
     Transaction,
     Transfer,
 )
+from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.wallet.errors import HINTS
 
+BANK_ADVICE: Final[Mapping[RejectReason, str]] = {
+    RejectReason.BANK_EXISTS: "Ask the applicant for a new descriptor with an unused id.",
+    RejectReason.BANK_NAME_USED: "Ask the applicant for a new descriptor with another name.",
+    RejectReason.TOO_MANY_BANKS: "No more banks can be admitted. Former banks count too.",
+    **dict.fromkeys(
+        (
+            RejectReason.BANK_SUSPENDED,
+            RejectReason.BANK_LEAVING,
+            RejectReason.BANK_LEFT,
+            RejectReason.BANK_NOT_SUSPENDED,
+        ),
+        "`tallystick bank list` shows each bank's status. Only the governor can change it.",
+    ),
+    RejectReason.BANK_NOT_LEAVING: "A departure starts with `tallystick bank leave BANK`.",
+    RejectReason.GOVERNORS_BANK: "Assign the governor role to an account at another bank with "
+    "`tallystick change`.",
+    RejectReason.BANK_HOLDS_FUNDS: "The bank and its customers must pay out all funds and end "
+    "their pending payments. A suspended bank must be reinstated first.",
+    RejectReason.ACCOUNTS_UNCHECKED: "Send the change again in a minute, with a new id.",
+    RejectReason.BANK_HAS_VALIDATOR: "Run `tallystick members change --leaving ID`.",
+    RejectReason.BANK_HAS_ROLE: "Assign the role to another bank's account with `tallystick "
+    "change`.",
+    RejectReason.BANK_ISSUES_ASSET: "Run `tallystick bank change-asset CODE --issuer BANK`.",
+    RejectReason.NO_PROPOSAL: "`tallystick bank recovery show` lists the open proposals. The keys "
+    "and the threshold must match.",
+    RejectReason.RECOVERY_TOO_EARLY: "`tallystick bank recovery show` gives the earliest time. "
+    "Send the change again then, with a new id.",
+    RejectReason.RECOVERY_OBJECTED: "Contact the bank. If its keys were stolen, suspend it and ask "
+    "its endorser to run `tallystick bank recovery endorse`.",
+    RejectReason.ENDORSER_NOT_INDEPENDENT: "The bank must appoint an account at a third bank with "
+    "`tallystick bank recovery appoint-endorser`.",
+    RejectReason.CAP_BELOW_SUPPLY: "Choose a higher cap, or ask the issuer to redeem units first. "
+    "`tallystick record show asset/CODE` gives the supply.",
+}
+"""The next step for each reason that concerns a bank's status, its root keys or an asset's cap."""
+_ENDORSEMENT_ADVICE: Final[Mapping[tuple[int, RejectReason], str]] = {
+    (BankAction.ENDORSE_KEYS, RejectReason.NOT_PERMITTED): "Only the account that the bank "
+    "appointed can endorse. `tallystick bank show BANK` names it.",
+    (BankAction.APPOINT_ENDORSER, RejectReason.UNKNOWN_HOLDER): "Check the endorser's account.",
+}
 _ADVICE_BY_REASON: Final[Mapping[RejectReason, str]] = {
+    **BANK_ADVICE,
     RejectReason.AWAITING_CAPTURE: "The payee has not been paid yet. Do not pay again.",
     RejectReason.AWAITING_COUNTERPARTY: "Send the deal's terms to the counterparty. You can cancel "
     "your side until they commit.",
@@ -123,6 +166,8 @@ def get_advice(reason: RejectReason, signed: Transaction | None) -> str:
             return _DECLINED_FINAL
     if reason is RejectReason.NOT_PERMITTED and isinstance(signed, Transfer | Payment):
         return _OUTSIDE_BUSINESS_DAY
+    if isinstance(signed, ChangeBank) and (signed.action, reason) in _ENDORSEMENT_ADVICE:
+        return _ENDORSEMENT_ADVICE[signed.action, reason]
     if reason is RejectReason.NOT_ISSUER and isinstance(signed, Redeem):
         return "Only the issuer can redeem. Pay the units to the issuer's account first."
     return _ADVICE_BY_REASON.get(reason) or HINTS.get(reason, "")

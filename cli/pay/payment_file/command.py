@@ -11,7 +11,7 @@ the results file, and `dry_run` prints the preview.
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
@@ -197,6 +197,7 @@ def _send_payments(loader: PaymentFileLoader, lines: Sequence[Line], json: bool)
             with _show_progress(len(lines), json) as advance:
                 await _submit_lines(loader, lines, run_progress, advance)
             await upload_references(wallet, run_progress.list_sent_references(lines))
+            await _report_bank_declines(wallet, run_progress.ended.values())
 
     try:
         asyncio.run(submit())
@@ -205,6 +206,15 @@ def _send_payments(loader: PaymentFileLoader, lines: Sequence[Line], json: bool)
             raise
         run_progress.interrupted = True
     return run_progress
+
+
+async def _report_bank_declines(wallet: "Wallet", results: Iterable[PaymentResult]) -> None:
+    """Print why the first declined payment was declined, if a bank's status is the cause."""
+    for result in results:
+        if isinstance(result, Rejected) and result.reason is RejectReason.DECLINED:
+            if decline := await wallet.explain_decline(result):
+                typer.echo(f"DECLINED: {escape_controls(decline)}", err=True)
+            return
 
 
 async def _submit_lines(

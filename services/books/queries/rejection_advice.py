@@ -18,6 +18,7 @@ from tallystick.network.wire.money import format_amount
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.unknown_entries import EntryStatus, UnknownStatus
 from tallystick.services.books.database.view_models import Asset
+from tallystick.wallet.core.advice import BANK_ADVICE
 from tallystick.wallet.core.change_description import format_score
 
 MINUS: Final = "\N{MINUS SIGN}"
@@ -427,9 +428,8 @@ def get_rejection_advice(reason: RejectReason | None, status: EntryStatus) -> Ad
         return Advice(
             "The payment did not settle", "No money was moved. Contact your bank for details."
         )
-    return _ADVICE.get(reason) or Advice(
-        reason.sentence.rstrip("."), f"Correct the problem, {_RESEND_ADVICE}"
-    )
+    action = BANK_ADVICE.get(reason, f"Correct the problem, {_RESEND_ADVICE}").replace("`", "")
+    return _ADVICE.get(reason) or Advice(reason.sentence.rstrip("."), action)
 
 
 def describe_finding(finding: Finding, asset: Asset, amount_minor: int) -> str:

@@ -1,0 +1,192 @@
+"""The `tallystick bank` commands, which list, admit, suspend and retire member banks."""
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tallystick.cli.bank import recovery
+from tallystick.cli.bank.output import BankName, build_bank_document, show_bank, summarize_recovery
+from tallystick.cli.change.commands import confirm_signing
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.options import Json, Reader
+from tallystick.cli.wallet_support.output import (
+    escape_controls,
+    report_errors,
+    show_json,
+    show_table,
+)
+from tallystick.cli.wallet_support.submission import Sending
+from tallystick.wallet.errors import BadFile
+
+if TYPE_CHECKING:
+    from tallystick.network.wire.party_descriptor import PartyDescriptor
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.outcomes import Outcome
+
+app = typer.Typer(no_args_is_help=True, help="List, admit, suspend and retire member banks.")
+app.add_typer(recovery.app, name="recovery")
+
+
+@app.command("list")
+@expand_option_groups
+def list_banks(*, reader: Reader, json: Json = False) -> None:
+    """List every current and former bank with its status, verified by proofs."""
+    with report_errors(json):
+        banks = reader.run(lambda wallet: wallet.list_bank_standings(), key=False)
+        if json:
+            show_json({"banks": list(map(build_bank_document, banks))})
+            return
+        rows = [
+            (bank.id, bank.name, bank.status, bank.root_account.hex(), summarize_recovery(bank))
+            for bank in banks
+        ]
+        show_table(("id", "name", "status", "root account", "key recovery"), rows)
+
+
+@app.command()
+@expand_option_groups
+def show(bank: BankName, *, reader: Reader, json: Json = False) -> None:
+    """Show a bank's status, its endorser and any pending recovery of its root keys."""
+    with report_errors(json):
+        standing = reader.run(lambda wallet: wallet.bank_standing(bank), key=False)
+        if json:
+            show_json(build_bank_document(standing))
+        else:
+            show_bank(standing)
+
+
+@app.command()
+@expand_option_groups
+def admit(
+    descriptor: Annotated[
+        Path, typer.Argument(help="The bank's descriptor, written by `network describe`.")
+    ],
+    fingerprint: Annotated[
+        str | None,
+        typer.Option(help="The fingerprint that the bank read out to you. Skips the prompt."),
+    ] = None,
+    dry_run: Annotated[
+        bool,
+        typer.Option("--dry-run", help="Check and show the descriptor, but sign nothing."),
+    ] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")] = False,
+    *,
+    sender: Sending,
+) -> None:
+    """Admit a bank from its descriptor. The governor signs.
+
+    Before you sign, ask the bank to read out the descriptor's fingerprint over a separate channel.
+    """
+    from tallystick.wallet.core.bank_changes import describe_bank_change
+    from tallystick.wallet.core.change_description import NameFormatter
+
+    async def check_applicant(wallet: "Wallet") -> "PartyDescriptor":
+        applicant = _read_applicant(descriptor, wallet, fingerprint)
+        draft = await wallet.plan_admission(applicant.entry, id=sender.id)
+        sentences = describe_bank_change(draft, wallet.terms, NameFormatter(None))
+        if dry_run and sender.json:
+            document = {"fingerprint": applicant.fingerprint, "sentences": sentences}
+            show_json({"dry_run": True} | document)
+            return applicant
+        for line in (*sentences, f"Fingerprint of the descriptor: {applicant.fingerprint}"):
+            typer.echo(escape_controls(line), err=sender.json)
+        return applicant
+
+    async def admit_applicant(wallet: "Wallet") -> "Outcome":
+        applicant = await check_applicant(wallet)
+        if not (yes or fingerprint or sender.who.approvals):
+            confirm_signing()
+        return await wallet.admit_bank(applicant.entry, id=sender.id, timeout_s=sender.timeout_s)
+
+    if not dry_run:
+        sender.send(admit_applicant)
+        return
+    with report_errors(sender.json):
+        sender.who.run(check_applicant, key=False)
+    typer.echo("This was a dry run: nothing was signed or sent.", err=True)
+
+
+@app.command()
+@expand_option_groups
+def suspend(bank: BankName, *, sender: Sending) -> None:
+    """Stop all payments from a bank and its customers. The governor signs.
+
+    Its accounts can still be paid, and its validator keeps voting. Nothing final is undone.
+    """
+    sender.send(lambda wallet: wallet.suspend_bank(bank, id=sender.id, timeout_s=sender.timeout_s))
+
+
+@app.command()
+@expand_option_groups
+def reinstate(bank: BankName, *, sender: Sending) -> None:
+    """End a bank's suspension. The governor signs."""
+    sender.send(
+        lambda wallet: wallet.reinstate_bank(bank, id=sender.id, timeout_s=sender.timeout_s)
+    )
+
+
+@app.command()
+@expand_option_groups
+def leave(
+    bank: BankName,
+    final: Annotated[
+        bool, typer.Option("--final", help="Complete the departure. This cannot be undone.")
+    ] = False,
+    cancel: Annotated[
+        bool, typer.Option("--cancel", help="Cancel a departure that is not complete.")
+    ] = False,
+    *,
+    sender: Sending,
+) -> None:
+    """Start, cancel or complete a bank's departure. The governor signs.
+
+    A leaving bank's accounts can pay but cannot be paid. Once they are empty, and the bank has no
+    validator, network role or asset, run the command again with --final.
+    """
+    if final and cancel:
+        raise typer.BadParameter("pass either --final or --cancel, not both")
+
+    async def change_status(wallet: "Wallet") -> "Outcome":
+        if cancel:
+            return await wallet.cancel_bank_departure(
+                bank, id=sender.id, timeout_s=sender.timeout_s
+            )
+        return await wallet.retire_bank(bank, final=final, id=sender.id, timeout_s=sender.timeout_s)
+
+    sender.send(change_status)
+
+
+@app.command("change-asset")
+@expand_option_groups
+def change_asset(
+    asset: Annotated[str, typer.Argument(help="Asset code, such as USD.")],
+    issuer: Annotated[
+        str | None, typer.Option(metavar="BANK", help="Name or id of the new issuing bank.")
+    ] = None,
+    supply_cap: Annotated[
+        str | None, typer.Option(metavar="AMOUNT", help="New supply cap, such as 5000000.00.")
+    ] = None,
+    *,
+    sender: Sending,
+) -> None:
+    """Change an asset's issuer or supply cap. The governor signs."""
+    sender.send(
+        lambda wallet: wallet.change_asset(
+            asset, issuer=issuer, supply_cap=supply_cap, id=sender.id, timeout_s=sender.timeout_s
+        )
+    )
+
+
+def _read_applicant(path: Path, wallet: "Wallet", fingerprint: str | None) -> "PartyDescriptor":
+    """Return a verified descriptor. Raises `BadFile` if it has another fingerprint."""
+    from tallystick.wallet.transport.descriptor_file import read_bank_descriptor
+
+    applicant = read_bank_descriptor(path, wallet.network.genesis)
+    if fingerprint is not None and not applicant.matches_fingerprint(fingerprint):
+        raise BadFile(
+            f"{path} has the fingerprint {applicant.fingerprint}, not {fingerprint!r}; nothing "
+            "was signed",
+            hint="The file may have been replaced in transit. Ask the bank to send it again.",
+        )
+    return applicant

@@ -1,0 +1,81 @@
+"""Text and JSON output of a bank's standing, and the argument that selects a bank."""
+
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from tallystick.cli.wallet_support.output import format_timestamp, show_pairs
+
+if TYPE_CHECKING:
+    from tallystick.wallet.core.bank_changes import BankStanding
+
+BankName = Annotated[str, typer.Argument(metavar="BANK", help="The bank's name or id.")]
+
+
+def build_bank_document(bank: "BankStanding") -> dict[str, Any]:
+    """Convert a bank's standing to a JSON object."""
+    proposal = bank.proposal
+    return {
+        "id": bank.id,
+        "name": bank.name,
+        "root_account": bank.root_account.hex(),
+        "status": bank.status,
+        "is_leaving": bank.is_leaving,
+        "status_height": bank.status_height,
+        "admitted_height": bank.admitted_height,
+        "endorser": None if bank.endorser is None else bank.endorser.hex(),
+        "has_objected": bank.has_objected,
+        "proposal": proposal
+        and {
+            "keys": [key.hex() for key in proposal.keys],
+            "threshold": proposal.threshold,
+            "not_before_ms": proposal.not_before_ms,
+            "expires_ms": proposal.expires_ms,
+            "is_endorsed": proposal.is_endorsed,
+        },
+    }
+
+
+def summarize_recovery(bank: "BankStanding") -> str:
+    """Return the state of a bank's root key recovery in a word, or "" if none is proposed."""
+    if bank.proposal is None:
+        return ""
+    if bank.proposal.is_endorsed:
+        return "endorsed"
+    return "objected" if bank.has_objected else "PENDING"
+
+
+def show_bank(bank: "BankStanding") -> None:
+    """Print a bank's standing, and how to object if new root keys are proposed for it."""
+    from tallystick.wallet.core.bank_changes import describe_root_keys
+
+    status = (
+        "suspended and leaving" if bank.is_leaving and bank.status != "leaving" else bank.status
+    )
+    show_pairs(
+        {
+            "bank": f"{bank.name} (participant {bank.id})",
+            "status": f"{status} since block {bank.status_height}"
+            if bank.status_height
+            else status,
+            "admitted": f"in block {bank.admitted_height}"
+            if bank.admitted_height
+            else "at genesis",
+            "root account": bank.root_account.hex(),
+            "endorser": "none" if bank.endorser is None else bank.endorser.hex(),
+            "objection": "the bank objects to any key recovery" if bank.has_objected else "none",
+        }
+    )
+    if (proposal := bank.proposal) is None:
+        return
+    start, end = map(format_timestamp, (proposal.not_before_ms, proposal.expires_ms))
+    if bank.has_objected and not proposal.is_endorsed:
+        effect = f"The bank's objection blocks them. The proposal expires at {end}."
+    else:
+        effect = f"It can install them from {start} until {end}."
+    typer.secho(f"\nThe governor has proposed new root keys. {effect}", fg="yellow", bold=True)
+    typer.echo("\n".join(describe_root_keys(proposal.keys, proposal.threshold)))
+    if proposal.is_endorsed:
+        typer.echo("The bank's endorser has endorsed them, which overrides an objection.")
+    elif not bank.has_objected:
+        typer.echo("If the bank did not ask for this, it must run: tallystick bank recovery object")

@@ -1,0 +1,164 @@
+"""The `tallystick bank recovery` commands, which replace a bank's lost root keys."""
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tallystick.cli.account.commands import parse_public_key
+from tallystick.cli.bank.output import BankName, build_bank_document, show_bank
+from tallystick.cli.wallet_support.option_groups import expand_option_groups
+from tallystick.cli.wallet_support.options import Json, Reader
+from tallystick.cli.wallet_support.output import report_errors, show_json
+from tallystick.cli.wallet_support.submission import Sending
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.bank_changes import BankStanding
+    from tallystick.wallet.core.outcomes import Outcome
+
+ACCOUNT_DIGITS = 40
+
+app = typer.Typer(no_args_is_help=True, help="Recover a bank's lost root keys, or object to that.")
+
+Keys = Annotated[
+    list[str], typer.Option("--key", help="New public root key, in hex. Repeat for each key.")
+]
+Threshold = Annotated[int, typer.Option(help="Number of the new keys that must sign.")]
+
+
+@app.command()
+@expand_option_groups
+def show(
+    bank: Annotated[
+        str, typer.Argument(metavar="[BANK]", help="Only this bank, by name or id.")
+    ] = "",
+    *,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """Show the open proposals of new root keys, with their keys and deadlines."""
+
+    async def fetch_banks(wallet: "Wallet") -> "tuple[BankStanding, ...]":
+        return (await wallet.bank_standing(bank),) if bank else await wallet.list_bank_standings()
+
+    with report_errors(json):
+        banks = [standing for standing in reader.run(fetch_banks, key=False) if standing.proposal]
+        if json:
+            show_json({"banks": list(map(build_bank_document, banks))})
+        elif not banks:
+            typer.echo("no recovery of root keys is pending")
+        else:
+            for standing in banks:
+                show_bank(standing)
+                typer.echo()
+
+
+@app.command()
+@expand_option_groups
+def propose(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Sending) -> None:
+    """Propose new root keys for a bank that has lost its own. The governor signs.
+
+    The bank has 7 days to object. The recovery can then be completed for another 7 days.
+    """
+
+    async def propose_keys(wallet: "Wallet") -> "Outcome":
+        keys = list(map(parse_public_key, key))
+        return await wallet.propose_root_key_recovery(
+            bank, keys, threshold, id=sender.id, timeout_s=sender.timeout_s
+        )
+
+    sender.send(propose_keys)
+
+
+@app.command()
+@expand_option_groups
+def withdraw(bank: BankName, *, sender: Sending) -> None:
+    """Withdraw the open proposal of new root keys. The governor signs."""
+    sender.send(
+        lambda wallet: wallet.withdraw_root_key_recovery(
+            bank, id=sender.id, timeout_s=sender.timeout_s
+        )
+    )
+
+
+@app.command("object")
+@expand_option_groups
+def object_to_recovery(
+    is_withdrawal: Annotated[
+        bool, typer.Option("--withdraw", help="Withdraw your bank's objection instead.")
+    ] = False,
+    *,
+    sender: Sending,
+) -> None:
+    """Object to the recovery of your bank's root keys. Your bank's root account signs.
+
+    The objection blocks the open proposal and all later ones, even if you lose your keys. Only the
+    endorser that you appointed can override it, and only while your bank is suspended.
+    """
+    sender.send(
+        lambda wallet: wallet.object_to_root_key_recovery(
+            withdraw=is_withdrawal, id=sender.id, timeout_s=sender.timeout_s
+        )
+    )
+
+
+@app.command("appoint-endorser")
+@expand_option_groups
+def appoint_endorser(
+    endorser: Annotated[
+        str,
+        typer.Argument(
+            metavar="[ENDORSER]",
+            help="An account (40 hex digits), or a bank's name or id for its root account.",
+        ),
+    ] = "",
+    remove: Annotated[bool, typer.Option("--remove", help="Remove the endorser.")] = False,
+    *,
+    sender: Sending,
+) -> None:
+    """Name the account that can override your bank's objection. Your bank's root account signs.
+
+    Without an endorser, a thief of your root keys can block their recovery permanently. It must be
+    at another bank than yours and the governor's. A change of endorser applies after 7 days.
+    """
+    if bool(endorser) == remove:
+        raise typer.BadParameter("pass either an endorser or --remove")
+
+    async def appoint(wallet: "Wallet") -> "Outcome":
+        account = endorser or None
+        if endorser and len(endorser.strip().removeprefix("0x")) != ACCOUNT_DIGITS:
+            account = (await wallet.bank_standing(endorser)).root_account.hex()
+        return await wallet.appoint_recovery_endorser(
+            account, id=sender.id, timeout_s=sender.timeout_s
+        )
+
+    sender.send(appoint)
+
+
+@app.command()
+@expand_option_groups
+def endorse(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Sending) -> None:
+    """Override a suspended bank's objection to the open proposal. The bank's endorser signs.
+
+    Get the new keys from the bank's officers, not from the governor. The ledger rejects the
+    endorsement unless they are the proposed keys.
+    """
+
+    async def endorse_keys(wallet: "Wallet") -> "Outcome":
+        keys = list(map(parse_public_key, key))
+        return await wallet.endorse_root_key_recovery(
+            bank, keys, threshold, id=sender.id, timeout_s=sender.timeout_s
+        )
+
+    sender.send(endorse_keys)
+
+
+@app.command()
+@expand_option_groups
+def complete(bank: BankName, *, sender: Sending) -> None:
+    """Install the proposed root keys, 7 to 14 days after the proposal. The governor signs."""
+    sender.send(
+        lambda wallet: wallet.complete_root_key_recovery(
+            bank, id=sender.id, timeout_s=sender.timeout_s
+        )
+    )
