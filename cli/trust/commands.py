@@ -1,6 +1,7 @@
 """The `tallystick network trust` command, which prepares a folder for offline verification."""
 
-from typing import TYPE_CHECKING
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -14,7 +15,20 @@ if TYPE_CHECKING:
 
 
 @expand_option_groups
-def update_trust(reader: Reader, json: Json = False) -> None:
+def update_trust(
+    admissions: Annotated[
+        list[Path] | None,
+        typer.Option(
+            "--admission",
+            metavar="RECEIPT",
+            help="Also store the receipt of a bank's admission, so that its payment requests can be "
+            "verified offline. Can be repeated.",
+        ),
+    ] = None,
+    *,
+    reader: Reader,
+    json: Json = False,
+) -> None:
     """Fetch and verify the validator set changes, and store them in trust.json.
 
     The file is stored in the same folder as genesis.json. After the 64th change, offline
@@ -32,10 +46,32 @@ def update_trust(reader: Reader, json: Json = False) -> None:
 
     with report_errors(json):
         trust, added_count = reader.run(fetch_changes, key=False)
+        banks = [_add_admission(trust, file) for file in admissions or ()]
         path = save_trust(trust.genesis)
         if json:
-            show_json({"file": str(path), "epoch": trust.epoch, "added": added_count})
+            show_json(
+                {"file": str(path), "epoch": trust.epoch, "added": added_count, "banks": banks}
+            )
         else:
             typer.echo(
                 f"{path} has the validator sets up to epoch {trust.epoch} ({added_count} new)."
             )
+            for name in banks:
+                typer.echo(f"It has the admission of {name}.")
+
+
+def _add_admission(trust: "Trust", file: Path) -> str:
+    """Verify and add the receipt of a bank's admission, and return the bank's name."""
+    from tallystick.network.proofs.admissions import verify_admission
+    from tallystick.network.wire.errors import Refused
+    from tallystick.wallet.errors import BadFile
+    from tallystick.wallet.transport.network_file import FILE_BYTES_MAX, read_bounded
+    from tallystick.wallet.verification.proof_files import receipt_from_bytes
+
+    receipt = receipt_from_bytes(read_bounded(file, FILE_BYTES_MAX))
+    try:
+        bank = verify_admission(receipt, trust.genesis)
+    except Refused as error:
+        raise BadFile(f"{file} does not prove an admission: {error.detail}") from None
+    trust.add_admission(receipt)
+    return bank.name

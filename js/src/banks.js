@@ -1,4 +1,29 @@
-// The directory of the banks that can be verified offline.
+// The directory of the banks that can be verified offline: the founders, and those whose admission
+// receipts are in trust.json.
 
-/** Returns the founding banks as { id, name, keys, threshold, isFounder }. */
-export const listKnownBanks = ({ genesis }) => genesis.participants.map((bank) => ({ ...bank, isFounder: true }));
+import { verifyReceipt } from "./verify.js";
+
+const ADMIT = 1n;
+const banksByNetwork = new WeakMap();
+
+/**
+ * Returns the banks as { id, name, keys, threshold, isFounder }, with the keys that they joined
+ * with. A receipt that fails verification is ignored, so its bank can be verified only online.
+ */
+export function listKnownBanks(network) {
+  if (!banksByNetwork.has(network)) {
+    const founders = network.genesis.participants.map((bank) => ({ ...bank, isFounder: true }));
+    const admitted = network.trust.admissions
+      .filter((receipt) => isSettledAdmission(receipt, network))
+      .map(({ transaction: { bank, name, keys, threshold } }) => ({ id: bank, name, keys, threshold, isFounder: false }));
+    banksByNetwork.set(network, [...founders, ...admitted]);
+  }
+  return banksByNetwork.get(network);
+}
+
+function isSettledAdmission(receipt, network) {
+  const { kind, action } = receipt.transaction;
+  if (kind !== "CHANGE_BANK" || action !== ADMIT) return false;
+  const { ok, status } = verifyReceipt(receipt, network);
+  return ok && status === "SETTLED";
+}

@@ -7,6 +7,7 @@ import asyncio
 import itertools
 import json
 import re
+import shutil
 import ssl
 import time
 import tomllib
@@ -25,7 +26,7 @@ from web3 import Web3
 
 import tallystick.web3
 from localnet.network import BUSY_S, ChildProcess, find_free_ports, tallystick_command
-from tallystick import BlockingWallet, LocalSigner
+from tallystick import BlockingWallet, LocalSigner, Wallet
 from tallystick.cli.bootstrap import tokens
 from tallystick.cli.bootstrap.network_init import BANK_SCOPES
 from tallystick.common.atomic_files import create_private_file
@@ -187,6 +188,43 @@ async def test_concurrent_misses_share_searches(
     assert 1 <= query.call_count <= 2
 
 
+OFFLINE_SCRIPT = """
+import { open } from "tallystick";
+const [folder, secret, request] = process.argv.slice(2);
+const read = (payer) => `${payer.readRequest(request).bank} ${payer.account}`;
+console.log(await open(folder, { secret, token: "" }).then(read).catch(({ code }) => code));
+"""
+
+
+def test_admission_receipt_allows_offline_verification(
+    network: RunningNetwork, bank: Applicant, tmp_path: Path, app: Path
+) -> None:
+    def read_with_javascript() -> str:
+        arguments = str(tmp_path), bank.signer.reveal().hex(), str(request)
+        return run_command("node", "read.js", *arguments, folder=app).strip()
+
+    (app / "read.js").write_text(OFFLINE_SCRIPT)
+    receipt = tmp_path / "admission.json"
+    receipt.write_bytes(bank.admit())
+    with network.blocking_wallet(bank.name) as newcomer:
+        request = newcomer.request("1.00", "USD", "order-1")
+        payment = newcomer.pay(network.account("bank-a"), "1.00", "USD")
+    for name in ("network.json", "genesis.json"):
+        shutil.copy(network.folder / name, tmp_path)
+    command = f"network trust -n {tmp_path} -t tokens/bank-a.jwt --admission {receipt}"
+    assert f"admission of {bank.name}" in run(command)[1]
+    assert Wallet(tmp_path).read_request(str(request)) == request
+    assert Wallet(tmp_path, bank.signer).account == bank.root
+    assert read_with_javascript() == f"{bank.name} {bank.root.hex()}"
+
+    receipt.write_bytes(receipt_to_bytes(payment.receipt))
+    assert "is not the admission of a bank" in run(command)[1]
+    trust_file = tmp_path / "trust.json"
+    trust_file.write_text(trust_file.read_text().replace(b"late-".hex(), b"fake-".hex()))
+    assert bank.number not in Wallet(tmp_path).banks
+    assert read_with_javascript() == "BAD_FIELD"
+
+
 def test_doctor_reports_public_seed_of_admitted_bank(
     network: RunningNetwork, bank: Applicant
 ) -> None:
@@ -212,7 +250,7 @@ def test_running_network_funds_through_admitted_issuer(
         assert newcomer.balance().available["EUR"] == 101
 
 
-JAVASCRIPT = """
+PAY_SCRIPT = """
 import { open } from "tallystick";
 const [folder, as, account, request] = process.argv.slice(2);
 const payer = await open(folder, { as, account: account || null });
@@ -229,7 +267,7 @@ def test_javascript_exchanges_requests_with_admitted_bank(
         arguments = str(network.folder), payer, account.hex(), str(request)
         return json.loads(run_command("node", "pay.js", *arguments, folder=app))
 
-    (app / "pay.js").write_text(JAVASCRIPT)
+    (app / "pay.js").write_text(PAY_SCRIPT)
     bank.admit()
     with network.blocking_wallet(bank.name) as newcomer:
         request = newcomer.request("1.00", "USD", "order-1")
