@@ -5,13 +5,15 @@
 //   {"genesis": base64, "trust": base64}    also selects its trust.json
 //   {"receipt": base64}                     verifies a proof
 //   {"receipt": base64, "flips": [[offset, byte] …]}   verifies copies with one byte changed
+//   {"describe": base64}                    returns the rows that the page shows for a receipt
 //   {"vote" | "spend": [key, message, signature]}  verifies a signature (all in hex)
 //   {"reasons": true}                       returns the table of reason codes
 
 import { createInterface } from "node:readline";
 
 import { fromHex } from "./bytes.js";
-import { parseGenesis } from "./document.js";
+import { parseGenesis, parseProof } from "./document.js";
+import { buildTransactionRows } from "./facts.js";
 import { verifySpendSignature, verifyVoteSignature } from "./keys.js";
 import { REASONS } from "./reasons.js";
 import { verifyProofFile, verifyProofForNetwork } from "./verdict.js";
@@ -30,6 +32,9 @@ function handleCommand(command) {
   }
   if (command.flips !== undefined) return verifyMutations(Buffer.from(command.receipt, "base64"), command.flips);
   if (command.receipt !== undefined) return verifyProofFile(Buffer.from(command.receipt, "base64"), genesis, trust);
+  if (command.describe !== undefined) {
+    return buildTransactionRows(parseProof(Buffer.from(command.describe, "base64"), "receipt"), parseGenesis(genesis));
+  }
   if (command.vote !== undefined) return verifyVoteSignature(...command.vote.map(fromHex));
   if (command.spend !== undefined) return verifySpendSignature(...command.spend.map(fromHex));
   return Array.from(REASONS.values());
