@@ -105,6 +105,7 @@ nav:
       - operations/access-log.md
       - operating/alarms.md
       - operations/backup-and-recovery.md
+      - operations/disaster-recovery.md
       - operations/books-backup.md
       - operations/books-database.md
       - operations/books-cache.md

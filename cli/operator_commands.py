@@ -29,6 +29,7 @@ from tallystick.cli.node.diagnostics import list_evidence, why_stalled
 from tallystick.cli.node.encryption import encrypt, rekey
 from tallystick.cli.onboarding.commands import add_peer, host_bank, invite, prepare
 from tallystick.cli.personal_data.commands import people_app
+from tallystick.cli.recover.commands import recover_app
 from tallystick.cli.relay.commands import relay_app
 from tallystick.cli.rules.commands import rules_app
 from tallystick.cli.systemd.commands import (
@@ -78,6 +79,7 @@ __all__ = [
     "observer_app",
     "people_app",
     "prove_message",
+    "recover_app",
     "rekey",
     "relay_app",
     "report_account",

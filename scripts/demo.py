@@ -16,6 +16,7 @@ from demos import (
     compliance,
     controls,
     custody,
+    disaster,
     dvp,
     fraud,
     holds,
@@ -38,6 +39,10 @@ DEMOS: dict[str, tuple[str, Callable[[DemoConsole, argparse.Namespace], int]]] =
     "ledger": (
         "recover from a lost payment, a stolen disk and data corruption",
         ledger.run,
+    ),
+    "disaster": (
+        "destroy two of four validators' disks and recover without losing a payment",
+        disaster.run,
     ),
     "upgrade": (
         "upgrade from the previous release while payments continue",

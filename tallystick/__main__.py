@@ -107,6 +107,7 @@ def _register_node_commands() -> None:
     operator_cli.people_app.command("certify")(erasure_certificates.certify)
     app.add_typer(operator_cli.people_app, name="personal-data")
     app.add_typer(operator_cli.people_app, name="people", hidden=True)
+    app.add_typer(operator_cli.recover_app, name="recover")
     app.add_typer(operator_cli.relay_app, name="relay")
     app.add_typer(operator_cli.rules_app, name="rules")
     app.add_typer(operator_cli.web3_app, name="web3")

@@ -17,6 +17,7 @@ from cryptography import x509
 from tallystick.cli.doctor.clock import PRECISION_MS
 from tallystick.cli.doctor.findings import (
     Finding,
+    Verdict,
     error_finding,
     ok_finding,
     unchecked_finding,
@@ -99,6 +100,8 @@ def diagnose_node(settings: NodeConfig) -> Iterator[Finding]:
         settings, run_check_as_user(uid, gid, settings.source.resolve())
     )
     yield _check_certificate_expiry(settings.tls_certificate)
+    if settings.vote_key is not None:
+        yield _ask_about_key_backup(settings)
     try:
         identity = KeyFiles.from_config(settings).open_tls_identity(settings)
     except OperationalError as error:
@@ -107,6 +110,20 @@ def diagnose_node(settings: NodeConfig) -> Iterator[Finding]:
     yield from diagnose_peers(
         NodeId(settings.id), identity, load_peers(settings), read_max_clock_skew_ms(settings)
     )
+
+
+def _ask_about_key_backup(settings: NodeConfig) -> Finding:
+    """Ask whether the validator's keys would survive the loss of this machine. That cannot be
+    checked from here, so the question does not affect the exit code.
+    """
+    if isinstance(settings.vote_key, Path):
+        question = "the vote key is a file. Is there a current copy at another site?"
+        keys = "the vote, checkpoint, TLS and storage keys"
+    else:
+        question = "the vote key is in an HSM. Would the key survive the loss of this site?"
+        keys = "the HSM, and the checkpoint, TLS and storage keys"
+    advice = f"back up {keys}, but never the guard; `tallystick recover` cannot work without them"
+    return Finding("key backup", Verdict.OK, question, advice)
 
 
 def _get_node_owner(settings: NodeConfig) -> tuple[int, int]:

@@ -15,7 +15,10 @@ from tallystick.cli.operator_support.node_client import NodeClient
 from tallystick.cli.operator_support.options import load_node_settings
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.ids import NodeId
 from tallystick.node.config import NodeConfig
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.signing_history import find_own_vote
 from tallystick.node.maintenance.backup.manifest import Manifest
 from tallystick.node.maintenance.backup.restore import RestoreResult, restore_backup
 from tallystick.node.maintenance.backup.writer import BackupWriter
@@ -24,9 +27,10 @@ from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.preflight import load_genesis
 
 GUARD_AHEAD_WARNING = (
-    "this node's double-sign guard is ahead of the restored ledger, so `tallystick node run` "
-    "will refuse to start: a validator that has lost its votes must not vote. Replace it "
-    "using the bank's spare id; the new node can use this ledger"
+    "this node's double-sign guard is lost or does not match the restored ledger, so `tallystick "
+    "node run` will refuse to start: a validator that has lost its votes must not vote. Replace it "
+    "using the bank's spare id; the new node can use this ledger. If the network has lost its "
+    "quorum, run `tallystick recover apply` instead"
 )
 
 
@@ -119,7 +123,7 @@ def restore_ledger(
             keys=load_node_keys(settings),
             opens=load_keys(key_sources),
         )
-        has_signed = read_guard_record(settings) is not None
+        has_signed = _may_have_signed(settings)
     except OperationalError as error:
         fail(as_json, str(error))
     display.finish()
@@ -128,6 +132,16 @@ def restore_ledger(
         _restore_result_to_json(result, has_signed),
         *_format_restore_result(result, settings, has_signed),
     )
+
+
+def _may_have_signed(settings: NodeConfig) -> bool:
+    """Return True if a validator's guard is lost, or if it or the restored ledger shows a vote."""
+    if settings.guard is None:
+        return False
+    if not settings.guard.exists() or read_guard_record(settings) is not None:
+        return True
+    with open_node_ledger(settings, read_only=True) as store:
+        return find_own_vote(Ledger(load_genesis(settings), store), NodeId(settings.id)) is not None
 
 
 def _restore_result_to_json(result: RestoreResult, has_signed: bool) -> dict[str, object]:

@@ -24,7 +24,8 @@ def join_from_snapshot(settings: NodeConfig, as_json: bool) -> None:
     display = ProgressDisplay(as_json)
     try:
         settings.data.mkdir(mode=0o700, parents=True, exist_ok=True)
-        result = asyncio.run(_run_join(settings, display))
+        has_signed = read_guard_record(settings) is not None
+        result = asyncio.run(download_ledger(settings, display, has_signed))
     except (OSError, OperationalError) as error:
         display.finish()
         fail(as_json, str(error))
@@ -42,7 +43,10 @@ def join_from_snapshot(settings: NodeConfig, as_json: bool) -> None:
         print_result(as_json, document, message)
 
 
-async def _run_join(settings: NodeConfig, display: ProgressDisplay) -> JoinResult | None:
+async def download_ledger(
+    settings: NodeConfig, display: ProgressDisplay, has_signed: bool
+) -> JoinResult | None:
+    """Create the node's ledger from the validators' snapshot. See `join_in_folder`."""
     archive_dir = settings.storage.archive
     keys = load_node_keys(settings)
     peers = CatchUpClient(lambda: create_peer_connections(settings, WallClock()))
@@ -53,7 +57,7 @@ async def _run_join(settings: NodeConfig, display: ProgressDisplay) -> JoinResul
             peers,
             keys,
             display,
-            signed=read_guard_record(settings) is not None,
+            signed=has_signed,
             archive=None if archive_dir is None else Archive(archive_dir, keys),
         )
     finally:

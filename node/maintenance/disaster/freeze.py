@@ -20,7 +20,7 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_data import BLOCK_DATA
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
-from tallystick.node.core.ports import Pairs, VoteSigner
+from tallystick.node.core.ports import Pairs, SelectKeys, VoteSigner
 from tallystick.node.core.recovery import find_guard_error, find_ledger_generation
 from tallystick.node.core.signing_history import find_own_vote
 from tallystick.node.maintenance.disaster.report import (
@@ -47,16 +47,20 @@ def freeze_validator(
     generation: int | None = None,
     *,
     never_voted: bool = False,
+    select_keys: SelectKeys = lambda _: None,
 ) -> SignedReport:
     """Move a stopped validator into the next generation, and return its signed report.
 
     Repeating the call returns the same report until the validator takes part in that generation.
     `generation` overrides the choice between repeating and advancing. `never_voted` is the
-    operator's statement that a blank guard belongs to a new validator. Raises `OperationalError`,
-    and changes nothing, if the validator may have lost part of its signing history.
+    operator's statement that a blank guard belongs to a new validator. `select_keys` switches
+    `signer` to the key of the ledger's epoch.
+
+    Raises `OperationalError`, and changes nothing, if the signing history may be incomplete.
     """
     ledger = Ledger(genesis, store)
     _check_signing_history(ledger, guard, signer.node, never_voted)
+    select_keys(ledger.members)
     double_sign_guard = DoubleSignGuard(ledger.members.epoch, store.get(schema.GUARD))
     if store.get(schema.GUARD) is None:
         double_sign_guard.enter_generation(find_ledger_generation(ledger))

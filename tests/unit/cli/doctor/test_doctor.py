@@ -116,3 +116,9 @@ def test_root_owned_files_in_data_folder_are_reported(network: Path) -> None:
     assert findings["owner"]["verdict"] == "mend"
     assert "data/ledger belongs to root" in findings["owner"]["says"]
     assert findings["owner"]["do"].startswith("tallystick node install --config ")
+
+
+def test_doctor_asks_whether_the_vote_key_is_backed_up(network: Path) -> None:
+    _, findings = run_doctor(network)
+    assert "copy at another site?" in findings["key backup"]["says"]
+    assert "never the guard" in findings["key backup"]["do"]

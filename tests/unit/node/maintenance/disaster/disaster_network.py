@@ -30,10 +30,12 @@ Disk = tuple[dict[bytes, bytes], bytes | None]
 class DisasterNetwork(EpochNetwork):
     """Validators 0 to 3, with a funded bank 0. The spare and the new node are stopped."""
 
-    def __init__(self, engine: EngineName, running: Iterable[int] = range(4)) -> None:
+    def __init__(
+        self, engine: EngineName, running: Iterable[int] = range(4), real_keys: bool = False
+    ) -> None:
         self.uninformed: set[int] = set()
         """Nodes that receive nothing from which they could learn that a block is final."""
-        super().__init__(running=())
+        super().__init__(running=(), real_keys=real_keys)
         self.genesis = replace(self.genesis, engine=engine)
         self.purse = TransactionSigner(self.genesis)
         self.bodies = CachingBodyChecker(BodyChecker(self.genesis))

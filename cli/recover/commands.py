@@ -1,0 +1,136 @@
+"""The `tallystick recover` commands: freeze, plan and apply.
+
+Each command imports its implementation lazily to keep startup fast.
+"""
+
+import sys
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tallystick.cli.operator_support.options import Config, Json, load_node_settings
+from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.network.wire.errors import OperationalError
+
+recover_app = typer.Typer(
+    no_args_is_help=True, help="Resume a network after too many validators have lost their disks."
+)
+
+FREEZE_WARNING = (
+    "Freezing cannot be undone: this validator will not vote again until a quorum of validators "
+    "has joined the recovery."
+)
+
+
+@recover_app.command("freeze")
+def freeze(
+    config: Config,
+    out: Annotated[Path, typer.Option("--out", help="Write the signed report to this file.")],
+    generation: Annotated[
+        int | None,
+        typer.Option(
+            "--generation", help="The number of this recovery. By default, the next unused one."
+        ),
+    ] = None,
+    never_voted: Annotated[
+        bool,
+        typer.Option(
+            "--never-voted",
+            help="Report with a blank double-sign guard, because this validator is new and its "
+            "key has never voted on any machine.",
+        ),
+    ] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    as_json: Json = False,
+) -> None:
+    """On a stopped validator that still has its disk: stop voting in the current generation
+    permanently, and write a signed report for the other operators.
+    """
+    from tallystick.cli.recover.local_node import freeze_node
+
+    settings = load_node_settings(config, as_json)
+    if not yes:
+        if not sys.stdin.isatty():
+            fail(as_json, f"{FREEZE_WARNING} Pass --yes to confirm")
+        typer.confirm(f"{FREEZE_WARNING} Freeze {settings.name}?", abort=True, err=True)
+    try:
+        report = freeze_node(settings, out, generation, never_voted)
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    height = 0 if report.final is None else report.final.height
+    print_result(
+        as_json,
+        {"report": str(out), "generation": report.generation, "final_height": height},
+        f"{settings.name} is frozen for generation {report.generation}. Its last final block is "
+        f"{height:,}.",
+        f"Send {out} to the operator who runs `tallystick recover plan`.",
+    )
+
+
+@recover_app.command("plan")
+def plan(
+    report_files: Annotated[
+        list[Path], typer.Argument(metavar="REPORT...", help="The survivors' reports.")
+    ],
+    genesis: Annotated[Path, typer.Option("--genesis", help="The network's genesis file.")],
+    out: Annotated[Path, typer.Option("--out", help="Write the plan to this file.")],
+    as_json: Json = False,
+) -> None:
+    """Verify the survivors' reports, show the block from which the network resumes, and write the
+    plan. Needs no keys, and refuses if a final payment could be lost.
+    """
+    from tallystick.cli.ledger.ledger_source import read_genesis
+    from tallystick.cli.recover.files import plan_to_json, read_report, write_plan
+    from tallystick.node.maintenance.disaster.plan import build_plan, describe_plan
+
+    try:
+        reports = [read_report(path) for path in report_files]
+        recovery_plan = build_plan(read_genesis(genesis), reports)
+        write_plan(out, reports)
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    print_result(
+        as_json,
+        {"plan": str(out), **plan_to_json(recovery_plan)},
+        *describe_plan(recovery_plan),
+        f"Send {out} to every validator's operator, who runs `tallystick recover apply`.",
+    )
+
+
+@recover_app.command("apply")
+def apply(
+    plan_file: Annotated[Path, typer.Argument(metavar="PLAN", help="The recovery plan.")],
+    config: Config,
+    as_json: Json = False,
+) -> None:
+    """On every stopped validator: verify the plan and prepare to resume from its block. A validator
+    without a ledger first downloads one from the survivors, which must be running.
+    """
+    from tallystick.cli.recover.files import plan_to_json, read_plan
+    from tallystick.cli.recover.local_node import apply_to_node
+    from tallystick.node.maintenance.disaster.plan import build_plan, describe_plan
+    from tallystick.node.preflight import load_genesis
+
+    settings = load_node_settings(config, as_json)
+    try:
+        recovery_plan = build_plan(load_genesis(settings), read_plan(plan_file))
+        result = apply_to_node(settings, recovery_plan, as_json)
+    except (OSError, OperationalError) as error:
+        fail(as_json, format_error(error))
+    if result.was_running:
+        outcome = f"{settings.name} already takes part in this generation. Nothing was changed."
+    elif result.is_revived:
+        outcome = (
+            f"{settings.name} is revived with a new signing history. Start it here, and keep its "
+            "previous machine switched off."
+        )
+    else:
+        outcome = f"{settings.name} is ready. Start it."
+    document = {
+        **plan_to_json(recovery_plan),
+        "revived": result.is_revived,
+        "changed": not result.was_running,
+        "ledger_height": result.height,
+    }
+    print_result(as_json, document, *describe_plan(recovery_plan), outcome)
