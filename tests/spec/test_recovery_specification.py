@@ -68,8 +68,14 @@ def test_each_extra_report_tolerates_one_liar(model: RecoveryModel) -> None:
 
 @pytest.mark.campaign
 @pytest.mark.parametrize("model", NETWORKS)
+def test_recovery_is_safe_with_two_views_per_generation(model: RecoveryModel) -> None:
+    assert_safe(replace(model, views=(2, 2)))
+
+
+@pytest.mark.campaign(long=True)
+@pytest.mark.parametrize("model", NETWORKS)
 @pytest.mark.parametrize(
-    ("views", "replaced"), [((2, 2), None), ((1, 1, 1), None), ((2, 1), 2), ((1, 2), 2)], ids=str
+    ("views", "replaced"), [((1, 1, 1), None), ((2, 1), 2), ((1, 2), 2)], ids=str
 )
 def test_recovery_is_safe_within_larger_bounds(
     model: RecoveryModel, views: tuple[int, ...], replaced: int | None
