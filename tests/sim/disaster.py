@@ -31,6 +31,7 @@ from tests.sim.checkers import Violation, require
 from tests.sim.checkers.generations import decode_consensus_frame
 from tests.sim.crypto import Signer
 from tests.sim.disaster_world import DisasterWorld
+from tests.sim.disk import SimDisk
 from tests.sim.hosts import Host
 from tests.sim.plan import IDEAL_CONDITIONS, QUORUM_READS_FROM, Engine, Plan, build_plan
 from tests.sim.run import Simulation
@@ -124,7 +125,7 @@ class Disaster(Simulation):
         )
 
     def require_stall(self) -> None:
-        """Check that no block becomes final, apart from those that were already in flight."""
+        """Check that no block becomes final, apart from those that are already decided."""
         height = max([self.world.chain.height, *self.world.generations.decided])
         self.run(STALL_MS)
         require(self.world.chain.height <= height, "I2", "a block became final without a quorum")
@@ -209,6 +210,12 @@ class Disaster(Simulation):
         self.world.crash(host, None)
         signer = Signer(host.node, self.world.keys)
         return freeze_validator(self.world.genesis, host.disk.store, host.disk.guard, signer)
+
+    def freeze_copy(self, host: Host) -> SignedReport:
+        """Return the report of a copy of a validator's disk. The validator does not freeze."""
+        disk, signer = SimDisk(), Signer(host.node, self.world.keys)
+        disk.restore(host.disk.take_backup())
+        return freeze_validator(self.world.genesis, disk.store, disk.guard, signer)
 
     def build_plan(self, reports: Sequence[SignedReport]) -> RecoveryPlan:
         return build_recovery_plan(self.world.genesis, reports, self.world.keys.verify)

@@ -13,14 +13,13 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import Height
 from tallystick.network.wire.vote_signing import Phase
 from tallystick.node.core.ledger import schema
-from tallystick.node.maintenance.disaster.freeze import freeze_validator
 from tallystick.node.maintenance.disaster.plan import Plan as RecoveryPlan
 from tallystick.node.maintenance.disaster.report import SignedReport, sign_report
 from tests.sim.checkers.generations import decode_consensus_frame
 from tests.sim.crypto import Signer
-from tests.sim.disaster import STALL_MS, Disaster, build_disaster_plan, get_height
+from tests.sim.disaster import STALL_MS, Disaster, build_disaster_plan
 from tests.sim.disaster_world import select_ledger_rows
-from tests.sim.disk import DiskBackup, SimDisk
+from tests.sim.disk import DiskBackup
 from tests.sim.hosts import Host
 from tests.sim.plan import Engine
 
@@ -85,9 +84,7 @@ def hide_certificate(engine: Engine, validators: int, seed: int, margin: int = 1
     disaster.isolate_lost([*lost, liar])
     reports = [disaster.freeze(host) for host in survivors]
 
-    signer, disk = Signer(liar.node, disaster.world.keys), SimDisk()
-    disk.restore(liar.disk.take_backup())
-    truth = freeze_validator(disaster.world.genesis, disk.store, disk.guard, signer).report
+    signer, truth = Signer(liar.node, disaster.world.keys), disaster.freeze_copy(liar).report
     assert truth.high is not None
     forged = replace(truth, high=replace(truth.high, height=Height(truth.high.height + 1)))
     with pytest.raises(OperationalError, match=f"report of validator {liar.node} is invalid"):
@@ -225,15 +222,17 @@ def apply_different_plans(engine: Engine, validators: int, seed: int) -> Disaste
         is_prepare = isinstance(message, pbft.Vote) and message.phase == Phase.PREPARE
         return target.name in behind and (is_prepare or isinstance(message, raft.AppendEntries))
 
-    def count_signed_blocks() -> int:
-        return sum(disaster.world.trace_counts.get(name, 0) for name in ("commit", "append"))
+    def has_different_tips() -> bool:
+        """Let only the last survivor lock new blocks for a moment. The pipeline may be full."""
+        disaster.world.is_dropped = lambda *_: False
+        disaster.run(disaster.choices.randrange(100))
+        disaster.world.is_dropped = is_dropped
+        disaster.run(50)
+        drafts = [disaster.freeze_copy(host) for host in survivors]
+        lower, higher = disaster.build_plan(drafts[:-1]), disaster.build_plan(drafts[1:])
+        return lower.tip_height < higher.tip_height
 
-    disaster.wait_until(lambda: len(set(map(get_height, disaster.machines))) == 1, "all are level")
-    disaster.world.is_dropped = is_dropped
-    disaster.run(20)
-    signed_before = count_signed_blocks()
-    disaster.wait_until(lambda: count_signed_blocks() > signed_before, "one more block is signed")
-    disaster.run(20)
+    disaster.wait_until(has_different_tips, "one survivor is ahead of the others")
     disaster.destroy(lost)
     reports = [disaster.freeze(host) for host in survivors]
     plans = disaster.build_plan(reports[:-1]), disaster.build_plan(reports[1:])
