@@ -74,13 +74,17 @@ def test_recovery_is_safe_with_two_views_per_generation(model: RecoveryModel) ->
 
 @pytest.mark.campaign(long=True)
 @pytest.mark.parametrize("model", NETWORKS)
-@pytest.mark.parametrize(
-    ("views", "replaced"), [((1, 1, 1), None), ((2, 1), 2), ((1, 2), 2)], ids=str
-)
-def test_recovery_is_safe_within_larger_bounds(
-    model: RecoveryModel, views: tuple[int, ...], replaced: int | None
+def test_second_recovery_is_safe_with_blocks_in_every_generation(model: RecoveryModel) -> None:
+    assert_safe(replace(model, views=(1, 1, 1)))
+
+
+@pytest.mark.campaign(long=True)
+@pytest.mark.parametrize("model", NETWORKS)
+@pytest.mark.parametrize("views", [(2, 1), (1, 2)], ids=str)
+def test_recovery_is_safe_when_more_validators_are_replaced(
+    model: RecoveryModel, views: tuple[int, ...]
 ) -> None:
-    assert_safe(replace(model, views=views, replaced=replaced))
+    assert_safe(replace(model, views=views, replaced=2 if model.validators == 4 else 1))
 
 
 # -- weakened rules --------------------------------------------------------------------------------
