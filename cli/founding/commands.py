@@ -59,6 +59,20 @@ Observers = Annotated[
     ),
 ]
 
+StartOnly = Annotated[
+    bool,
+    typer.Option(
+        "--start-only", help="Joining later: only start your node, before it becomes a validator."
+    ),
+]
+FromSnapshot = Annotated[
+    bool,
+    typer.Option(
+        "--from-snapshot",
+        help="Joining later: start from a snapshot even if the validators have every block.",
+    ),
+]
+
 
 def write_charter(
     exchange: Exchange,
@@ -207,13 +221,8 @@ def launch(
     start: Annotated[
         bool, typer.Option(help="Start your node in the background unless it is running.")
     ] = True,
-    from_snapshot: Annotated[
-        bool,
-        typer.Option(
-            "--from-snapshot",
-            help="Joining later: start from a snapshot even if the validators have every block.",
-        ),
-    ] = False,
+    start_only: StartOnly = False,
+    from_snapshot: FromSnapshot = False,
     configure_only: Annotated[
         bool, typer.Option("--configure-only", help="Only write your configuration and tokens.")
     ] = False,
@@ -240,10 +249,13 @@ def launch(
     with exit_on_error(as_json):
         party = PartyFolder.load(folder, password_file)
         founding = _configure_once(party, exchange)
+        if founding is not None and (start_only or from_snapshot):
+            raise OperationalError("--start-only and --from-snapshot are not for founders")
         if configure_only:
             _print_launch_result(party, None, as_json)
             return
-        procedure, node = Launch(party, founding, exchange or party.path), None
+        procedure = Launch(party, founding, exchange or party.path, start_only=start_only)
+        node = None
         if start and (config := party.node_config).exists() and not is_node_running(config):
             if founding is None and not from_snapshot:
                 from_snapshot = asyncio.run(needs_snapshot(config, timeout, _report))
@@ -256,7 +268,7 @@ def launch(
                 f"still waiting for {reason}",
                 "the launch is unfinished; repeat this command",
             )
-    _print_launch_result(party, level, as_json)
+    _print_launch_result(party, level, as_json, start_only=start_only)
 
 
 def _configure_once(party: "PartyFolder", exchange: Path | None) -> "Founding | None":
@@ -278,7 +290,9 @@ def _report(message: str) -> None:
     typer.echo(escape_controls(message), err=True)
 
 
-def _print_launch_result(party: "PartyFolder", level: int | None, as_json: bool) -> None:
+def _print_launch_result(
+    party: "PartyFolder", level: int | None, as_json: bool, *, start_only: bool = False
+) -> None:
     configs = {"node": party.node_config, "books": party.path / "books" / "books.toml"}
     paths = {name: str(path) if path.exists() else None for name, path in configs.items()}
     options = f"--network {quote(str(party.path))} --as {quote(party.name)}"
@@ -288,6 +302,11 @@ def _print_launch_result(party: "PartyFolder", level: int | None, as_json: bool)
         else f"The network is running at protocol level {level}, and {party.name} is ready.",
         f"  wallet commands   tallystick status {options}",
     ]
+    if start_only:
+        lines[0] = (
+            f"The node of {party.name} is following the network. Once the governor has made it a "
+            "validator, repeat this command without --start-only to replace your public seed."
+        )
     if paths["node"] is not None:
         lines.append(f"  node              {paths['node']}")
         lines.append(

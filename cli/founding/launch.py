@@ -52,8 +52,13 @@ class Waiting(Exception):
 class Launch:
     """One party's part in the launch. `founding` is None for a party that joins later."""
 
-    def __init__(self, folder: PartyFolder, founding: Founding | None, exchange: Path) -> None:
-        """Open the keys that may be needed, so that no prompt interrupts the launch."""
+    def __init__(
+        self, folder: PartyFolder, founding: Founding | None, exchange: Path, *, start_only: bool
+    ) -> None:
+        """Open the keys that may be needed, so that no prompt interrupts the launch.
+
+        With `start_only`, a later party is done once its node follows the network.
+        """
         self._folder, self._founding, self._exchange = folder, founding, exchange
         self._descriptor = folder.read_descriptor()
         self._target_level = SEEDS_LEVEL if founding is None else founding.charter.level
@@ -61,10 +66,11 @@ class Launch:
             founding is not None and founding.charter.coordinator.name == folder.name
         )
         self._seed_marker = folder.path / _SEED_MARKER
-        self._has_public_seed = (
+        self._must_replace_seed = (
             bool(self._descriptor.participant) and not self._seed_marker.exists()
         )
-        self._root_keys = folder.open_root_keys() if self._has_public_seed else []
+        self._must_replace_seed &= not start_only
+        self._root_keys = folder.open_root_keys() if self._must_replace_seed else []
         self._holder = None
         if founding is not None and self._descriptor.governor_key is not None:
             self._holder = KeyHolder(folder, founding, exchange, folder.open_governor_key())
@@ -112,13 +118,11 @@ class Launch:
             elif self._holder is not None:
                 self._holder.sign_proposal(wallet)
         if level < self._target_level:
-            sender = (
-                "the governor"
-                if self._founding is None
-                else self._founding.charter.coordinator.name
-            )
+            if self._founding is None:
+                raise Waiting(f"the node to catch up to protocol level {self._target_level}")
+            sender = self._founding.charter.coordinator.name
             raise Waiting(f"{sender} to upgrade the network from protocol level {level}")
-        if self._has_public_seed:
+        if self._must_replace_seed:
             await self._replace_own_seed(wallet)
         return level
 
@@ -218,9 +222,14 @@ class Launch:
             )
         except NotFound:
             raise Waiting(f"the governor to admit {self._folder.name}") from None
+        if self._descriptor.validator is not None and not (await wallet.level()).nodes[0].votes:
+            raise Waiting(
+                f"the governor to make the node of {self._folder.name} a validator with "
+                "`tallystick members change`, because only a validator accepts transactions"
+            )
         await _send(wallet, approval)
         self._seed_marker.touch()
-        self._has_public_seed = False
+        self._must_replace_seed = False
 
 
 async def _fetch_level(wallet: Wallet) -> int:

@@ -24,6 +24,7 @@ from tallystick.cli.onboarding.token_issuers import (
 )
 from tallystick.common.address import format_url_host
 from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
@@ -94,7 +95,7 @@ def configure_party(
         endpoint = _build_endpoint(descriptor, folder.settings.host or LOOPBACK, settings.api_port)
         own_nodes = [endpoint if hosts else {**endpoint, "certificate": "node/tls.crt"}]
         books = [_create_books(folder, descriptor, is_hosted=bool(hosts))]
-    banks = {entry.id: entry.name for entry in genesis.participants}
+    banks = {entry.id: entry.name for entry in Banks.of(genesis)}
     if descriptor.participant:
         banks[descriptor.participant] = descriptor.name
     document = {
