@@ -93,6 +93,7 @@ nav:
       - operations/install.md
       - operations/run-a-node.md
       - operations/containers.md
+      - operations/found-a-network.md
       - operations/join-a-network.md
       - operations/admit-and-suspend-banks.md
       - operations/validators.md

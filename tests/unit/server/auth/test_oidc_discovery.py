@@ -344,6 +344,7 @@ async def test_untrusted_issuer_certificate_is_refused(issuer: FakeIssuer) -> No
         (("participant = 2", "participant = 2\nauthorities = 1"), "unknown field authorities"),
         (('"read:own"', '"read:accounts"'), 'requires participant = "any"'),
         (("issuer-authority.crt", "none.crt"), "file not found"),
+        (("participant = 2", 'participant = 2\nkeys = "{}"'), "keys: the key set"),
     ],
 )
 def test_invalid_issuer_list_gives_clear_error(
