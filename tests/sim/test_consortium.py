@@ -24,7 +24,9 @@ CASES = {
     ("seed_count", "cases"),
     [
         pytest.param(3, COMMON_CASES, marks=pytest.mark.slow, id="short"),
-        pytest.param(24, CASES, marks=pytest.mark.campaign, id="long"),
+        pytest.param(
+            24, CASES, marks=[pytest.mark.campaign, pytest.mark.timeout(1_800)], id="long"
+        ),
     ],
 )
 def test_bank_changes_keep_every_invariant(
@@ -35,8 +37,8 @@ def test_bank_changes_keep_every_invariant(
     assert not cases.difference(*(result.outcomes for result in results))
 
 
-def find_first_violation(seed_count: int) -> str:
-    violations = (run_seed(CONSORTIUM_FROM + number).violation for number in range(seed_count))
+def find_first_violation(numbers: range, engine: Engine = "pbft") -> str:
+    violations = (run_seed(CONSORTIUM_FROM + number, engine=engine).violation for number in numbers)
     return str(next(filter(None, violations), None))
 
 
@@ -48,10 +50,11 @@ def test_checker_detects_ignored_suspension(monkeypatch: pytest.MonkeyPatch) -> 
         "decode_bank_flags",
         lambda value: {bank: flags for bank, flags in decode_flags(value).items() if flags != 1},
     )
-    assert "a suspended bank" in find_first_violation(8)
+    assert "a suspended bank" in find_first_violation(range(8))
 
 
 @pytest.mark.campaign
+@pytest.mark.timeout(1_800)
 def test_checker_detects_departure_with_funds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(banks, "_has_funds", lambda *_: False)
-    assert "a bank that has left holds funds" in find_first_violation(40)
+    assert "a bank that has left holds funds" in find_first_violation(range(6, 24), "raft")

@@ -81,6 +81,11 @@ LEVEL_FEATURES: Final[Mapping[int, tuple[str, ...]]] = {
         "one bank's unfunded payments no longer reduce what netting settles for other banks",
         "a bank can delegate opening accounts, issuing and payee credentials to other accounts",
         "an account with several keys can let one key pay up to its signing limits",
+        "the governor can admit, suspend and retire banks, and change an asset's issuer and cap",
+        (
+            "the governor can replace a bank's root keys unless the bank objects within 7 days, so "
+            "each bank must watch for proposals"
+        ),
         "validator keys can be rotated, and the governor can permit more than 64 validator changes",
         "the execution time and the size of every block are limited",
         (
