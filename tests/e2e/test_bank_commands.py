@@ -86,6 +86,7 @@ def test_bank_is_admitted_once_and_leaves_when_empty(network: RunningNetwork) ->
     assert "Elm was already admitted" in run_cli(admit, 2).stderr
     assert "Admit Elm (participant 50)" in verify_receipt(outcome)
 
+    assert "no bank 'Elk'" in run_cli("bank show Elk --as bank-b", 2).stderr
     elm = run_json("bank show elm --as bank-b")
     assert (elm["status"], elm["admitted_height"]) == ("active", outcome["height"])
     assert run_json(f"bank leave Elm --final {GOVERNOR}", 1)["reason"] == "BANK_NOT_LEAVING"
@@ -158,6 +159,10 @@ def test_bank_learns_of_a_recovery_and_objects(network: RunningNetwork) -> None:
     run_cli(f"bank suspend bank-b {GOVERNOR}")
     declined = run_cli(f"pay {network.account('bank-a').hex()} 1.00 USD --as bank-b", 1)
     assert "The payer's bank is suspended" in declined.stderr
+    Path("pay.csv").write_text(
+        f"id,creditor,amount,asset\nA-1,{network.account('bank-a').hex()},2,USD"
+    )
+    assert "bank is suspended" in run_cli("pay --file pay.csv --yes --as bank-b", 1).stderr
     run_cli(endorse)
     assert run_json("bank show bank-b --as bank-a")["proposal"]["is_endorsed"]
     run_cli(f"bank recovery withdraw bank-b {GOVERNOR}")

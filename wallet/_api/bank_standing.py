@@ -21,7 +21,7 @@ from tallystick.wallet.core.bank_changes import (
     list_bank_entries,
 )
 from tallystick.wallet.core.outcomes import Outcome, Rejected
-from tallystick.wallet.errors import NotAccepted, NotFound, WalletError
+from tallystick.wallet.errors import NotAccepted, NotSent, WalletError
 
 EXPLANATION_TIMEOUT_S: Final = 10.0
 """How long the search for the cause of a decline may delay the report of a final outcome."""
@@ -56,7 +56,7 @@ class BankStandingMixin(WalletBase):
             The bank's standing.
 
         Raises:
-            NotFound: The network has no such bank.
+            NotSent: The network has no such bank.
             Denied: The token is invalid or may not read this data.
             Untrusted: No node returned a valid proof.
             Unreachable: No node responded.
@@ -66,7 +66,7 @@ class BankStandingMixin(WalletBase):
         match = banks.find(bank)
         if match is None:
             message = f"the network has no bank {str(bank)!r}; it has {banks.describe()}"
-            raise NotFound(message, hint="`tallystick bank list` shows every bank.")
+            raise NotSent(RejectReason.UNKNOWN_PARTICIPANT, message)
         return await self._fetch_standing(entries[match.id])
 
     async def explain_decline(self, outcome: Outcome) -> BankDecline | None:

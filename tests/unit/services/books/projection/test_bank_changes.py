@@ -14,6 +14,7 @@ from tallystick.services.books.index.projection.address_index import get_spender
 from tallystick.services.books.index.rebuild import rebuild_tables
 from tallystick.services.books.queries.account_history import read_balances
 from tallystick.services.books.queries.bank_history import load_bank_history
+from tallystick.services.books.treasury.queues.queries import load_funds
 from tallystick.wallet.core.bank_changes import list_bank_entries
 from tests.books.ledgers import ALDER, load_books
 from tests.books.member_banks import (
@@ -69,3 +70,11 @@ async def test_tables_match_the_ledger_before_and_after_a_rebuild(
     await books.ask(check_against_ledger)
     await rebuild_tables(database, town.genesis, lambda *_: None, grace_s=0)
     await books.ask(check_against_ledger)
+
+
+async def test_only_a_suspended_banks_queue_counts_as_stopped(database: Database) -> None:
+    scenario = shared_bank_scenario()
+    books = await load_books(database, scenario.town)
+    accounts = [holder.account for holder in (scenario.alice, scenario.shop, scenario.carol)]
+    funds = await books.ask(load_funds, "USD", accounts)
+    assert [funds[account].is_stopped for account in accounts] == [False, True, False]
