@@ -610,5 +610,5 @@ def retired_ids_come_back(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(
         membership,
         "_collect_used_ids",
-        lambda member_set: {member.id for member in member_set.members},
+        lambda _, member_set: {member.id for member in member_set.members},
     )
