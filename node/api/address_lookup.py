@@ -15,7 +15,7 @@ from tallystick.network.ethereum.addresses import derive_address
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id
-from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ChangeBank, OpenAccount
 from tallystick.network.wire.transactions.banks import BankAction
@@ -65,7 +65,7 @@ async def _was_opened_with_address(
     if isinstance(transaction, OpenAccount):
         opened = receipt.outcome.opened
     elif isinstance(transaction, ChangeBank) and transaction.action == BankAction.ADMIT:
-        opened = account_id(transaction.chain, transaction.bank, 0)
+        opened = account_id(transaction.chain, ParticipantId(transaction.bank), 0)
     else:
         return False
     return (receipt.outcome.status, opened) == (Status.SETTLED, account) and [

@@ -16,10 +16,12 @@ _QUERY_PATTERNS = {
     "name": (
         "^(account/[0-9a-f]{40}|tier/[0-9a-f]{40}|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}"
         "|signing-limits/[0-9a-f]{40}|banks|(recovery|departure)/[0-9]{1,10}"
-        "|assets|rules|members|appointed/[0-9]{1,10}|controls-from|incoming-findings|authority-keys"
-        "|limits/[A-Z][A-Z0-9]{2,11}|bank-limits/[0-9]{1,10}/[A-Z][A-Z0-9]{2,11}"
-        "|bank-role/[0-9]{1,10}/[a-z-]{1,24}|(customer|waiting)/[0-9]{1,10}/[0-9a-f]{64}"
-        "|calendar/[A-Z][A-Z0-9]{2,11}|queue/[0-9]{1,10}/[A-Z][A-Z0-9]{2,11})$"
+        "|assets|rules|members|appointed/[0-9]{1,9}|controls-from|incoming-findings|authority-keys"
+        "|limits/[A-Z][A-Z0-9]{2,11}|bank-limits/[0-9]{1,9}/[A-Z][A-Z0-9]{2,11}"
+        "|bank-role/[0-9]{1,9}/[a-z-]{1,24}|(customer|waiting)/[0-9]{1,9}/[0-9a-f]{64}"
+        "|calendar/[A-Z][A-Z0-9]{2,11}|queue/[0-9]{1,9}/[A-Z][A-Z0-9]{2,11}"
+        # Bank ids with ten digits. The alternatives above stay as they were released.
+        "|(appointed|bank-limits|bank-role|customer|waiting|queue)/[0-9]{10}(/[0-9A-Za-z-]{1,64})?)$"
     ),
     "digest": _PATH_PATTERNS["id"],
     "request": _PATH_PATTERNS["id"],

@@ -6,7 +6,8 @@ replacement validator or a new bank must follow the chain before its epoch start
 served only final blocks. `network.transport` performs the handshake.
 """
 
-from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, decode_record, read_level
+from tallystick.contracts.protocol_levels import LEVEL_KEY, decode_level
+from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, decode_record
 from tallystick.contracts.validator_keys import RETIRED_TLS_KEY
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.ledger.ledger import Ledger
@@ -29,7 +30,7 @@ def was_removed(ledger: Ledger, node: NodeId, tls_key_hash: bytes | None = None)
     """
     state = ledger.state
     membership = decode_record(MEMBERSHIP, state.record(MEMBERS_KEY))
-    reuses_ids = read_level(state).rotates_validator_keys
+    reuses_ids = decode_level(state.record(LEVEL_KEY)).rotates_validator_keys
     if tls_key_hash is not None and state.record(RETIRED_TLS_KEY + tls_key_hash) is not None:
         return True
     return membership is not None and any(

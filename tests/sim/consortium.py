@@ -42,8 +42,9 @@ class ConsortiumWorkload(StrictDayWorkload):
 
     def on_outcome(self, height: int, transaction: Transaction, outcome: Outcome) -> None:
         super().on_outcome(height, transaction, outcome)
-        is_settled_change = isinstance(transaction, ChangeBank) and outcome.status == Status.SETTLED
-        if is_settled_change and transaction.action == BankAction.ADMIT:
+        if not isinstance(transaction, ChangeBank) or outcome.status != Status.SETTLED:
+            return
+        if transaction.action == BankAction.ADMIT:
             root = account_id(transaction.chain, ParticipantId(transaction.bank), 0)
             self.admitted[root] = Payer(root, transaction.bank, transaction.bank)
 
@@ -65,7 +66,8 @@ class ConsortiumWorkload(StrictDayWorkload):
         return {entry.id: entry.flags for entry in decode_banks(self.record(BANKS_KEY))}
 
     def _pick_bank(self) -> int:
-        return self.rng.choice([*range(BANKS), *(root.bank for root in self.admitted.values())])
+        admitted = (root.bank for root in self.admitted.values())
+        return int(self.rng.choice([*range(BANKS), *admitted]))
 
     # -- moves --
 

@@ -22,6 +22,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import fold_name
 from tallystick.network.wire.transactions import ChangeAsset, ChangeBank
 from tallystick.network.wire.transactions.banks import STATUS_ACTIONS, BankAction
+from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.network.wire.transactions.field_checks import find_field_error
 from tallystick.wallet._api.base import WalletBase
 from tallystick.wallet.argument_checks import (
@@ -38,7 +39,6 @@ from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.tx_builder import (
     build_envelope,
     validate_account_keys,
-    validate_encoding,
 )
 from tallystick.wallet.errors import NotSent
 
@@ -395,7 +395,7 @@ def _check_fields(draft: ChangeBank | ChangeAsset) -> None:
         detail = find_field_error(draft)
         if detail is not None:
             raise NotSent(RejectReason.BAD_FIELD, detail)
-        validate_encoding(draft)
+        decode(encode(draft))  # msgspec checks field limits only when decoding
 
 
 def _find_conflict(admission: ChangeBank, banks: Banks) -> NotSent | None:
