@@ -107,8 +107,9 @@ def change_members(working: WorkingSet, change: ChangeMembers, _: Account) -> De
 def activate_spare(working: WorkingSet, transaction: ActivateSpare, account: Account) -> Decision:
     """Replace a bank's validator with one that has new keys. The bank's root account must send it.
 
-    The new validator takes a spare id. From level 7, the old id becomes the bank's next spare. The
-    validator may instead keep its id, and then also its TLS key: this is a key rotation.
+    The new validator takes a spare id. From level 7, the old id becomes the bank's next spare,
+    unless only the reserved changes remain: one bank could otherwise use them all. The validator
+    may instead keep its id, and then also its TLS key: this is a key rotation.
 
     Rejects with the first that applies of UNKNOWN_MEMBER, NOT_PERMITTED, EPOCH_CLOSING,
     TOO_MANY_EPOCHS, UNKNOWN_SPARE, MEMBER_KEY_USED, BAD_VOTE_KEY, ROTATION_TOO_SOON and
@@ -148,7 +149,8 @@ def activate_spare(working: WorkingSet, transaction: ActivateSpare, account: Acc
     spares = tuple(spare for spare in current.spares if spare.id != transaction.spare)
     if rotates_keys:
         validator_keys.record_rekeying(working, new_member.id)
-        spares += () if keeps_id else (SpareEntry(old_member.id, old_member.participant),)
+        if not keeps_id and not _is_at_epoch_limit(working, current, bounds.EPOCHS_RESERVED):
+            spares += (SpareEntry(old_member.id, old_member.participant),)
     return _close_epoch(
         working, current, [old_member], next_members, spares, transaction.checkpoint_keys
     )

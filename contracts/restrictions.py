@@ -19,7 +19,7 @@ from tallystick.contracts.aml.restriction_changes import (
 )
 from tallystick.contracts.attestations import has_two_approvals
 from tallystick.contracts.authorization import ROOT_SERIAL
-from tallystick.contracts.bank_status import find_inactive_reason
+from tallystick.contracts.bank_status import find_inactive_reason, is_suspended
 from tallystick.contracts.key_history import get_confirmed_authority_keys
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.reviewers import (
@@ -137,9 +137,13 @@ def block_screening_hit(
         is_pooled=is_bank_own_account(working, profile.name),
         per_asset=working.level.binding_orders,
     )
-    if change is not None:
-        profile.own.replace_restriction(*change)
-        working.controls.invalidate()
+    if change is None:
+        return
+    previous, updated = change
+    if updated.flags & STOPS_DEBITS and is_suspended(working, profile.bank):
+        return  # the suspension already stops new payments, so this would only stop captures
+    profile.own.replace_restriction(previous, updated)
+    working.controls.invalidate()
 
 
 def may_recall(
@@ -153,7 +157,8 @@ def may_recall(
     """
     if not working.level.binding_orders or sender_id != get_role_holder(working, FREEZE_AUTHORITY):
         return False
-    if sender_id == payer_id:
+    sender = require_present(working.accounts[sender_id], "the freeze authority has no account")
+    if sender_id == payer_id or is_suspended(working, sender.participant):
         return False
     payer = require_present(
         working.accounts[payer_id], "the payer of a pending payment does not exist"

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from tallystick.contracts.authorization import ROOT_SERIAL
+from tallystick.contracts.bank_status import is_suspended
 from tallystick.contracts.roles import get_bank_role_holder
 from tallystick.contracts.state import WorkingSet
 from tallystick.network.proofs.business_calendar import Phase
@@ -70,6 +71,8 @@ def _find_stop_reason(
             continue
         if reason := late_reasons.get(working.queues.get_phase(leg.asset)):
             return reason
+        if is_suspended(working, bank):  # its queue cannot move, and must not block a capture
+            continue
         if working.queues.must_wait(bank, leg.asset, leg.debtor, priority):
             return RejectReason.BLOCKED_BY_QUEUE
     return None

@@ -7,6 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.contracts import banks
+from tallystick.contracts.aml.rule_outcome import HOLD
+from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
 from tallystick.network.proofs.bank_records import (
     BANKS,
     BANKS_KEY,
@@ -21,6 +23,7 @@ from tallystick.network.proofs.state_records import format_record_key, parse_rec
 from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions import (
     NO_ACCOUNT,
+    Priority,
     ReplaceKeys,
     SetSigningLimits,
     SigningLimit,
@@ -29,10 +32,15 @@ from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.network.wire.transactions.field_checks import find_field_error
 from tallystick.network.wire.transactions.instructions import ResolveAction
+from tallystick.network.wire.transactions.queues import QueueAction
+from tests.ledger_actions import limit_row
 from tests.unit.network.wire.examples import admit_bank
 from tests.vectors.levels.banks import NOT_INDEPENDENT, SCENARIOS, BankScenario
-from tests.vectors.levels.instructions import AUTHORIZED, CAPTURE
+from tests.vectors.levels.controls import HELD
+from tests.vectors.levels.instructions import AUTHORIZED, CAPTURE, MAY_HOLD
 from tests.vectors.levels.play import ALDER, BIRCH, HistoryBuilder, public_keys
+from tests.vectors.levels.queues import LARGE, UNFUNDED
+from tests.vectors.levels.rotation import activate, approve_spare, read_membership
 
 
 @pytest.mark.parametrize("scene", SCENARIOS)
@@ -241,3 +249,60 @@ def test_recovery_removes_signing_limits() -> None:
     s.wait_for_delay()
     s.expect(s.complete(BIRCH))
     assert s.record(signing_limits_key(s.birch)) is None
+
+
+def test_queue_of_suspended_bank_does_not_block_capture() -> None:
+    s = BankScenario(7)
+    s.expect(
+        (authorization := s.authorize(s.alice, s.bob, 5), AUTHORIZED),
+        (queued := s.queue(s.alice, s.bob, LARGE), UNFUNDED),
+        s.govern(ALDER, BankAction.SUSPEND),
+        s.manage(s.alice, queued, QueueAction.SET_PRIORITY, int(Priority.URGENT)),
+        s.resolve(s.bob, authorization, CAPTURE),
+        (s.transfer(s.alice, s.bob, 1), "DECLINED"),
+    )
+    s.expect(
+        s.govern(ALDER, BankAction.REINSTATE), (s.transfer(s.alice, s.bob, 1), "INSUFFICIENT_FUNDS")
+    )
+
+
+def test_screening_hits_at_suspended_bank_do_not_stop_capture() -> None:
+    s = BankScenario(7)
+    payees = s.open(*[s.birch] * 20)
+    s.expect(
+        s.set_limits(s.alder, limit_row("screening", 0), holder=s.savings),
+        (authorization := s.authorize(s.savings, s.bob, 5), AUTHORIZED),
+        s.govern(ALDER, BankAction.SUSPEND),
+        s.assign_bank_role(s.alder, "attester", s.alice),
+    )
+    for payee in payees:
+        payment = s.transfer(s.savings, payee, 1)
+        s.expect(s.assess(s.alice, payment, screening_hit=True), (payment, "DECLINED"))
+    assert 0 < len(s.read_controls(s.savings).restrictions) < len(payees)
+    s.expect(s.resolve(s.bob, authorization, CAPTURE))
+
+
+def test_freeze_authority_at_suspended_bank_cannot_recall_payment() -> None:
+    s = BankScenario(7)
+    s.expect(
+        s.assign_role(s.governor, "freeze-authority", s.bob),
+        s.set_limits(s.alder, limit_row("sent_amount", 5, action=HOLD), holder=s.savings),
+        (held := s.split(s.savings, (s.bob, 6), options=MAY_HOLD), HELD),
+        s.restrict(s.bob, s.savings, RestrictionFlag.NO_DEBITS, order=1),
+        s.govern(BIRCH, BankAction.SUSPEND),
+    )
+    s.expect(
+        (s.resolve(s.bob, held, ResolveAction.DENY), "NOT_PENDING"),
+        s.govern(BIRCH, BankAction.REINSTATE),
+        s.resolve(s.bob, held, ResolveAction.DENY),
+    )
+
+
+def test_bank_cannot_use_reserved_validator_changes_by_alternating_ids() -> None:
+    s, validator, spare = BankScenario(7), 1, 101
+    epoch = bounds.EPOCHS_PROVEN_MAX - bounds.EPOCHS_RESERVED
+    s.builder.ledger.records[MEMBERS_KEY] = MEMBERSHIP.encode(
+        replace(read_membership(s), epoch=epoch)
+    )
+    s.expect(activate(s, validator, spare, 0x61))
+    s.expect((activate(s, spare, validator, 0x62), "UNKNOWN_SPARE"), approve_spare(s, 700))
