@@ -88,6 +88,17 @@ export class Trust {
     );
   }
 
+  /** Throws `Refused` if a block is later than the known last block of its epoch. */
+  checkWithinEpoch(header) {
+    const epoch = Number(header.epoch);
+    const isWithin = ({ header: last }) => header.height <= last.height && header.time_ms <= last.time_ms;
+    if (epoch >= this.epoch || isWithin(this.#steps[epoch])) return;
+    assertProof(
+      isWithin(this.getStep(epoch + 1)),
+      `the block is later than the end of epoch ${epoch} in trust.json, so the keys of that epoch's validators may be compromised`,
+    );
+  }
+
   /**
    * Fetches changes from one node after another until `epoch` is known. Throws the last node's
    * error if none supplies them.

@@ -131,7 +131,9 @@ function buildBlockSteps(block, network) {
   function checkBlockCertificate() {
     const previousEndHeight = block.epochs.length === 0 ? 0n : block.epochs.at(-1).header.height;
     assertProof(block.header.height > previousEndHeight, "the block is older than its epoch");
-    return checkCommitCertificate(block.certificate, certifiedHeader, network, members);
+    const message = checkCommitCertificate(block.certificate, certifiedHeader, network, members);
+    network.trust.checkWithinEpoch(block.header);
+    return message;
   }
 
   return [

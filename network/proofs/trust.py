@@ -19,6 +19,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.keys import verify_vote
 from tallystick.network.wire.membership import members_digest
+from tallystick.network.wire.reason_codes import RejectReason
 
 FILE_NAME: Final = "trust.json"
 
@@ -110,6 +111,20 @@ class Trust:
             f"validator set change {epoch} contradicts the one in {FILE_NAME}: the validators of "
             f"epoch {epoch - 1} signed both, so their keys may be compromised",
         )
+
+    def check_within_epoch(self, header: Header) -> None:
+        """Raise `Refused` if a block is later than the known last block of its epoch.
+
+        Leaked keys of a former validator set can then forge only blocks within its epoch.
+        """
+        step = self._steps.get(header.epoch + 1)
+        if step and (header.height > step.header.height or header.time_ms > step.header.time_ms):
+            self.get_step(header.epoch + 1)  # raises instead if the stored step is invalid
+            raise Refused(
+                RejectReason.BAD_PROOF,
+                f"the block is later than the end of epoch {header.epoch} in {FILE_NAME}, so the "
+                "keys of that epoch's validators may be compromised",
+            )
 
     def get_members(self, step: EpochStep | None) -> MemberSet:
         """Return the validator set that a step opens, or that of genesis for None."""

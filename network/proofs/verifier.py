@@ -421,7 +421,9 @@ class Verifier:
         header = block.header if block.anchor is None else block.anchor.header
         epoch_boundary = self._epochs[-1].header.height if self._epochs else 0
         require_proof(block.header.height > epoch_boundary, "the block is older than its epoch")
-        return self.trust.check_quorum_signatures(block.certificate, header, self._members)
+        message = self.trust.check_quorum_signatures(block.certificate, header, self._members)
+        self.trust.check_within_epoch(block.header)
+        return message
 
     # Receipt checks: the sender signed the transaction, the block includes it, and the quorum
     # certified its outcome.
