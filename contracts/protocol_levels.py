@@ -231,7 +231,7 @@ _LEVEL_7: Final = replace(
         ("retired-key", 1),
         ("signing-limits", 1),
     ),
-    golden="6e77ff4398fb0e121075710d212ad136f95b61ca6eef05c9ebe56a626dd2d11c",
+    golden="75f34371fabb6ee87311a7da6c08dc311adb5d127cd16f518cfae038b2df3625",
     bank_roles=(*_LEVEL_6.bank_roles, "account-opener", "credential-signer", "issuer"),
     independent_approvals=True,
     binding_orders=True,
