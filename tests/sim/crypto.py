@@ -31,15 +31,21 @@ class VoteKeys:
 
     def __init__(self, members: int, real: bool) -> None:
         self._real = real
-        self._secrets = {node: sha256(b"vote key %d" % node).digest() for node in range(members)}
-        self._private_keys = {
-            node: Ed25519PrivateKey.from_private_bytes(secret)
-            for node, secret in self._secrets.items()
-        }
-        self.public = {
-            node: self._private_keys[node].public_key().public_bytes_raw() for node in self._secrets
-        }
-        self._secret_by_key = {public: self._secrets[node] for node, public in self.public.items()}
+        self._secrets: dict[int, bytes] = {}
+        self._private_keys: dict[int, Ed25519PrivateKey] = {}
+        self._secret_by_key: dict[bytes, bytes] = {}
+        self.public: dict[int, bytes] = {}
+        self.numbers: dict[bytes, int] = {}
+        for node in range(members):
+            self.add_key(node)
+
+    def add_key(self, number: int) -> bytes:
+        """Derive a key and return its public half. Each node starts with the key of its id."""
+        secret = self._secrets[number] = sha256(b"vote key %d" % number).digest()
+        private_key = self._private_keys[number] = Ed25519PrivateKey.from_private_bytes(secret)
+        public_key = self.public[number] = private_key.public_key().public_bytes_raw()
+        self._secret_by_key[public_key], self.numbers[public_key] = secret, number
+        return public_key
 
     def sign(self, node: int, message: bytes) -> bytes:
         if self._real:

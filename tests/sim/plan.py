@@ -149,6 +149,9 @@ STRICT_FROM = 19_000_000
 CONSORTIUM_FROM = 19_500_000
 """The first seed, for both engines, in which banks are admitted, are suspended and leave."""
 
+KEY_ROTATIONS_FROM = 19_600_000
+"""The first seed, for both engines, in which validators rotate their vote keys."""
+
 ACCIDENTS = ("clock-set", "sick-disk")
 """Faults that only the seventh random stream draws, each in most of its runs. These runs have no
 other clock jumps.

@@ -47,6 +47,7 @@ from tests.sim.plan import (
     EPOCH_MS,
     HOLDS_FROM,
     IDEAL_CONDITIONS,
+    KEY_ROTATIONS_FROM,
     QUEUEING_FROM,
     SCORING_FROM,
     SET_BACK,
@@ -59,6 +60,7 @@ from tests.sim.plan import (
 )
 from tests.sim.queueing import QueueingWorkload
 from tests.sim.raising import ProtocolUpgrade, StepwiseUpgrade
+from tests.sim.rotating import KeyRotationDriver, follow_rotations
 from tests.sim.settling import SettlingWorkload
 from tests.sim.strict_day import StrictDayWorkload
 from tests.sim.tending import MaintenanceDriver
@@ -106,6 +108,8 @@ class Result:
     """How often each fraud scoring case occurred."""
     outcomes: dict[str, int] = field(default_factory=dict)
     """From `SETTLING_FROM` on, how often each kind of transaction had each outcome."""
+    rotations: int = 0
+    """How many of the validator set changes were key rotations."""
 
 
 class Simulation:
@@ -117,6 +121,8 @@ class Simulation:
         self, plan: Plan, make_replica: MakeReplica = Replica, record_trace: bool = False
     ) -> None:
         self.plan = plan
+        if plan.seed >= KEY_ROTATIONS_FROM:
+            make_replica = follow_rotations(make_replica)
         self.world = self.world_class(plan, make_replica)
         if record_trace:
             self.world.trace_lines = []
@@ -277,6 +283,8 @@ class Simulation:
             self._repeat_randomly(1_000, world.roll_back_machines)
         if self.membership_changer is not None:
             self.membership_changer.begin()
+        if self.plan.seed >= KEY_ROTATIONS_FROM:
+            KeyRotationDriver(self.world, self.clients, self.nemesis).begin()
         if self.upgrader is not None:
             self.upgrader.begin()
         world.run(plan.chaos_ms)
@@ -594,4 +602,5 @@ def _run_simulation(simulation: Simulation, seed: int) -> Result:
         cause,
         {} if world.chain.scores is None else dict(world.chain.scores.case_counts),
         {} if world.chain.controls is None else dict(world.chain.controls.case_counts),
+        world.epochs.rotations,
     )

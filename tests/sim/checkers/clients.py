@@ -53,7 +53,10 @@ class ClientChecker:
         message = build_batch_ack_message(self.chain_id, 0, answer.batch)
         holders = {node for node, _ in answer.holders}
         are_signatures_valid = all(
-            self.keys.verify(self.keys.public[node], message, signature)
+            any(
+                self.keys.verify(key, message, signature)
+                for key in self.chain.epochs.list_vote_keys(node)
+            )
             for node, signature in answer.holders
         )
         require(

@@ -58,6 +58,7 @@ class EpochChecker:
         self._byzantine = genesis.engine == "pbft"
         self.validator_sets: list[Entries] = [{entry.id: entry for entry in genesis.members}]
         self.spares = {spare.id: spare.participant for spare in genesis.spares}
+        self.rotations = 0
         self.closing_heights: list[int] = []
         """The height of the last block of each closed epoch."""
         self.answered: dict[bytes, Status] = {}
@@ -86,6 +87,11 @@ class EpochChecker:
             f"somebody speaks in epoch {epoch}, and {self.epoch} is the last",
         )
         return tuple(sorted(self.validator_sets[epoch]))
+
+    def list_vote_keys(self, node: int) -> set[bytes]:
+        """Return every key that a validator has had, and the one that it started with."""
+        keys = {members[node].vote_key for members in self.validator_sets if node in members}
+        return keys | {self._keys.public[node]}
 
     def quorum_size(self, epoch: int) -> int:
         count = len(self.validator_sets[epoch])
@@ -186,7 +192,10 @@ class EpochChecker:
                 change.vote_key,
                 change.tls_key_hash,
             )
-            del self.spares[change.spare]
+            if change.spare == change.member:
+                self.rotations += 1
+            else:
+                del self.spares[change.spare]
         else:
             for node in change.leaving:
                 del entries[node]

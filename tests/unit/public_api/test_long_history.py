@@ -1,0 +1,152 @@
+"""Tests that the SDK, the books service and the commands work after the 64th validator change."""
+
+import asyncio
+import json
+import shutil
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from tallystick import NetworkFile, Settled, Wallet, load_genesis, verify_receipt
+from tallystick.network.proofs.checkpoints import document_to_bytes
+from tallystick.network.proofs.json_format import receipt_from_bytes, receipt_to_bytes
+from tallystick.network.proofs.statement_verifier import verify_statement
+from tallystick.network.wire.ids import NodeId, ParticipantId
+from tallystick.network.wire.membership import SpareEntry
+from tallystick.testing import RunningNetwork, running_network
+from tallystick.wallet.core.tx_builder import build_change_members, parse_id
+from tests.unit.public_api.test_key_rotation import PARAMETERS, rotate, run_cli
+from tests.unit.public_api.test_members import wait_until
+from tests.verifier.test_package import app, run_command  # noqa: F401
+
+pytestmark = pytest.mark.slow
+
+LAST_EPOCH = 70
+
+
+def change_validator_set(network: RunningNetwork, epochs: range) -> None:
+    """Open each epoch with the cheapest change, the approval of a spare."""
+    with network.blocking_wallet("central-bank") as governor:
+        wallet = governor.wallet
+        for epoch in epochs:
+            change = build_change_members(
+                wallet.terms,
+                account=wallet.account,
+                spares=[SpareEntry(NodeId(600 + epoch), ParticipantId(2))],
+                id=parse_id(f"epoch-{epoch}"),
+                now_ms=wallet.now_ms(),
+            )
+            assert isinstance(governor.send(governor.sign(change)), Settled)
+
+
+@pytest.fixture(scope="module")
+def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+    """A network with a payment in epoch 0 and one in the last epoch."""
+    folder = tmp_path_factory.mktemp("history") / "network"
+    with running_network(folder, 1, parameters=PARAMETERS, latest_level=True) as running:
+        running.start_books()
+        with running.blocking_wallet("bank-a") as bank:
+            bank.enable_statement_proofs()
+        running.fund(running.account("bank-a"), "100.00")
+        assert run_cli(running, "central-bank", "members", "lift-limit", "--yes")[0] == 0
+        change_validator_set(running, range(1, LAST_EPOCH))
+        assert rotate(running, "bank-a")[1]["epoch"] == LAST_EPOCH
+        running.fund(running.account("bank-a"), "100.00")
+        yield running
+
+
+@pytest.fixture
+def folder(network: RunningNetwork, tmp_path: Path) -> Path:
+    """The folder of a client that has no trust.json."""
+    for name in ("network.json", "genesis.json"):
+        shutil.copy(network.folder / name, tmp_path)
+    return tmp_path
+
+
+def open_wallet(network: RunningNetwork, folder: Path) -> Wallet:
+    return Wallet(NetworkFile.load(folder), network.signer("bank-a"), token=network.token("bank-a"))
+
+
+@pytest.mark.parametrize("count", [1, 5])
+async def test_first_payment_fetches_and_stores_the_missing_changes(
+    network: RunningNetwork, folder: Path, count: int
+) -> None:
+    async with open_wallet(network, folder) as wallet:
+        payments = (wallet.pay(network.account("bank-b"), "1.00", "USD") for _ in range(count))
+        outcomes = await asyncio.gather(*payments)
+    for outcome in outcomes:
+        assert isinstance(outcome, Settled)
+        assert len(outcome.receipt.block.epochs) == 4
+        assert verify_receipt(outcome.receipt, load_genesis(folder / "genesis.json")).paid
+
+
+async def test_restarted_books_prove_history_across_epochs(
+    network: RunningNetwork, folder: Path
+) -> None:
+    await asyncio.to_thread(network.stop_node, "books")
+    await asyncio.to_thread(network.start_books)
+    await asyncio.to_thread(network.fund, network.account("bank-a"), "1.00")
+    async with open_wallet(network, folder) as wallet:
+        await wallet.balance()
+        entries = await wallet.history(receipts=True)
+    step_counts = {len(entry.receipt.block.epochs) for entry in entries if entry.receipt}
+    assert step_counts == {0, 4}
+
+
+async def test_statement_across_epochs_verifies_offline(
+    network: RunningNetwork, folder: Path
+) -> None:
+    async with open_wallet(network, folder) as wallet:
+        statement = await wallet.proven_statement(str(datetime.now(UTC).year))
+    assert statement.records[0].block.header.epoch == 0
+    assert [step.members.epoch for step in statement.epochs] == [67, 68, 69, LAST_EPOCH]
+    assert verify_statement(statement, load_genesis(folder / "genesis.json")).ok
+
+
+def test_offline_commands_name_the_command_that_updates_trust(
+    network: RunningNetwork, folder: Path
+) -> None:
+    with network.blocking_wallet("bank-a") as bank:
+        receipt = bank.pay(network.account("bank-b"), "1.00", "USD").receipt
+    assert receipt is not None
+    reader = network.node("bank-a").driver.reader
+    wait_until(lambda: reader.checkpoint(None)[0].checkpoint.statement.epoch == LAST_EPOCH, "none")
+    (folder / "receipt").write_bytes(receipt_to_bytes(receipt))
+    (folder / "checkpoint").write_bytes(document_to_bytes(reader.checkpoint(None)[0]))
+    commands = [
+        (kind, "verify", folder / kind, "--genesis", folder / "genesis.json")
+        for kind in ("receipt", "checkpoint")
+    ]
+    for command in commands:
+        exit_code, result = run_cli(network, "", *command)
+        assert exit_code == 1
+        assert "changes 1 to 66 are missing from trust.json; run `tallystick" in json.dumps(result)
+
+    token = network.folder / "tokens" / "bank-a.jwt"
+    exit_code, result = run_cli(network, "", "trust", "--network", folder, "--token-file", token)
+
+    assert (exit_code, result["epoch"], result["added"]) == (0, LAST_EPOCH, LAST_EPOCH)
+    assert [run_cli(network, "", *command)[0] for command in commands] == [0, 0]
+
+
+PAY_SCRIPT = """
+import { open } from "tallystick";
+const [folder, keystore, password, token, payee] = process.argv.slice(2);
+const network = await open(folder, { keystore, password, token });
+process.stdout.write((await network.pay(payee, "1.00", "USD")).receipt);
+"""
+
+
+def test_javascript_client_writes_trust_file_that_python_reads(
+    network: RunningNetwork,
+    folder: Path,
+    app: Path,  # noqa: F811
+) -> None:
+    (app / "pay.js").write_text(PAY_SCRIPT)
+    wallets = network.folder / "wallets"
+    key = str(wallets / "bank-a.keystore.json"), (wallets / "bank-a.password").read_text().strip()
+    arguments = str(folder), *key, network.token("bank-a"), network.account("bank-b").hex()
+    receipt = receipt_from_bytes(run_command("node", "pay.js", *arguments, folder=app).encode())
+    assert verify_receipt(receipt, load_genesis(folder / "genesis.json")).paid
