@@ -11,11 +11,13 @@ from typing import Final
 from tallystick import BlockingWallet, LocalSigner, Outcome, RestrictionFlag
 from tallystick.network.wire import bounds
 from tallystick.network.wire.ids import AccountId, PaymentId
-from tallystick.network.wire.transactions import Issue
+from tallystick.network.wire.transactions import ActivateSpare, Issue, LiftEpochLimit
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.tx_builder import Terms, build_envelope
 from tests.e2e.later_bank_changes import BANK_SCENARIOS
+from tests.unit.public_api.test_key_rotation import rotate
+from tests.vectors.levels.play import vote_key
 
 Scenario = Callable[[RunningNetwork, BlockingWallet, AccountId], Outcome]
 """Takes the network, the wallet of bank A's root account, and a funded customer of that bank."""
@@ -93,11 +95,30 @@ def pay_behind_urgent_payment(
     return bank.pay_split({payee: "1.00"}, "USD")
 
 
+def lift_epoch_limit(network: RunningNetwork, _: BlockingWallet, __: AccountId) -> Outcome:
+    with network.blocking_wallet("central-bank") as governor:
+        return governor.send(governor.sign(LiftEpochLimit(*_build_envelope(governor))))
+
+
+def rotate_keys_twice(network: RunningNetwork, bank: BlockingWallet, _: AccountId) -> Outcome:
+    assert rotate(network, "bank-a")[0] == 0
+    (member,) = network.file.genesis.members
+    keys = vote_key(1).public_key().public_bytes_raw(), member.tls_key_hash
+    return bank.send(bank.sign(ActivateSpare(*_build_envelope(bank), member.id, member.id, *keys)))
+
+
+def _build_envelope(sender: BlockingWallet) -> tuple[int, int, AccountId, PaymentId, int, bytes]:
+    wallet, id_ = sender.wallet, PaymentId(secrets.token_bytes(32))
+    return build_envelope(wallet.terms, wallet.account, id_, wallet.now_ms(), None)
+
+
 SCENARIOS: Final[dict[str, Scenario]] = {
     "REPLACE_SEED": replace_seeds,
     "SET_SIGNING_LIMITS": set_signing_limits,
     "SEIZURE_OVER_LIMIT": exceed_seizure_limit,
     "TOO_MANY_COUNTERS": link_too_many_counters,
+    "LIFT_EPOCH_LIMIT": lift_epoch_limit,
+    "ROTATION_TOO_SOON": rotate_keys_twice,
     **BANK_SCENARIOS,
     "BLOCKED_BY_QUEUE": pay_behind_urgent_payment,
 }
