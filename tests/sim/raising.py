@@ -108,9 +108,9 @@ class ProtocolUpgrade:
             Ready(
                 NodeId(node),
                 now_ms + READINESS_VALID_MS,
-                world.keys.sign_with_real_key(node, message),
+                world.keys.sign_with_real_key(world.keys.numbers[entry.vote_key], message),
             )
-            for node in sorted(world.epochs.members)
+            for node, entry in sorted(world.epochs.members.items())
             if node not in self.outdated_nodes
         )
         longest_ms = world.plan.parameters.max_validity_ms * 3 // 4

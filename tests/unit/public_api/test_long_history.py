@@ -4,7 +4,6 @@ import asyncio
 import json
 import shutil
 from collections.abc import Iterator
-from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -13,8 +12,10 @@ from tallystick import NetworkFile, Settled, Wallet, load_genesis, verify_receip
 from tallystick.network.proofs.checkpoints import document_to_bytes
 from tallystick.network.proofs.json_format import receipt_from_bytes, receipt_to_bytes
 from tallystick.network.proofs.statement_verifier import verify_statement
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.membership import SpareEntry
+from tallystick.services.books.index.account_proofs import enable_proofs, store_proof
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.tx_builder import build_change_members, parse_id
 from tests.unit.public_api.test_key_rotation import PARAMETERS, rotate, run_cli
@@ -41,19 +42,32 @@ def change_validator_set(network: RunningNetwork, epochs: range) -> None:
             assert isinstance(governor.send(governor.sign(change)), Settled)
 
 
+def store_account_proof(network: RunningNetwork) -> None:
+    """Give the books service a proof of bank A's account, as it fetches one twice a day."""
+    books, account = require_present(network._books, "no books"), network.account("bank-a")
+    with network.blocking_wallet("bank-a") as bank:
+        record = bank.state_record(f"account/{account.hex()}")
+    network._wait(books.wait_for_height(record.block.header.height))
+    network._wait(books.database.write_durably(enable_proofs, account, record.block.header.time_ms))
+    network._wait(books.database.write_durably(store_proof, record))
+
+
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     """A network with a payment in epoch 0 and one in the last epoch."""
     folder = tmp_path_factory.mktemp("history") / "network"
     with running_network(folder, 1, parameters=PARAMETERS, latest_level=True) as running:
         running.start_books()
-        with running.blocking_wallet("bank-a") as bank:
-            bank.enable_statement_proofs()
+        store_account_proof(running)
         running.fund(running.account("bank-a"), "100.00")
         assert run_cli(running, "central-bank", "members", "lift-limit", "--yes")[0] == 0
         change_validator_set(running, range(1, LAST_EPOCH))
         assert rotate(running, "bank-a")[1]["epoch"] == LAST_EPOCH
         running.fund(running.account("bank-a"), "100.00")
+        store_account_proof(running)
+        running._wait(require_present(running._books, "no books").stop())
+        running._books = None
+        running.start_books()  # they must resume from a history of more than 64 changes
         yield running
 
 
@@ -85,11 +99,8 @@ async def test_first_payment_fetches_and_stores_the_missing_changes(
 async def test_restarted_books_prove_history_across_epochs(
     network: RunningNetwork, folder: Path
 ) -> None:
-    await asyncio.to_thread(network.stop_node, "books")
-    await asyncio.to_thread(network.start_books)
     await asyncio.to_thread(network.fund, network.account("bank-a"), "1.00")
     async with open_wallet(network, folder) as wallet:
-        await wallet.balance()
         entries = await wallet.history(receipts=True)
     step_counts = {len(entry.receipt.block.epochs) for entry in entries if entry.receipt}
     assert step_counts == {0, 4}
@@ -98,8 +109,11 @@ async def test_restarted_books_prove_history_across_epochs(
 async def test_statement_across_epochs_verifies_offline(
     network: RunningNetwork, folder: Path
 ) -> None:
+    steps = network.node("bank-a").driver.reader.read_epoch_page
+    first, last = (steps(epoch).epochs[0].header.height for epoch in (1, LAST_EPOCH))
     async with open_wallet(network, folder) as wallet:
-        statement = await wallet.proven_statement(str(datetime.now(UTC).year))
+        heights = {"first_height": first, "last_height": last}
+        statement = await wallet.books.proven(wallet.account, heights)
     assert statement.records[0].block.header.epoch == 0
     assert [step.members.epoch for step in statement.epochs] == [67, 68, 69, LAST_EPOCH]
     assert verify_statement(statement, load_genesis(folder / "genesis.json")).ok
