@@ -67,7 +67,7 @@ from tests.sim.errand import MaintenanceProcess
 from tests.sim.hostile import ByzantineValidator, force_oversized_blocks
 from tests.sim.hosts import OBSERVER, Host
 from tests.sim.net import Pair, SimulatedNetwork
-from tests.sim.plan import OVERFILLER, Plan
+from tests.sim.plan import KEY_ROTATIONS_FROM, OVERFILLER, Plan
 from tests.sim.timeline import Timeline
 from tests.sim.workload import build_genesis
 
@@ -153,7 +153,7 @@ class Kernel(Timeline):
     ) -> PbftVoteChecker | RaftMessageChecker | VotesByEpoch | BallotsByEpoch:
         """Create the checker for outgoing consensus messages."""
         raft, members = self.plan.engine == "raft", self.plan.members
-        if self.plan.changes or self.genesis.spares:
+        if self.plan.changes or self.genesis.spares or self.plan.seed >= KEY_ROTATIONS_FROM:
             return BallotsByEpoch(self.epochs) if raft else VotesByEpoch(self.epochs)
         return RaftMessageChecker(members, self.plan.quorum) if raft else PbftVoteChecker(members)
 

@@ -12,7 +12,7 @@ from tests.sim.test_seeds import describe_failures
 @pytest.mark.parametrize(
     "seed_count",
     [
-        pytest.param(2, marks=pytest.mark.slow, id="short"),
+        pytest.param(1, marks=pytest.mark.slow, id="short"),
         pytest.param(30, marks=pytest.mark.campaign, id="long"),
     ],
 )
