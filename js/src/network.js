@@ -6,8 +6,8 @@
 // a new payment each time, so their errors carry the id with which to retry.
 
 import { formatDecimal, parseAmount } from "./amounts.js";
-import { listKnownBanks } from "./banks.js";
-import { compareBytes, encodeUtf8, fromHex, taggedHash, toBigEndian, toHex } from "./bytes.js";
+import { deriveRootAccount } from "./banks.js";
+import { encodeUtf8, fromHex, toHex } from "./bytes.js";
 import { encodeTransaction, parseGenesis, parseProof } from "./document.js";
 import { buildTypedData, hashTransaction } from "./eip712.js";
 import { parseAccountId, toIdBytes, withIdempotencyKey } from "./ids.js";
@@ -58,7 +58,7 @@ export class Network {
     this.secret = typeof secret === "string" ? fromHex(secret.replace(/^0x/, "")) : secret;
     this.#signer = secret ? createLocalSigner(this.secret) : signer;
     this.key = getSignerPublicKey(this.#signer);
-    this.account = account?.replace(/^0x/, "").toLowerCase() ?? this.#deriveRootAccount();
+    this.account = account?.replace(/^0x/, "").toLowerCase() ?? deriveRootAccount(this.network, this.key);
     // Matching responses needed to include an honest node: f+1, or all nodes if fewer are
     // configured.
     this.needed = Math.max(1, Math.min(Math.floor((this.network.members.count - 1) / 3) + 1, nodes.length));
@@ -270,36 +270,4 @@ export class Network {
       throw new OutcomeUnknown("this id was already used, but no server returned its receipt; do not pay by another method");
     return originalOutcome;
   }
-
-  #deriveRootAccount() {
-    if (this.key === null) throw new Refused("BAD_FIELD", "pass `account`, or a signer with a `publicKey`");
-    const bank = listKnownBanks(this.network).find(({ keys }) => keys.some((key) => compareBytes(key, this.key) === 0));
-    if (bank === undefined)
-      throw new Refused("BAD_FIELD", "this key does not belong to a bank's root account in the genesis file or trust.json; pass `account` as well");
-    return toHex(
-      taggedHash("account-id", toBigEndian(this.network.chain, 8), toBigEndian(bank.id, 4), toBigEndian(0n, 8)).subarray(0, 20),
-    );
-  }
-}
-
-/** The fields that make a transaction a payment that may be held. */
-const buildHoldableFields = (request) => ({ kind: "PAYMENT", priority: PRIORITY_NORMAL, request });
-
-/** Returns the fields of the transaction with which the payer cancels a pending payment. */
-function buildCancellation(payment) {
-  const ownLegs = getLegs(payment).filter((leg) => leg.own);
-  const [{ creditor, asset }] = ownLegs;
-  const totalMinor = ownLegs.reduce((sum, leg) => sum + (leg.asset === asset ? leg.amount_minor : 0n), 0n);
-  if (payment.kind !== "INSTRUCTION") return { kind: "DECIDE", creditor, asset, amount_minor: totalMinor, verdict: CANCEL };
-  return { kind: "RESOLVE", payer: payment.account, payment_id: payment.id, action: CANCEL, asset, amount_minor: totalMinor };
-}
-
-const idTakenError = ({ place }) =>
-  new Refused("ID_TAKEN", `this payment was not made: its id was already used by a different transaction, at ${place}`);
-
-/** Only a caller that passed `mayWait` receives an outcome that is not final. */
-function requireFinalUnlessWaiting(mayWait, outcome) {
-  if (outcome.final || mayWait) return outcome;
-  const status = outcome.status.toLowerCase();
-  throw new OutcomeUnknown(`an earlier payment with this id is ${status}; repeat this call later`);
 }

@@ -12,6 +12,7 @@ from msgspec import structs
 
 from tallystick.network.wire.genesis import Genesis, ParticipantEntry
 from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.text_checks import fold_name, strip_whitespace
 
 NAMES_LISTED_MAX: Final = 20
 """The maximum number of banks that an error message lists."""
@@ -65,7 +66,7 @@ class Banks:
 
     def __init__(self, banks: Iterable[Bank] = ()) -> None:
         self._by_id: dict[int, Bank] = {bank.id: bank for bank in banks}
-        self._by_text = {bank.name.casefold(): bank for bank in self}
+        self._by_text = {fold_name(bank.name): bank for bank in self}
         self._by_text |= {bank.name: bank for bank in self}
         self._by_text |= {str(bank.id): bank for bank in self}
 
@@ -112,8 +113,8 @@ class Banks:
 
     def find(self, name_or_id: str | int) -> Bank | None:
         """Return the bank with this id, or with this name in any letter case, or None."""
-        text = str(name_or_id).strip()
-        return self._by_text.get(text) or self._by_text.get(text.casefold())
+        text = strip_whitespace(str(name_or_id))
+        return self._by_text.get(text) or self._by_text.get(fold_name(text))
 
     def find_by_key(self, key: bytes) -> Bank | None:
         """Return the first bank that joined with this root key, or None."""
