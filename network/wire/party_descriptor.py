@@ -5,6 +5,7 @@ signatures prove that the author holds the listed keys, but not who the author i
 therefore compare the fingerprint over a separate channel.
 """
 
+import re
 from collections.abc import Iterator
 from typing import Annotated, Final, Literal
 
@@ -18,7 +19,7 @@ from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.network.wire.keys import verify_spend, verify_vote
 from tallystick.network.wire.membership import BlsKey, BlsSignature, MemberId, Name, Participant
-from tallystick.network.wire.text_checks import is_valid_name
+from tallystick.network.wire.text_checks import fold_name, is_valid_name
 from tallystick.network.wire.transactions import Bytes16, KeyBytes
 
 DESCRIPTOR_BYTES_MAX: Final = 64 * 1024
@@ -126,7 +127,7 @@ def format_fingerprint(digest: bytes) -> str:
 
 def is_same_fingerprint(fingerprint: str, typed_text: str) -> bool:
     """Compare a fingerprint with one that a user typed, ignoring separators and letter case."""
-    return fingerprint.replace(" ", "") == "".join(filter(str.isalnum, typed_text)).lower()
+    return fingerprint.replace(" ", "") == re.sub("[^0-9a-z]", "", fold_name(typed_text))
 
 
 def find_descriptor_errors(descriptor: PartyDescriptor) -> Iterator[str]:
