@@ -652,6 +652,7 @@ class Wallet(
 
     async def __aenter__(self) -> Self:
         self.endpoints.closed = False
+        self.books.reopen()
         return self
 
     async def __aexit__(

@@ -168,6 +168,7 @@ def test_commands_work_as_admitted_bank(
     assert (code, f"({bank.name})" in output) == (0, True), output
     for command in (
         f"account badge {bank.root.hex()} Shop",
+        "account history",
         f"queue show USD --bank {bank.name}",
         f"pay {network.account('bank-a').hex()} 1.00 USD --approvals {uuid.uuid4()}.json",
     ):

@@ -366,6 +366,10 @@ class BooksClient:
         """Discard the connections inherited from the parent process after a fork."""
         self._endpoints.forget_connections()
 
+    def reopen(self) -> None:
+        """Allow requests again after `close`."""
+        self._endpoints.closed = False
+
     async def close(self) -> None:
         await self._endpoints.close()
 
