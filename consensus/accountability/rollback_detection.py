@@ -154,8 +154,12 @@ def start_check(state: RollbackCheckHost, quorum: int, record: bytes | None, now
 
     `record` is the double-sign guard's signing history as read at startup.
     """
+    guard = DoubleSignGuard(state.setup.epoch, record)
+    if not guard.sequence:
+        # A blank guard that took its generation from the ledger accounts for no earlier statement.
+        guard = DoubleSignGuard(state.setup.epoch, None)
     if quorum > 1:
-        state.asking = RollbackCheck(quorum - 1, DoubleSignGuard(state.setup.epoch, record), now_ms)
+        state.asking = RollbackCheck(quorum - 1, guard, now_ms)
 
 
 def send_request(state: RollbackCheckHost, peer: NodeId) -> None:

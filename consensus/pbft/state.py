@@ -313,7 +313,11 @@ class PbftState:
         )
 
     def persist_guard(self) -> None:
-        self.out.append(PersistGuard(self.guard.record()))
+        """Persist the double-sign guard, unless the rollback check is in progress. Catching up
+        prunes the guard, so storing it then would hide a rollback from the next start's check.
+        """
+        if self.asking is None:
+            self.out.append(PersistGuard(self.guard.record()))
 
     # -- Votes -------------------------------------------------------------------------------------
 

@@ -18,8 +18,10 @@ from tallystick.consensus import engine_api
 from tallystick.consensus.accountability.double_sign_guard import (
     GUARD_RECORD,
     DoubleSignGuard,
+    first_view_of,
     generation_of,
 )
+from tallystick.consensus.accountability.double_sign_guard import GuardRecord as StoredGuard
 from tallystick.consensus.accountability.rollback_detection import describe_missed_recovery
 from tallystick.network.wire.errors import InvariantError, OperationalError, Refused
 from tallystick.network.wire.ids import Link, NodeId
@@ -210,14 +212,13 @@ def find_ledger_generation(ledger: Ledger) -> int:
 
 def _adopt_generation(ledger: Ledger, record: bytes | None) -> bytes | None:
     """Return the guard record with which an engine starts. A validator that has no record yet
-    starts in the network's current generation.
+    starts in the network's current generation, with sequence number 0 to mark the guard as blank.
     """
     generation = find_ledger_generation(ledger)
     if record is not None or not generation:
         return record
-    guard = DoubleSignGuard(ledger.members.epoch, None)
-    guard.enter_generation(generation)
-    return guard.record()
+    floor = first_view_of(generation)
+    return GUARD_RECORD.encode(StoredGuard(0, ledger.members.epoch, floor, 0, (), None))
 
 
 def find_guard_to_rewrite(ledger: Ledger, guard: GuardRecord) -> bytes | None:

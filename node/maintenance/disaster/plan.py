@@ -84,7 +84,8 @@ def build_plan(
     _check_same_recovery(genesis, reports)
     validator_sets = _verify_certificates(genesis, reports, verify)
     members = validator_sets[-1]
-    reporters = _find_reporters(signed_reports, members, validator_sets, verify)
+    member_reports = _select_member_reports(signed_reports, members, validator_sets, verify)
+    reporters = _list_signers(member_reports)
     _check_signatures(signed_reports, validator_sets, verify)
     _check_report_count(genesis, members, reporters, "the network has")
     final = max(
@@ -97,7 +98,9 @@ def build_plan(
     current = [report for report in reports if report.epoch == members.epoch]
     is_pbft = genesis.engine == "pbft"
     certificate = select_highest_certificate(current) if is_pbft else None
-    log = None if is_pbft else select_longest_log(_filter_by_signer(current, reporters))
+    # Unlike a certificate, a log is proven only by the signature on its report.
+    log_reports = [report for report in member_reports if report.epoch == members.epoch]
+    log = None if is_pbft else select_longest_log(log_reports)
     tip_link = final_link
     if certificate is not None:
         tip_link = certificate.link
@@ -106,8 +109,8 @@ def build_plan(
     blocks = _collect_blocks(current, tip_link, final_height, final_link)
     next_members = _find_next_members(current, blocks)
     if next_members is not None:
-        next_reporters = _find_reporters(signed_reports, next_members, validator_sets, verify)
-        check_next_epoch_reports(genesis, next_members, next_reporters)
+        next_reports = _select_member_reports(signed_reports, next_members, validator_sets, verify)
+        check_next_epoch_reports(genesis, next_members, _list_signers(next_reports))
     return Plan(
         genesis,
         reports[0].generation,
@@ -170,8 +173,8 @@ def compute_block_link(block: PendingBlock) -> Link:
     return compute_link(block.data.header, block.data.result)
 
 
-def _filter_by_signer(reports: Sequence[Report], signers: tuple[NodeId, ...]) -> list[Report]:
-    return [report for report in reports if report.signer in signers]
+def _list_signers(reports: Sequence[Report]) -> tuple[NodeId, ...]:
+    return tuple(sorted({report.signer for report in reports}))
 
 
 def _collect_blocks(
@@ -301,19 +304,19 @@ def _verify_certificates(
     return validator_sets
 
 
-def _find_reporters(
+def _select_member_reports(
     signed_reports: Sequence[SignedReport],
     members: EpochMembers,
     validator_sets: Sequence[EpochMembers],
     verify: VerifyVote,
-) -> tuple[NodeId, ...]:
-    """Return the validators of `members` that signed a report.
+) -> list[Report]:
+    """Return the reports that a validator of `members` signed.
 
     A report from an earlier epoch counts, because a freeze also binds later epochs. It may be
     signed with the key that the validator replaced in the last change.
     """
     previous = validator_sets[members.epoch - 1].members if members.epoch else ()
-    reporters = set()
+    reports = []
     for signed in signed_reports:
         message = build_report_message(signed.report)
         for member in members.members:
@@ -323,8 +326,8 @@ def _find_reporters(
             if signed.report.epoch < members.epoch:
                 keys |= {entry.vote_key for entry in previous if is_same_validator(entry, member)}
             if any(verify(key, message, signed.signature) for key in keys):
-                reporters.add(member.id)
-    return tuple(sorted(reporters))
+                reports.append(signed.report)
+    return reports
 
 
 def _check_signatures(
@@ -332,21 +335,37 @@ def _check_signatures(
     validator_sets: Sequence[EpochMembers],
     verify: VerifyVote,
 ) -> None:
-    """Raise `OperationalError` unless a past, present or future validator signed each report."""
-    announced = [members for signed in signed_reports for members in signed.report.next_members]
+    """Raise `OperationalError` unless a past, present or future validator signed each report.
+
+    Only a past or present validator can announce a future one.
+    """
+    announced: list[EpochMembers] = []
+    unverified: list[SignedReport] = []
     for signed in signed_reports:
-        report, message = signed.report, build_report_message(signed.report)
-        keys = {
-            member.vote_key
-            for members in (*validator_sets[report.epoch :], *announced)
-            for member in members.members
-            if member.id == report.signer
-        }
-        if not any(verify(key, message, signed.signature) for key in keys):
+        if _is_signed_by_member(signed, validator_sets[signed.report.epoch :], verify):
+            announced += signed.report.next_members
+        else:
+            unverified.append(signed)
+    for signed in unverified:
+        if not _is_signed_by_member(signed, announced, verify):
             raise OperationalError(
-                f"the report of validator {report.signer} was changed, or was not signed with the "
-                "vote key of a validator. Leave it out, or ask its operator to send it again"
+                f"the report of validator {signed.report.signer} was changed, or was not signed "
+                "with the vote key of a validator. Leave it out, or ask its operator to send it "
+                "again"
             )
+
+
+def _is_signed_by_member(
+    signed: SignedReport, validator_sets: Sequence[EpochMembers], verify: VerifyVote
+) -> bool:
+    message = build_report_message(signed.report)
+    keys = {
+        member.vote_key
+        for members in validator_sets
+        for member in members.members
+        if member.id == signed.report.signer
+    }
+    return any(verify(key, message, signed.signature) for key in keys)
 
 
 # -- Describing ------------------------------------------------------------------------------------
@@ -376,6 +395,8 @@ def describe_plan(plan: Plan) -> list[str]:
         f"Reports: {', '.join(reporters)}. No final payment is lost if at least {required} of "
         f"these {len(reporters)} reported truthfully, from a disk that was not rolled back."
     )
+    if plan.genesis.engine == "raft":
+        lines.append("Under Raft, that also requires that no reporter invented a log.")
     if others:
         lines.append(f"No report: {', '.join(others)}.")
     return lines

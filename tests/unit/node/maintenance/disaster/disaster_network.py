@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
+from tallystick.consensus.accountability.rollback_detection import SignedStatementsReply
 from tallystick.consensus.pbft import messages as pbft
 from tallystick.consensus.raft import messages as raft
 from tallystick.network.wire.frames import Channel
@@ -35,6 +36,8 @@ class DisasterNetwork(EpochNetwork):
     ) -> None:
         self.uninformed: set[int] = set()
         """Nodes that receive nothing from which they could learn that a block is final."""
+        self.unanswered: set[int] = set()
+        """Nodes that receive no reply to their rollback check."""
         super().__init__(running=(), real_keys=real_keys)
         self.genesis = replace(self.genesis, engine=engine)
         self.purse = TransactionSigner(self.genesis)
@@ -108,11 +111,19 @@ class DisasterNetwork(EpochNetwork):
         return plan
 
     def _dispatch(self, test_node: FakeNode, outgoing: Outgoing) -> None:
+        if isinstance(outgoing, SendAfterSync | SendNow) and self._is_withheld_reply(outgoing):
+            return
         cut = self.cut
         if isinstance(outgoing, SendAfterSync | SendNow) and self._reveals_finality(outgoing.frame):
             self.cut = cut | {(test_node.node, node) for node in self.uninformed}
         super()._dispatch(test_node, outgoing)
         self.cut = cut
+
+    def _is_withheld_reply(self, outgoing: SendAfterSync | SendNow) -> bool:
+        if outgoing.to not in self.unanswered or outgoing.frame[0] != Channel.CONSENSUS:
+            return False
+        codec = raft.MESSAGE if self.genesis.engine == "raft" else pbft.MESSAGE
+        return isinstance(codec.decode(outgoing.frame[1:]), SignedStatementsReply)
 
     def _reveals_finality(self, frame: bytes) -> bool:
         if frame[0] != Channel.CONSENSUS:

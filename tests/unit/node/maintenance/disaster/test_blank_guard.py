@@ -5,6 +5,7 @@ from contextlib import suppress
 import pytest
 
 from tallystick.network.wire.errors import OperationalError
+from tallystick.node.core import signing_history
 from tests.unit.node.core.test_epoch_change import NEW_NODE
 from tests.unit.node.maintenance.disaster.disaster_network import ENGINES, DisasterNetwork
 
@@ -88,3 +89,43 @@ def test_plan_replayed_on_an_old_backup_halts_after_the_survivors_restart(engine
     network.apply(plan, 3)
     network.start_all(range(4))
     assert list(network.list_halts()) == [3]
+
+
+def test_blank_guard_stays_blank_until_the_rollback_check_completes(engine):
+    network = DisasterNetwork(engine)
+    network.settle(network.pay())
+    network.crash(3)
+    network.replace_disk(3, ({}, None))
+    for _ in range(3):
+        network.settle(network.pay())
+    network.stop_all()
+    network.unanswered = {3}
+    network.start_all(range(4))
+    for _ in range(2):
+        network.settle(network.pay())
+        network.wait_until(network.is_in_sync)
+        for node in range(3):  # a restart changes the view
+            network.crash(node)
+        network.start_all(range(3))
+    network.settle(network.pay())
+    network.crash(3)
+    network.unanswered.clear()
+    with suppress(OperationalError):
+        network.start_all([3])
+    network.advance_time(2_000)
+    assert network.get_node(3).replica is None or network.get_node(3).halted
+    assert network.get_node(3).guard.read() is None
+
+
+def test_blank_guard_that_missed_a_recovery_halts_without_a_vote_in_its_ledger(engine, monkeypatch):
+    monkeypatch.setattr(signing_history, "SEARCHED_BLOCKS_MAX", 1)
+    network = DisasterNetwork(engine)
+    network.settle(network.pay())
+    network.recover(lost=(2,))
+    network.start_all(range(3))
+    network.settle(network.pay())
+    network.replace_disk(3, network.back_up(0))
+    network.start_all([3])
+    network.advance_time(2_000)
+    assert list(network.list_halts()) == [3]
+    assert network.get_node(3).guard.read() is None

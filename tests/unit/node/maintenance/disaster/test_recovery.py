@@ -5,10 +5,11 @@ from msgspec.structs import replace
 
 from tallystick.consensus.accountability.double_sign_guard import generation_of
 from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.membership import EpochMembers
 from tallystick.node.core.events import ReadAtQuorum
 from tallystick.node.core.ledger import schema
 from tallystick.node.maintenance.disaster.plan import describe_plan
-from tallystick.node.maintenance.disaster.report import sign_report
+from tallystick.node.maintenance.disaster.report import Report, sign_report
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.maintenance.verify.procedure import verify
 from tests.sim.crypto import Signer
@@ -34,6 +35,13 @@ def finalize_on_lost_validators(network: DisasterNetwork, transaction: bytes) ->
     ledger = network.get_replica(2).ledger
     assert network.get_replica(0).ledger.height < ledger.height
     return ledger.height, ledger.link
+
+
+def truncate_log(report: Report) -> Report:
+    """Return a report whose Raft log outranks the real one but omits its pending blocks."""
+    if report.log is None:
+        return report
+    return replace(report, log=replace(report.log, final_term=report.log.term + 1, rows=()))
 
 
 def test_block_that_only_lost_validators_knew_to_be_final_survives(network):
@@ -89,6 +97,30 @@ def test_plan_refuses_changed_and_misattributed_reports(network):
         network.plan(first, replace(second, report=replace(second.report, chain=1)))
     with pytest.raises(OperationalError, match="--generation 2"):
         network.plan(first, network.freeze(1, 2))
+
+
+def test_plan_refuses_a_report_that_announces_its_own_key(network):
+    finalize_on_lost_validators(network, network.pay())
+    network.stop_all()
+    first, second = network.freeze(0), network.freeze(1)
+    outsider = replace(network.genesis.members[0], vote_key=network.keys.public[NEW_NODE])
+    forged = replace(truncate_log(first.report), next_members=(EpochMembers(1, (outsider,)),))
+    with pytest.raises(OperationalError, match="report of validator 0 was changed"):
+        network.plan(first, second, sign_report(forged, Signer(NEW_NODE, network.keys)))
+
+
+def test_plan_ignores_a_log_that_its_validator_did_not_sign(network):
+    height, link = finalize_on_lost_validators(network, network.pay())
+    network.stop_all()
+    first, second = network.freeze(0), network.freeze(1)
+    outsider = replace(network.genesis.members[0], vote_key=network.keys.public[NEW_NODE])
+    announcement = replace(second.report, next_members=(EpochMembers(1, (outsider,)),))
+    plan = network.plan(
+        first,
+        sign_report(announcement, Signer(announcement.signer, network.keys)),
+        sign_report(truncate_log(first.report), Signer(NEW_NODE, network.keys)),
+    )
+    assert (plan.tip_height, plan.tip_link) == (height, link)
 
 
 def test_freeze_is_repeatable_until_the_generation_is_used(network):
