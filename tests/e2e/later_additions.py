@@ -95,9 +95,9 @@ def pay_behind_urgent_payment(
     return bank.pay_split({payee: "1.00"}, "USD")
 
 
-def lift_epoch_limit(network: RunningNetwork, _: BlockingWallet, __: AccountId) -> Outcome:
-    with network.blocking_wallet("central-bank") as governor:
-        return governor.send(governor.sign(LiftEpochLimit(*_build_envelope(governor))))
+def lift_epoch_limit(_: RunningNetwork, bank: BlockingWallet, __: AccountId) -> Outcome:
+    """Bank A is not the governor, so this is rejected. It could not read the governor's receipt."""
+    return bank.send(bank.sign(LiftEpochLimit(*_build_envelope(bank))))
 
 
 def rotate_keys_twice(network: RunningNetwork, bank: BlockingWallet, _: AccountId) -> Outcome:

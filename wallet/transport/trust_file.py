@@ -93,6 +93,6 @@ def _read_trust_file(path: Path, genesis: Genesis) -> tuple[list[EpochStep], lis
     if document.genesis != genesis_hash(genesis).hex():
         raise BadFile(
             f"{path} belongs to another network than the genesis file in the same folder",
-            hint="Keep each network's files in a folder of its own.",
+            hint="Keep each network's files in a separate folder.",
         )
     return steps, admissions
