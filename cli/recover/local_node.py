@@ -39,7 +39,7 @@ def freeze_node(
     check_writable(out)
     genesis = load_genesis(settings)
     signer = ValidatorKeys(settings, KeyFiles.from_config(settings), None)
-    _check_stopped(settings)
+    _check_node_is_stopped(settings)
     with open_node_ledger(settings) as store, closing(GuardFile(guard_path)) as guard:
         try:
             signed = freeze_validator(
@@ -64,7 +64,7 @@ def apply_to_node(settings: NodeConfig, plan: Plan, as_json: bool) -> ApplyResul
     configure_logging(settings.name, "error")
     guard_path = _get_guard_path(settings)
     settings.data.mkdir(mode=0o700, parents=True, exist_ok=True)
-    _check_stopped(settings)
+    _check_node_is_stopped(settings)
     with closing(_GuardCreatedOnWrite(guard_path)) as guard:
         _download_missing_ledger(settings, plan, as_json)
         with closing(open_node_store(settings)) as store:
@@ -126,7 +126,7 @@ def _get_guard_path(settings: NodeConfig) -> Path:
     return settings.guard
 
 
-def _check_stopped(settings: NodeConfig) -> None:
+def _check_node_is_stopped(settings: NodeConfig) -> None:
     try:
         FolderLock(settings.data).release()
     except FolderInUse:

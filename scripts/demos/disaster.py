@@ -19,13 +19,14 @@ from typing import Any
 
 from demos.display import DemoConsole
 from demos.network import DemoSetup, Terminal, load_root_wallet, run_demo
-from localnet.network import BUSY_S, LocalNetwork, ScriptError
+from localnet.network import BOOKS, BUSY_S, OBSERVER, LocalNetwork, ScriptError, wait_until
 from tallystick import Settled, Wallet
+from tallystick.consensus.accountability.double_sign_guard import generation_of
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.transactions.codec import body_id
 
-RECEIPTS_BEFORE_LOSS = 300
+RECEIPTS_BEFORE_LOSS = 200
 RECEIPTS_AFTER_RECOVERY = 50
 PAYERS_PER_BANK = 3
 PAUSE_S = 0.05
@@ -38,7 +39,9 @@ Summary = dict[str, Any]
 
 def run(console: DemoConsole, options: argparse.Namespace) -> int:
     """Run the disaster demo. Return 0 if all checks passed."""
-    setup = DemoSetup("recovering from the loss of two of four validators")
+    setup = DemoSetup(
+        "recovering from the loss of two of four validators", books=True, latest_level=False
+    )
     return run_demo(console, options, setup, run_chapters)
 
 
@@ -49,7 +52,9 @@ def run_chapters(console: DemoConsole, network: LocalNetwork) -> tuple[bool, Sum
         "Check that no payment was lost",
         "Every receipt is compared with the ledger of every validator.",
     )
-    roots = network.wait_for_same_state(network.running)
+    for name in network.members:
+        network.wait_ready(name, BUSY_S)
+    roots = network.wait_for_same_state([*network.members, OBSERVER])
     missing = find_missing_receipts(network, earlier)
     passed = console.check(
         not missing,
@@ -62,6 +67,13 @@ def run_chapters(console: DemoConsole, network: LocalNetwork) -> tuple[bool, Sum
         "waited through the outage",
     )
     console.print_success(f"{len(roots)} nodes have the same state root")
+    height = max(receipt.block.header.height for receipt in later)
+    wait_until(
+        lambda: network.status(BOOKS, BUSY_S)["height"] >= height,
+        f"the books service did not reach block {height}",
+        BUSY_S,
+    )
+    console.print_success("the books service followed the recovery without a restart")
     rows = [
         ("from the loss to the next receipt", f"{outage_s:.0f} s (target: {RECOVERY_TARGET_S} s)"),
         ("receipts from before the loss", f"{len(earlier):,}"),
@@ -96,15 +108,20 @@ async def run_disaster_under_load(
         lost = await asyncio.to_thread(destroy_two_validators, console, network)
         lost_s = time.monotonic()
         await asyncio.to_thread(freeze_and_plan, console, network, lost)
-        earlier_count = len(receipts)
         await asyncio.to_thread(apply_everywhere, console, network, lost)
-        await wait_for_receipts(receipts, len(receipts) + 1, payers)
+        while not any(map(is_from_new_generation, receipts)):
+            await wait_for_receipts(receipts, len(receipts) + 1, payers)
         outage_s = time.monotonic() - lost_s
         console.print_success(f"payments settle again, {outage_s:.0f} s after the loss")
-        await wait_for_receipts(receipts, earlier_count + RECEIPTS_AFTER_RECOVERY, payers)
+        await wait_for_receipts(receipts, len(receipts) + RECEIPTS_AFTER_RECOVERY, payers)
         stop.set()
         await asyncio.wait_for(asyncio.gather(*payers), BUSY_S)
-    return receipts[:earlier_count], receipts[earlier_count:], outage_s
+    earlier = [receipt for receipt in receipts if not is_from_new_generation(receipt)]
+    return earlier, list(filter(is_from_new_generation, receipts)), outage_s
+
+
+def is_from_new_generation(receipt: Receipt) -> bool:
+    return generation_of(receipt.block.certificate.view) > 0
 
 
 # -- Load ------------------------------------------------------------------------------------------

@@ -78,11 +78,14 @@ def lose_and_recover(network: LocalNetwork) -> None:
         network.signal(name, signal.SIGTERM)
         recover(network, "freeze", "--config", get_config(network, name), "--out", name, "--yes")
     plan = recover(network, "plan", *SURVIVORS, "--genesis", "genesis.json", "--out", "plan.json")
-    for name in SURVIVORS + LOST:
-        result = recover(network, "apply", "plan.json", "--config", get_config(network, name))
-        assert (result["link"], result["revived"]) == (plan["link"], name in LOST)
-        network.start(name)
-        wait_until_listening(network, name)
+    for group in (SURVIVORS, LOST):
+        for name in group:
+            result = recover(network, "apply", "plan.json", "--config", get_config(network, name))
+            assert (result["link"], result["revived"]) == (plan["link"], name in LOST)
+        for name in group:
+            network.start(name)
+        for name in group:
+            wait_until_listening(network, name)
 
 
 @pytest.fixture(scope="module")
@@ -164,7 +167,6 @@ def test_lost_validators_download_the_ledger_from_pruned_survivors(tmp_path: Pat
         )
         lose_and_recover(network)
         assert generation_of(issue(network).block.certificate.view) == 1
-        network.wait_for_same_state(network.members)
-        assert network.status("bank-a")["first"] > height
+        assert all(network.status(name, BUSY_S)["first"] > height for name in LOST)
     finally:
         network.stop()
