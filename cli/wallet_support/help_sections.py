@@ -38,7 +38,16 @@ SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
         "personal-data",
     ),
     "Governance": ("change", "issue", "redeem", "bank", "members"),
-    "Node operators": ("network", "node", "observer", "status", "why-stalled", "doctor", "ledger"),
+    "Node operators": (
+        "network",
+        "node",
+        "observer",
+        "status",
+        "why-stalled",
+        "doctor",
+        "ledger",
+        "recover",
+    ),
     "Services and integrations": ("books", "iso", "relay", "web3"),
     "Auditors": ("receipt", "record", "checkpoint", "evidence", "audit"),
 }
