@@ -96,7 +96,7 @@ class Launch:
                 except SignerUnavailable:
                     raise
                 except (Waiting, WalletError) as error:
-                    reason = str(error) if isinstance(error, Waiting) else f"the network: {error}"
+                    reason = self._describe_obstacle(error)
                 if node is not None:
                     node.check_running()
                 if time.monotonic() >= deadline_s:
@@ -105,6 +105,14 @@ class Launch:
                     report(f"waiting for {reason}")
                     last_reason = reason
                 await asyncio.sleep(POLL_INTERVAL_S)
+
+    def _describe_obstacle(self, error: Waiting | WalletError) -> str:
+        if isinstance(error, Waiting):
+            return str(error)
+        is_hosted_later = self._founding is None and self._descriptor.validator is None
+        if is_hosted_later and self._descriptor.participant and error.code == "UNAUTHENTICATED":
+            return f"your host to accept your tokens with `tallystick node host-bank` ({error})"
+        return f"the network: {error}"
 
     async def advance(self) -> int:
         """Perform every step that is possible now. Raise `Waiting` if steps remain."""

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from tallystick.cli.founding.charter import GOVERNOR, JOINT_GOVERNOR_NAME, Charter, Party
 from tallystick.cli.wallet_support.output import escape_controls, format_timestamp
+from tallystick.network.proofs.quorum_certificates import max_byzantine_faults, max_crash_faults
 from tallystick.network.wire.genesis import Parameters, genesis_hash
 from tallystick.network.wire.money import format_amount
 from tallystick.network.wire.party_descriptor import PartyDescriptor, format_fingerprint
@@ -22,6 +23,7 @@ def describe_charter(charter: Charter) -> Iterator[str]:
         f"Network {charter.name!r}: engine {charter.engine}, protocol level {charter.level}, "
         f"created {format_timestamp(charter.created_ms)}"
     )
+    yield f"  tolerates: {_describe_fault_tolerance(charter)}"
     holders = ", ".join(party.name for party in charter.key_holders)
     governor = f"any {charter.governor_threshold} of {holders}" if holders else names[GOVERNOR]
     yield f"  governor: {governor}"
@@ -41,6 +43,17 @@ def describe_charter(charter: Charter) -> Iterator[str]:
         if (value := getattr(charter.parameters, field)) != getattr(Parameters(), field):
             yield f"  {field}: {value}"
     yield f"Charter fingerprint: {format_fingerprint(charter.digest)}"
+
+
+def _describe_fault_tolerance(charter: Charter) -> str:
+    count = sum(party.has_validator for party in charter.parties)
+    is_pbft = charter.engine == "pbft"
+    failing = max_byzantine_faults(count) if is_pbft else max_crash_faults(count)
+    malicious = failing if is_pbft else 0
+    return (
+        f"{failing or 'none'} of {count} validators failing, "
+        f"{malicious or 'none'} of them malicious"
+    )
 
 
 def _describe_roles(party: Party) -> str:

@@ -45,7 +45,7 @@ def rotate_keys(config: Config, *, sender: Sending) -> None:
             with files.lock():
                 return await _Rotation(wallet, sender, files, settings.id).run()
         except OperationalError as error:
-            raise BadFile(str(error)) from None
+            raise BadFile(str(error), hint="Correct this and run the command again.") from None
 
     sender.send(rotate)
 

@@ -253,6 +253,7 @@ def host_bank(
         {"bank": bank_id, "added": is_new, "fingerprint": bank.fingerprint},
         f"{settings.name} accepts the tokens of {bank.name} ({bank_id}). Ask that bank to read out "
         f"its fingerprint. It must be: {bank.fingerprint}",
+        f"Read the network's genesis hash to that bank: {genesis_hash(genesis).hex()}",
         "A running node applies the change by itself."
         if settings.issuers
         else "To apply the change, restart the node.",

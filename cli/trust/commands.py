@@ -72,6 +72,9 @@ def _add_admission(trust: "Trust", file: Path) -> str:
     try:
         bank = verify_admission(receipt, trust.genesis)
     except Refused as error:
-        raise BadFile(f"{file} does not prove an admission: {error.detail}") from None
+        raise BadFile(
+            f"{file} does not prove an admission: {error.detail}",
+            hint="Ask the governor for the receipt of the bank's admission.",
+        ) from None
     trust.add_admission(receipt)
     return bank.name

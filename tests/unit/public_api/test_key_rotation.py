@@ -136,6 +136,7 @@ def test_rotation_is_refused_before_any_key_is_created(network: RunningNetwork) 
     exit_code, result = rotate(network, "bank-d", bank="bank-a")
     assert exit_code == 2
     assert "which operates validator 3, must sign" in result["error"]["sentence"]
+    assert "network.json" not in result["error"]["hint"]
 
     with RotationFiles(load_config(get_config(network, "bank-d"))).lock():
         assert "another command is rotating" in rotate(network, "bank-d")[1]["error"]["sentence"]

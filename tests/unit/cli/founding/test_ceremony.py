@@ -25,13 +25,14 @@ from tallystick.network.pkcs11_signing import SECP256K1, generate_token_key
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId, PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ReplaceSeed
 from tallystick.node.config import load_config
 from tallystick.server.auth.tokens import BANK_SCOPES, Principal, Scope
 from tallystick.server.http.credential_store import CredentialStore
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import approvals, tx_builder
-from tallystick.wallet.errors import BadFile
+from tallystick.wallet.errors import BadFile, Denied
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.descriptor_file import read_bank_descriptor, read_descriptor
 from tallystick.wallet.transport.network_file import NetworkFile, load_genesis
@@ -420,6 +421,44 @@ def test_validator_hosts_a_later_bank(configured_root: Path) -> None:
         assert json.loads(run_node(*command, "--bank-id", 5).stdout)["added"] is is_new
     token = (configured_root / "echo" / "tokens" / "echo.jwt").read_text()
     assert authenticate(configured_root / "Bänk B", token).participant == 5
+
+
+def test_host_can_confirm_the_genesis_hash_to_a_later_bank(configured_root: Path) -> None:
+    file, host = configured_root / "echo.descriptor.json", configured_root / "alpha"
+    request = describe(configured_root, "echo", "--bank-id", 5, "--out", file, source="alpha")
+    reply = run_node("host-bank", file, "--bank-id", 5, "--config", host / "node" / "node.toml")
+    digest = genesis_hash(load_genesis(host / "genesis.json")).hex()
+    assert digest in request.stdout
+    assert digest in reply.stdout
+
+
+def test_later_bank_is_told_that_its_host_must_accept_it(
+    configured_root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def refuse_token(_wallet: Wallet) -> None:
+        raise Denied("The token is signed with an unknown key.", RejectReason.UNAUTHENTICATED)
+
+    monkeypatch.setattr(Wallet, "level", refuse_token)
+    options = "--bank-id", 5, "--out", configured_root / "echo.descriptor.json"
+    require_success(describe(configured_root, "echo", *options, source="alpha"))
+    result = run_network("launch", "--folder", configured_root / "echo", "--timeout", 0)
+    assert_refused(result, "`tallystick node host-bank`")
+
+
+@pytest.mark.parametrize(
+    ("engine", "count", "tolerance"),
+    [
+        ("pbft", 3, "none of 3 validators failing, none of them malicious"),
+        ("pbft", 4, "1 of 4 validators failing, 1 of them malicious"),
+        ("raft", 3, "1 of 3 validators failing, none of them malicious"),
+    ],
+)
+def test_charter_states_its_fault_tolerance(
+    tmp_path: Path, engine: str, count: int, tolerance: str
+) -> None:
+    others = [f"--validator=bank-{number}" for number in range(1, count)]
+    result = run_network("charter", tmp_path, *SOLE_BANK, *others, "--engine", engine)
+    assert tolerance in result.stdout
 
 
 def test_later_bank_with_conflicting_identity_is_refused(configured_root: Path) -> None:
