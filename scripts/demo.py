@@ -14,6 +14,7 @@ from pathlib import Path
 from demos import (
     audit,
     compliance,
+    consortium,
     controls,
     custody,
     disaster,
@@ -47,6 +48,10 @@ DEMOS: dict[str, tuple[str, Callable[[DemoConsole, argparse.Namespace], int]]] =
     "upgrade": (
         "upgrade from the previous release while payments continue",
         upgrade.run,
+    ),
+    "consortium": (
+        "separate banks found a network, admit a bank, suspend one and rotate keys",
+        consortium.run,
     ),
     "waiting": (
         "hold payments for manual review; release, deny or let them expire",

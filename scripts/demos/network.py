@@ -71,12 +71,7 @@ def run_demo(
     finally:
         if not (options.keep and passed):
             network.stop()
-    if options.json:
-        options.json.write_text(json.dumps(summary, indent=1) + "\n")
-    console.console.print(
-        f"\n[dim]Finished in {time.monotonic() - started_s:.0f} seconds. The network's files are "
-        f"in {folder}[/]"
-    )
+    report_end(console, options, summary, started_s)
     if options.keep and passed:
         print_next_steps(console, network)
     elif passed:
@@ -84,6 +79,30 @@ def run_demo(
             "[dim]Add --keep to leave the network running and try it yourself.[/]"
         )
     return 0 if passed else 1
+
+
+def report_end(
+    console: DemoConsole, options: argparse.Namespace, summary: dict[str, Any], started_s: float
+) -> None:
+    """Write the summary for `--json`, and print the duration and the network's directory."""
+    if options.json:
+        options.json.write_text(json.dumps(summary, indent=1) + "\n")
+    console.console.print(
+        f"\n[dim]Finished in {time.monotonic() - started_s:.0f} seconds. The network's files are "
+        f"in {options.folder.resolve()}[/]"
+    )
+
+
+def clear_folder(folder: Path) -> None:
+    """Stop and delete the network that an earlier demo left in `folder`."""
+    stop_leftover_processes(folder)
+    if folder.exists():
+        if not (folder / "genesis.json").is_file() and any(folder.iterdir()):
+            raise ScriptError(
+                f"{folder} is not empty and does not contain a network; choose another directory "
+                "with --folder"
+            )
+        shutil.rmtree(folder)
 
 
 def start_network(
@@ -95,14 +114,7 @@ def start_network(
     console.begin_chapter(
         "Create a network", f"Generate the genesis file, keys and certificates. Start {nodes_text}."
     )
-    stop_leftover_processes(folder)
-    if folder.exists():
-        if not (folder / "genesis.json").is_file() and any(folder.iterdir()):
-            raise ScriptError(
-                f"{folder} is not empty and does not contain a network; choose another directory "
-                "with --folder"
-            )
-        shutil.rmtree(folder)
+    clear_folder(folder)
     if setup.found is not None:
         network = setup.found(folder)
     else:

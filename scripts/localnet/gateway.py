@@ -39,6 +39,7 @@ BICS: Mapping[str, str] = {
     "bank-d": "BANKESMM",
 }
 """The BICs of the banks in a local network."""
+BOOKS_PATH_SETTINGS = {"network", "token", "jwks", "issuers", "tls_key", "tls_certificate"}
 
 
 @dataclass(slots=True)
@@ -81,7 +82,7 @@ class LocalGateway:
         self.port = self.port or find_free_ports(1, first=12_000 + 10 * list(BICS).index(self.bank))
         network_folder = self.network.folder
         books = tomllib.loads((network_folder / BOOKS / "books.toml").read_text())
-        for name in ("network", "token", "jwks", "tls_key", "tls_certificate"):
+        for name in books.keys() & BOOKS_PATH_SETTINGS:
             books[name] = str(network_folder / BOOKS / books[name])
         self.books.write_text(_format_toml(books))
         settings = {

@@ -51,6 +51,11 @@ def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path:
         assert summary["separate lists"] == "DECLINED, settled, settled, DECLINED"
         assert summary["wages paid once"] == 400
         assert (summary["pending payments ended"], summary["listed party got"]) == (4, "0.00")
+    if name == "consortium":
+        summary = json.loads(facts.read_text())
+        assert (summary["validators"], summary["vote key replaced"]) == (5, True)
+        assert summary["while suspended"] == "DECLINED"
+        assert summary["settled after reinstatement"] == 2
     if name == "monitoring":
         # Without the fraud service, only the payment under a screening row is held.
         assert json.loads(facts.read_text())["without the service"] == "held, settled, settled"

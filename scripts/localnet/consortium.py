@@ -1,0 +1,256 @@
+"""Runs a network of separate institutions on this machine, founded with the ceremony's commands.
+
+Each party has its own folder, keys, token issuer, node and books service, and its node accepts
+only its own tokens. The parties share nothing but an exchange folder of public files.
+`localnet.network` manages each party's processes.
+"""
+
+import json
+import shlex
+import shutil
+import signal
+import subprocess
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from localnet.network import (
+    BOOKS,
+    BUSY_S,
+    OBSERVER,
+    LocalNetwork,
+    ScriptError,
+    find_free_ports,
+    tallystick_command,
+    wait_until,
+)
+
+HOST = "127.0.0.1"
+PORTS_PER_PARTY = 3
+PARTIES_MAX = 8
+JOINT_GOVERNOR = "governor"
+SPARE_ID_MIN = 500
+COMMAND_TIMEOUT_S = 300
+
+CommandListener = Callable[[str, Sequence[str], str], None]
+"""Receives the party, arguments and standard output of each command that has finished."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Party(LocalNetwork):
+    """One institution's private folder, and its view of the network: one node and its books."""
+
+    name: str
+    consortium: "Consortium"
+
+    @property
+    def members(self) -> list[str]:
+        return [self.name]
+
+    @property
+    def bank_ids(self) -> dict[str, int]:
+        return self.consortium.bank_ids
+
+    def node_folder(self, name: str) -> Path:
+        return self.folder / (BOOKS if name == BOOKS else "node")
+
+    def entry(self, name: str) -> dict[str, Any]:
+        return dict(self.document["books" if name == BOOKS else "endpoints"][0])
+
+    def get_endpoint(self, name: str) -> tuple[str, Path]:
+        entry = self.entry(name)
+        return entry["url"], self.folder / entry["certificate"]
+
+    def token(self, principal: str) -> str:
+        """Return one of the party's tokens. Only that of its books service reads everything."""
+        return LocalNetwork.token(self, BOOKS if principal == OBSERVER else principal)
+
+    def write_pids(self) -> None:
+        self.consortium.write_pids()
+
+    def fetch_status(self) -> dict[str, Any]:
+        """Return the status of the party's node."""
+        return self.status(self.name, BUSY_S)
+
+    def run(self, *args: str, exit_code: int = 0) -> str:
+        """Run `tallystick` in the party's folder and return its standard output. Raise
+        `ScriptError` if it exits with another code.
+        """
+        self.folder.mkdir(mode=0o700, exist_ok=True)
+        result = subprocess.run(
+            tallystick_command(*args),
+            cwd=self.folder,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=COMMAND_TIMEOUT_S,
+        )
+        output = result.stdout + result.stderr
+        if result.returncode != exit_code:
+            raise ScriptError(
+                f"{self.name}: `tallystick {shlex.join(args)}` exited with "
+                f"{result.returncode}:\n{output}"
+            )
+        self.consortium.on_command(self.name, args, result.stdout)
+        return result.stdout
+
+
+@dataclass(slots=True)
+class Consortium:
+    """The parties of one network. Each has a folder in `folder`, next to `exchange`."""
+
+    folder: Path
+    keep: bool = False
+    """Whether the child processes keep running after this process exits."""
+    on_command: CommandListener = lambda *_: None
+    parties: dict[str, Party] = field(default_factory=dict)
+    bank_ids: dict[str, int] = field(default_factory=dict)
+    governors: Sequence[str] = ()
+    """The governor, or enough holders of a joint governor's keys to reach its threshold."""
+    _base_port: int = 0
+
+    def found(
+        self,
+        banks: Sequence[str],
+        governors: Sequence[str],
+        threshold: int = 1,
+        charter_options: Sequence[str] = (),
+    ) -> None:
+        """Found a network in which each of `banks` runs a validator. Return once it is at the
+        latest protocol level. Several `governors` each hold one key of a joint governor.
+        """
+        (self.folder / "exchange").mkdir(parents=True)
+        self._base_port = find_free_ports(PORTS_PER_PARTY * PARTIES_MAX)
+        self.governors = governors[:threshold] if len(governors) > 1 else governors
+        founders = [self._add_party(name) for name in banks]
+        founders[0].run(
+            *("network", "charter", "../exchange"),
+            *(f"--validator={name}" for name in banks),
+            *(f"--governor={name}" for name in governors),
+            *([f"--threshold={threshold}"] if len(governors) > 1 else []),
+            *charter_options,
+        )
+        run_concurrently(founders, lambda party: self._describe(party, "../exchange/charter.json"))
+        assembled = json.loads(founders[0].run("network", "assemble", "../exchange", "--json"))
+        shutil.copy(self.folder / "exchange" / "genesis.json", self.folder)
+        genesis = json.loads((self.folder / "genesis.json").read_text())
+        self.bank_ids |= {bank["name"]: bank["id"] for bank in genesis["participants"]}
+
+        def launch(party: Party) -> None:
+            # `launch` would detach the node. It is started here so that it stops with the network.
+            party.run("network", "launch", "../exchange", "--folder", ".", "--configure-only")
+            party.start(party.name)
+            party.run("network", "launch", "../exchange", "--folder", ".", "--no-start")
+
+        countersign = ("network", "countersign", "../exchange", "--folder", ".")
+        fingerprint = ("--fingerprint", assembled["fingerprint"])
+        run_concurrently(founders, lambda party: party.run(*countersign, *fingerprint))
+        run_concurrently(founders, launch)
+
+    def admit(self, name: str) -> Party:
+        """Admit a bank, and start its node, which follows the ledger without voting."""
+        peers, node_id = list(self.parties.values()), len(self.parties)
+        party = self._add_party(name)
+        self.bank_ids[name] = max(self.bank_ids.values()) + 1
+        descriptor = f"../exchange/{name}.descriptor.json"
+        ids = ("--bank-id", str(self.bank_ids[name]), "--node-id", str(node_id))
+        self._describe(party, "../exchange/invitation.json", *ids, "--out", descriptor)
+        self.govern("bank", "admit", descriptor, "--yes")
+
+        def add_peer(peer: Party) -> None:
+            peer.run("node", "add-peer", descriptor, "--config", "node/node.toml")
+            peer.running[peer.name].process.send_signal(signal.SIGHUP)
+
+        run_concurrently(peers, add_peer)
+        party.start(name)
+        party.run("network", "launch", "--folder", ".", "--no-start", "--start-only")
+        return party
+
+    def make_validator(self, party: Party) -> None:
+        """Add an admitted bank's node to the validator set. The node then accepts transactions, so
+        the bank finishes its launch.
+        """
+        card = f"../exchange/{party.name}.card.json"
+        shutil.copy(party.node_folder(party.name) / "card.json", party.folder / card)
+        node_id = party.fetch_status()["node"]
+        spare = f"{SPARE_ID_MIN + node_id}:{self.bank_ids[party.name]}"
+        self.govern("members", "change", "--joining", card, "--approve", spare)
+        party.run("network", "launch", "--folder", ".", "--no-start")
+
+    def govern(self, *args: str) -> str:
+        """Run a command as the governor and return its output. A joint governor's key holders each
+        sign in their own folder.
+        """
+        first = self.parties[self.governors[0]]
+        if JOINT_GOVERNOR not in self.bank_ids:
+            return first.run(*args, "--as", first.name)
+        file, as_governor = "../exchange/decision.json", ("--as", JOINT_GOVERNOR)
+        first.run(*args, *as_governor, "--approvals", file)
+        for name in self.governors:
+            self.parties[name].run("approval", "sign", file, *as_governor)
+        output = first.run("approval", "send", file, *as_governor)
+        (first.folder / file).unlink()
+        return output
+
+    def start_pruning(self) -> None:
+        """Restart each node with an archive folder, so that it prunes as early as it may."""
+
+        def restart(party: Party) -> None:
+            party.signal(party.name, signal.SIGTERM)
+            party.enable_pruning()
+            party.start(party.name)
+
+        run_concurrently(self.parties.values(), restart)
+        for party in self.parties.values():
+            party.wait_ready(party.name)
+
+    def wait_until_pruned(self, height: int, timeout_s: float) -> None:
+        """Wait until no node has block `height` any more."""
+        wait_until(
+            lambda: all(party.fetch_status()["first"] > height for party in self.parties.values()),
+            f"not every node pruned block {height}",
+            timeout_s,
+        )
+
+    def wait_for_same_state(self) -> dict[str, str]:
+        """Wait until all nodes have the same state root, and return the roots by party."""
+        roots: dict[str, str] = {}
+
+        def has_one_root() -> bool:
+            for name, party in self.parties.items():
+                roots[name] = party.fetch_status()["state_root"]
+            return len(set(roots.values())) == 1
+
+        wait_until(has_one_root, "the nodes did not reach the same state", BUSY_S)
+        return roots
+
+    def stop(self) -> None:
+        """Stop every party's processes."""
+        run_concurrently(self.parties.values(), Party.stop)
+        if self.parties:
+            self.write_pids()
+
+    def write_pids(self) -> None:
+        children = [child for party in self.parties.values() for child in [*party.running.values()]]
+        (self.folder / "pids").write_text("".join(f"{child.pid}\n" for child in children))
+
+    def _add_party(self, name: str) -> Party:
+        self.parties[name] = Party(self.folder / name, self.keep, name=name, consortium=self)
+        return self.parties[name]
+
+    def _describe(self, party: Party, source: str, *options: str) -> None:
+        port = self._base_port + PORTS_PER_PARTY * list(self.parties).index(party.name)
+        party.run(
+            *("network", "describe", source, "--as", party.name, "--folder", ".", "--host", HOST),
+            *(f"--peer-port={port}", f"--api-port={port + 1}", f"--books-port={port + 2}"),
+            *options,
+        )
+
+
+def run_concurrently(parties: Iterable[Party], step: Callable[[Party], object]) -> None:
+    """Let all parties take a step at the same time. Raise the first party's error, if any."""
+    with ThreadPoolExecutor(PARTIES_MAX) as pool:
+        list(pool.map(step, parties))
