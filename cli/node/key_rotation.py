@@ -15,7 +15,7 @@ from tallystick.cli.wallet_support.option_groups import expand_option_groups
 from tallystick.cli.wallet_support.output import show_json
 from tallystick.cli.wallet_support.submission import Sender, Sending
 from tallystick.network.wire.errors import OperationalError, require_present
-from tallystick.wallet.errors import BadFile, OutcomeUnknown
+from tallystick.wallet.errors import BadFile, NotFound
 
 if TYPE_CHECKING:
     from tallystick.cli.node.rotation_files import RotationFiles
@@ -150,7 +150,7 @@ class _Rotation:
             if entry.vote_key == vote_key and has_block and self._files.has_voted_in(epoch):
                 return entry, epoch
             if time.monotonic() > deadline_s:
-                raise OutcomeUnknown(
+                raise NotFound(
                     f"The ledger lists the new keys, but validator {entry.id} has not voted with "
                     "them yet, so the old keys are kept. Check that it is running.",
                     hint=_RESUME_HINT,

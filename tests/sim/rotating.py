@@ -13,7 +13,7 @@ from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.transactions import ActivateSpare
 from tallystick.node.core.events import Wait
 from tallystick.node.core.replica import Replica
-from tests.sim.crypto import Signer, VoteKeys
+from tests.sim.crypto import VoteKeys
 from tests.sim.nemesis import Nemesis
 from tests.sim.workload import Attempt, Workload
 from tests.sim.world import MakeReplica, World
@@ -39,7 +39,7 @@ class RotatingSigner:
 def follow_rotations(make_replica: MakeReplica) -> MakeReplica:
     """Return a factory of replicas that sign with the key that their epoch lists."""
 
-    def make_rotating_replica(genesis: Any, store: Any, signer: Signer, *rest: Any) -> Replica:
+    def make_rotating_replica(genesis: Any, store: Any, signer: Any, *rest: Any) -> Replica:
         rotating = RotatingSigner(signer.node, signer.keys)
         replica = make_replica(genesis, store, rotating, *rest)
         rotating.select_keys(replica.ledger.members)
