@@ -52,6 +52,9 @@ export async function open(folder, { as = "", keystore, password, secret, signer
     (Array.isArray(entries) ? entries : []).map((entry) => createPinnedTransport(entry, bearerToken));
   const genesis = readFileSync(join(configDir, config.genesis));
   const trustPath = join(dirname(join(configDir, config.genesis)), "trust.json");
+  // The genesis does not have the keys of a bank that was admitted later, but its own folder lists it.
+  const usesBankKey = keystore === undefined && secret === undefined && signer === undefined;
+  const ownBank = usesBankKey ? config.participants?.find((bank) => bank.name === as) : undefined;
   return new Network({
     genesis,
     trust: existsSync(trustPath) ? readFileSync(trustPath) : null,
@@ -60,7 +63,7 @@ export async function open(folder, { as = "", keystore, password, secret, signer
     books: createTransports(selectBooksEndpoints(config, bearerToken)),
     secret: secretKey,
     signer,
-    account,
+    account: account ?? ownBank?.root_account ?? null,
   });
 }
 
