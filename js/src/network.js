@@ -271,3 +271,10 @@ export class Network {
     return originalOutcome;
   }
 }
+
+/** Only a caller that passed `mayWait` receives an outcome that is not final. */
+function requireFinalUnlessWaiting(mayWait, outcome) {
+  if (outcome.final || mayWait) return outcome;
+  const status = outcome.status.toLowerCase();
+  throw new OutcomeUnknown(`an earlier payment with this id is ${status}; repeat this call later`);
+}
