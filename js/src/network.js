@@ -272,6 +272,21 @@ export class Network {
   }
 }
 
+/** The fields that make a transaction a payment that may be held. */
+const buildHoldableFields = (request) => ({ kind: "PAYMENT", priority: PRIORITY_NORMAL, request });
+
+/** Returns the fields of the transaction with which the payer cancels a pending payment. */
+function buildCancellation(payment) {
+  const ownLegs = getLegs(payment).filter((leg) => leg.own);
+  const [{ creditor, asset }] = ownLegs;
+  const totalMinor = ownLegs.reduce((sum, leg) => sum + (leg.asset === asset ? leg.amount_minor : 0n), 0n);
+  if (payment.kind !== "INSTRUCTION") return { kind: "DECIDE", creditor, asset, amount_minor: totalMinor, verdict: CANCEL };
+  return { kind: "RESOLVE", payer: payment.account, payment_id: payment.id, action: CANCEL, asset, amount_minor: totalMinor };
+}
+
+const idTakenError = ({ place }) =>
+  new Refused("ID_TAKEN", `this payment was not made: its id was already used by a different transaction, at ${place}`);
+
 /** Only a caller that passed `mayWait` receives an outcome that is not final. */
 function requireFinalUnlessWaiting(mayWait, outcome) {
   if (outcome.final || mayWait) return outcome;
