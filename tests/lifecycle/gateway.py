@@ -84,6 +84,8 @@ class PacsSender(Sender):
         settings = {"may_wait": order.may_wait, "hold_for_s": order.valid_for_s or 0}
         if order.valid_for_s and not order.may_wait:  # the deadline of a queued payment
             settings |= {"hold_for_s": 0, "queue_for_s": order.valid_for_s}
+        validity_s = self.scene.reviewer.wallet.terms.max_validity_ms // 1_000
+        settings["valid_for_s"] = min(600, validity_s)
 
         async def submit_message() -> list[str]:
             async with run_gateway(

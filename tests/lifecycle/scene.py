@@ -126,7 +126,14 @@ class LifecycleHarness:
         """Query the bank's node. Once that has pruned, it must refer the client to the books."""
         reply = self.sites[bank].node.call("GET", path, token=self.get_token(bank))
         if self.is_pruned and reply.status == 410:
-            return self.get_from_books(path, bank)
+            if not path.startswith("/v1/transactions/"):
+                return self.get_from_books(path, bank)
+            # The books service reports a transaction's status under another route.
+            payment = json.loads(
+                self.get_from_books(path.replace("transactions", "payments"), bank)
+            )
+            state = "waiting" if payment["status"] in ("held", "queued") else "final"
+            return json.dumps(payment | {"state": state}).encode()
         assert reply.status == 200, reply.body
         return reply.body
 
