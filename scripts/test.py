@@ -108,7 +108,7 @@ SIDE_BY_SIDE = Stage(
 )
 WITH_SERVICES = Stage("services", (SERVICES,))
 UNDER_LOAD = Stage("end to end, under load", HEAVY_E2E_TESTS)
-LONG = Stage("end to end, long campaigns", (E2E_TESTS, "-m", "campaign(long=True)"))
+LONG = Stage("end to end, long campaigns", (LIFECYCLE, E2E_TESTS, "-m", "campaign(long=True)"))
 
 
 def _build_parser() -> argparse.ArgumentParser:

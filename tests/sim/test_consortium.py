@@ -25,7 +25,10 @@ CASES = {
     [
         pytest.param(3, COMMON_CASES, marks=pytest.mark.slow, id="short"),
         pytest.param(
-            24, CASES, marks=[pytest.mark.campaign, pytest.mark.timeout(1_800)], id="long"
+            24,
+            CASES,
+            marks=[pytest.mark.campaign(long=True), pytest.mark.timeout(1_800)],
+            id="long",
         ),
     ],
 )

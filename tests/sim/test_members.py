@@ -5,7 +5,6 @@ double-sign guards. In addition, no validator may sign in an epoch that excludes
 are compared within their epoch.
 """
 
-from collections.abc import Callable
 from dataclasses import replace
 from random import Random
 from unittest.mock import patch
@@ -78,11 +77,10 @@ class SpareSimulation(run.Simulation):
     settles.
     """
 
-    world_factory: Callable[..., World] = SpareWorld
+    world_class = SpareWorld
 
     def __init__(self, plan: Plan) -> None:
-        with patch.object(run, "World", self.world_factory):
-            super().__init__(plan)
+        super().__init__(plan)
         self.replaced = pick_replaced_node(plan)
         self.activation_rng = Random(f"activation/{plan.seed}")
 

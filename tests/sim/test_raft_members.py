@@ -54,7 +54,7 @@ class RaftWorld(SpareWorld):
 
 
 class RaftSpareSimulation(SpareSimulation):
-    world_factory = RaftWorld
+    world_class = RaftWorld
 
     @property
     def ballots(self) -> BallotsByEpoch:

@@ -13,7 +13,7 @@ from tests.sim.test_seeds import describe_failures
     "seed_count",
     [
         pytest.param(1, marks=pytest.mark.slow, id="short"),
-        pytest.param(30, marks=pytest.mark.campaign, id="long"),
+        pytest.param(30, marks=pytest.mark.campaign(long=True), id="long"),
     ],
 )
 def test_key_rotations_keep_every_invariant(engine: Engine, seed_count: int) -> None:
