@@ -118,7 +118,7 @@ class Pod:
             *("unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-c", RUN_SCRIPT),
             *(self.image.root, self.volume, self.secrets, settings["WORKDIR"]),
             *("/usr/bin/setpriv", f"--reuid={uid}", f"--regid={gid}", "--clear-groups"),
-            *("--no-new-privs", "--bounding-set=-all"),
+            *("--no-new-privs", "--bounding-set=-all", "--pdeathsig=keep"),
             *("/usr/bin/env", "-i", *settings["ENV"].split()),
             *(entrypoint or json.loads(settings["ENTRYPOINT"])),
             *args,

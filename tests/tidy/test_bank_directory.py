@@ -23,6 +23,8 @@ ALLOWED = (
     "cli/bootstrap/local_network.py",
     "cli/bootstrap/network_init.py",
     "cli/founding/",
+    # Reads the list in network.json, which has an admitted bank's own entry.
+    "js/src/node.js",
 )
 
 
