@@ -157,7 +157,10 @@ class Consortium:
         self.bank_ids[name] = max(self.bank_ids.values()) + 1
         descriptor = f"../exchange/{name}.descriptor.json"
         ids = ("--bank-id", str(self.bank_ids[name]), "--node-id", str(node_id))
-        self._describe(party, "../exchange/invitation.json", *ids, "--out", descriptor)
+        # The founders' invitation lacks the nodes of banks that were admitted since.
+        invitation = f"../exchange/{name}.invitation.json"
+        peers[0].run("node", "invite", "--config", "node/node.toml", "--out", invitation)
+        self._describe(party, invitation, *ids, "--out", descriptor)
         self.govern("bank", "admit", descriptor, "--yes")
 
         def add_peer(peer: Party) -> None:

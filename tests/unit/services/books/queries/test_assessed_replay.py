@@ -122,7 +122,7 @@ async def test_basic_limits_and_tier_changes_are_replayed(database):
         return {
             names[difference.payment.place]: (
                 difference.after.action,
-                _serialize_difference(difference)["finding"].rule,
+                _serialize_difference(difference).finding.rule,
             )
             for difference in replay.differences
         }
