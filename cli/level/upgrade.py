@@ -4,7 +4,6 @@
 signs.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from hashlib import sha256
 from pathlib import Path
@@ -105,6 +104,8 @@ async def collect_latest_readiness(
     wallet: "Wallet", given: "Sequence[ReadyAnswer]" = ()
 ) -> "list[Readiness]":
     """Return the validators' readiness for each level that the network has not reached."""
+    import asyncio
+
     current, latest = await _fetch_level_range(wallet)
     levels = range(current + 1, latest + 1)
     return await asyncio.gather(*(wallet.collect_readiness(level, given) for level in levels))

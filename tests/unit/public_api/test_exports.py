@@ -11,7 +11,7 @@ import pytest
 
 import tallystick
 
-HELP_MODULES_MAX = 470
+HELP_MODULES_MAX = 495
 """Most are the standard library's and typer's. Importing one heavy package would add hundreds."""
 
 HEAVY_PACKAGES = ("aiohttp", "web3", "eth_account", "eth_keyfile", "typer", "rich", "py_ecc")

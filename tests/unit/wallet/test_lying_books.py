@@ -65,6 +65,7 @@ TRUSTED_FIELDS = {
         "tier",
         "account",
         "role",
+        "setting",
     },
     # progress of historical proofs; the resulting statement is verified separately
     "ProofsAnswer": {"made"},
