@@ -111,7 +111,7 @@ async def test_key_rotation_under_load_leaves_disk_unreadable(
         timeout=30,
     )
     assert failed_start.returncode == 1
-    assert "vote.key is encrypted with the storage key with the id" in failed_start.stderr
+    assert "checkpoint.key is encrypted with the storage key with the id" in failed_start.stderr
     config.write_text(text.replace("file:keys/storage.key", "file:keys/next.key"))
     network.start("bank-b")
     await asyncio.to_thread(network.wait_ready, "bank-b")
