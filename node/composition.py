@@ -64,6 +64,7 @@ from tallystick.node.runtime.crash_report import reserve_space
 from tallystick.node.runtime.disk_health import DiskHealth
 from tallystick.node.runtime.disk_writer import DiskWriter
 from tallystick.node.runtime.event_loop import Driver
+from tallystick.node.runtime.read_signer import ReadSigner
 from tallystick.node.runtime.signature_workers import (
     InlineVerifiers,
     OffloadingVerifiers,
@@ -176,6 +177,8 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             submitter=scoring_submitter,
             assessor=scoring_submitter,
             node_id=signer.node,
+            read_signer=ReadSigner(signer, replica.ledger, lambda: driver.halted is not None),
+            confidential=config.confidential,
             leading=driver.leadership,
             arrivals=driver.final_blocks,
             ledger_rows=partial(store.export, BACKED_UP, WIRE_CHUNK_BYTES),

@@ -217,6 +217,10 @@ class NodeConfig:
 
     source: Path = field(default=Path(), compare=False)
     """The path from which this configuration was loaded."""
+    confidential: bool = False
+    """If True, callers without `read:all` get signed records instead of state proofs, which reveal
+    other banks' activity. Set it on every validator, after upgrading all clients.
+    """
 
     def validate(self, files: bool = True) -> list[str]:
         """Return a message for each configuration error, or an empty list if the node can start.

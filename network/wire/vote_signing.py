@@ -33,6 +33,7 @@ _HELD = Struct(">16sQH32s")
 _DISAGREE = Struct(">20sQHQQQ32s32s")
 _CHECKPOINT = Struct(">22sQHQQ32s32s")
 _READY = Struct(">17sQHH32sQ")
+_READ_KEY = Struct(">20sQHQ32s")
 
 
 def _check_hash_lengths(*hashes: bytes) -> None:
@@ -145,6 +146,14 @@ def ready_message(chain: int, lane: int, level: int, meaning: bytes, until_ms: i
     """
     _check_hash_lengths(meaning)
     return _READY.pack(b"tallystick/ready\0", chain, lane, level, meaning, until_ms)
+
+
+def build_read_key_message(chain: int, lane: int, epoch: Epoch, read_key: bytes) -> bytes:
+    """Return the bytes that a validator signs to certify the key with which it signs reads during
+    `epoch` (`network.proofs.cosignatures`).
+    """
+    _check_hash_lengths(read_key)
+    return _READ_KEY.pack(b"tallystick/read-key\0", chain, lane, epoch, read_key)
 
 
 def build_checkpoint_message(

@@ -22,6 +22,7 @@ from tallystick.node.api.ports import (
     AuditView,
     BlockWaiter,
     Node,
+    StatementSigner,
     Submitter,
     ValidatorOperations,
 )
@@ -126,6 +127,10 @@ class ApiDependencies:
     assessor: ScoredSubmitter | None = None
     """A validator's `submitter`, which also holds the queues of the fraud services."""
     node_id: int = 0
+    read_signer: StatementSigner | None = None
+    """None on an observer, which has no vote key."""
+    confidential: bool = False
+    """Whether callers without `read:all` get signed records instead of state proofs."""
 
 
 PARTS = web.AppKey("parts", ApiDependencies)

@@ -11,6 +11,7 @@ from typing import Protocol
 from tallystick.consensus.stall_status import WaitStatus
 from tallystick.contracts.aml.rolling_window import Window
 from tallystick.network.proofs.checkpoints import CheckpointDocument
+from tallystick.network.proofs.cosignatures import Cosignature
 from tallystick.network.proofs.epoch_steps import EpochPage
 from tallystick.network.proofs.equivocation_file import EvidenceFile
 from tallystick.network.proofs.non_inclusion import AbsenceProof
@@ -330,6 +331,14 @@ class ValidatorOperations(Protocol):
         """Sign a statement, valid for one hour, that this validator is ready for a protocol level.
         Raises `Refused` with WRONG_LEVEL or NOT_READY.
         """
+        ...
+
+
+class StatementSigner(Protocol):
+    """Signs a validator's statements about the final ledger."""
+
+    def sign_statement(self, statement: bytes) -> Cosignature:
+        """Sign in the current epoch. Raises `Refused(NOT_READY)` if this node may not sign."""
         ...
 
 

@@ -27,8 +27,8 @@ class BooksConfig:
     verification.
     """
     token: Path
-    """File with an access token (scope read:all) that the service uses to read blocks from
-    nodes.
+    """File with the access token that the service uses to read from nodes. It needs the scope
+    read:all, or read:own if `source` is `feed`.
     """
     tls_key: Path
     """The service's own TLS private key, in PEM format, with mode 0600."""
@@ -106,6 +106,10 @@ class BooksConfig:
 
     A change takes effect with `tallystick books rebuild`.
     """
+    source: Literal["blocks", "feed"] = "blocks"
+    """`blocks` reads whole blocks. `feed` reads only the outcomes of the one bank in `banks`, with
+    that bank's own token, as on a confidential network.
+    """
 
 
 def load_config(path: Path) -> BooksConfig:
@@ -134,6 +138,8 @@ def _find_config_errors(config: BooksConfig) -> list[str]:
     ):
         if not lowest <= (value := getattr(config, name)) <= highest:
             errors.append(f"{name} must be between {lowest} and {highest}, not {value}")
+    if config.source == "feed" and len(config.banks) != 1:
+        errors.append('source = "feed" requires exactly one bank in banks')
     for name in ("cache", "limits_store"):
         try:
             if url := getattr(config, name):
