@@ -22,6 +22,7 @@ import socket
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -52,6 +53,7 @@ class RunningNetwork(NetworkRunner):
         members: int = MEMBERS,
         engine: EngineName = "pbft",
         parameters: Parameters = DEFAULT_PARAMETERS,
+        operators: int = 0,
     ) -> None:
         """Create the network's files without starting any node.
 
@@ -61,11 +63,17 @@ class RunningNetwork(NetworkRunner):
             members: The number of validators.
             engine: The consensus engine, "pbft" or "raft".
             parameters: The genesis parameters.
+            operators: If not 0, the network is confidential. This many neutral operators, named
+                operator-a and so on, run one validator each, and `members` is ignored.
         """
-        base_port = free_base_port(2 * members + 3)
-        self.plan = NetworkPlan(
-            folder, members=members, base_port=base_port, engine=engine, parameters=parameters
+        plan = NetworkPlan(
+            folder,
+            members=operators or members,
+            engine=engine,
+            parameters=parameters,
+            confidential=operators > 0,
         )
+        self.plan = replace(plan, base_port=free_base_port(plan.port_count))
         create_network(self.plan, unix_ms())
         super().__init__(folder)
 
@@ -77,6 +85,7 @@ def running_network(
     engine: EngineName = "pbft",
     parameters: Parameters = DEFAULT_PARAMETERS,
     latest_level: bool = False,
+    operators: int = 0,
 ) -> Iterator[RunningNetwork]:
     """Run a separate test network for the duration of a `with` block.
 
@@ -91,12 +100,14 @@ def running_network(
         engine: The consensus engine, "pbft" or "raft".
         parameters: The genesis parameters.
         latest_level: Whether to start at the latest protocol level instead of level 1.
+        operators: If not 0, the network is confidential. This many neutral operators, named
+            operator-a and so on, run one validator each, and `members` is ignored.
 
     Returns:
         A context manager that yields the started network.
     """
     limit_logging_to_errors()
-    network = RunningNetwork(folder, members, engine, parameters)
+    network = RunningNetwork(folder, members, engine, parameters, operators)
     try:
         network.start()
         if latest_level:

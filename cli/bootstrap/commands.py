@@ -43,6 +43,15 @@ NAME_LENGTH_MAX = 64
 
 Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 Folder = Annotated[Path, typer.Argument(metavar="DIR", help="The network's directory.")]
+Operators = Annotated[
+    int,
+    typer.Option(
+        min=0,
+        max=26,
+        help="Create a confidential network: this many neutral operators run one validator each, "
+        "and each bank sees only its own payments. Replaces --members.",
+    ),
+]
 
 
 def _validate_network_name(name: str) -> str:
@@ -118,6 +127,7 @@ def init(
     ] = False,
     vote_key: VoteKey = "",
     as_json: Json = False,
+    operators: Operators = 0,
 ) -> None:
     """Create a test network in DIR that is ready to run on this machine: genesis document, node
     keys, wallets and tokens.
@@ -129,6 +139,7 @@ def init(
 
     if window > validity:
         fail(as_json, f"--window {window} must not exceed --validity {validity}")
+    members = _count_validators(members, operators, as_json)
     plan = NetworkPlan(
         folder,
         members,
@@ -138,15 +149,38 @@ def init(
         parameters=Parameters(max_validity_ms=validity * 1_000, window_ms=window * 1_000),
         engine=engine,
         vote_key_uri=vote_key,
+        confidential=bool(operators),
     )
-    network = _create_network(plan, force, latest_level, as_json)
+    _print_created_network(plan, _create_network(plan, force, latest_level, as_json), as_json)
+    if operators and not latest_level and not as_json:
+        typer.echo(
+            "\nThe root accounts' seeds are public until the network is at protocol level 7 and each"
+            "\nbank runs `tallystick account replace-seed`. --latest-level does both."
+        )
+
+
+def _count_validators(members: int, operators: int, as_json: bool) -> int:
+    if operators and members not in (4, operators):
+        fail(as_json, "each operator runs one validator; omit --members")
+    return operators or members
+
+
+def _print_created_network(plan: "NetworkPlan", network: "CreatedNetwork", as_json: bool) -> None:
+    from tallystick.cli.bootstrap.network_init import BANK_BOOKS
+
+    folder, members = plan.folder, plan.members
+    feed_banks = plan.bank_names if plan.confidential else ()
+    books_ports = f"{plan.books_port} for the books service"
+    if feed_banks:
+        books_ports = f"{plan.books_port} to {plan.books_port + len(feed_banks)} for the books"
     names = [member.name for member in network.members]
     failures_max, byzantine_max = _compute_fault_tolerance(network.genesis)
     document: dict[str, object] = {
         "folder": str(folder),
         "genesis_hash": genesis_hash(network.genesis).hex(),
         "chain": network.chain,
-        "engine": engine,
+        "engine": plan.engine,
+        "confidential": plan.confidential,
         "tolerates": {"failing": failures_max, "lying": byzantine_max},
         "members": names,
         "observers": ["regulator"],
@@ -157,12 +191,12 @@ def init(
     print_result(
         as_json,
         document,
-        f"Created network {name!r} (chain {network.chain}) in {folder}:",
+        f"Created {'confidential ' if plan.confidential else ''}network {plan.name!r} (chain {network.chain}) in {folder}:",
         f"  {members} validators   {', '.join(names)}",
         f"  tolerates      {failures_max or 'none'} of {members} validators failing, {byzantine_max or 'none'} of them malicious",
         "  1 observer     regulator",
         f"  participants   {', '.join(entry.name for entry in network.genesis.participants)}",
-        f"  ports          {base_port} to {plan.api_port(members)} on {plan.host}, and {plan.books_port} for the books service",
+        f"  ports          {plan.base_port} to {plan.api_port(members)} on {plan.host}, and {books_ports}",
         "",
         "Use this network only for tests: its folder holds every key. To found a network of",
         "separate institutions, start with `tallystick network charter`.",
@@ -174,6 +208,10 @@ def init(
         ),
         f"  tallystick observer run --config {folder}/observers/regulator/node.toml",
         f"  tallystick books run --config {folder}/books/books.toml",
+        *(
+            f"  tallystick books run --config {folder}/{BANK_BOOKS}/{bank}/books.toml"
+            for bank in feed_banks
+        ),
     )
 
 
@@ -183,11 +221,12 @@ def _create_network(
     """Create a network's files, or exit with an error and leave none of them."""
     from tallystick.cli.bootstrap.network_init import create_network
 
-    if plan.api_port(plan.members) > 65_535:
+    port_count = plan.port_count if plan.confidential else 2 * plan.members + 2
+    if plan.base_port + port_count > 65_536:
         fail(
             as_json,
             f"--base-port {plan.base_port} is too high: the network needs "
-            f"{2 * plan.members + 2} ports below 65536",
+            f"{port_count} ports below 65536",
         )
     if plan.vote_key_uri and plan.members > 1 and "{name}" not in plan.vote_key_uri:
         fail(as_json, "--vote-key must contain {name}, because each validator needs its own key")
@@ -220,6 +259,7 @@ def run_local_network(
         int, typer.Option(min=1, max=65_000, help="First port of a new network.")
     ] = 7600,
     as_json: Json = False,
+    operators: Operators = 0,
 ) -> None:
     """Run a local network's validators and books service until you press Ctrl-C.
 
@@ -230,35 +270,47 @@ def run_local_network(
     from tallystick.cli.bootstrap.network_init import SETUP_MARKER, NetworkPlan
 
     if not (folder / "genesis.json").exists():
-        plan = NetworkPlan(folder, members, max(members, 2), base_port)
+        members = _count_validators(members, operators, as_json)
+        plan = NetworkPlan(folder, members, max(members, 2), base_port, confidential=operators > 0)
         _create_network(plan, force=False, latest_level=False, as_json=as_json)
         (folder / SETUP_MARKER).touch()
     try:
         with local_network.run_validators(folder) as runner:
+            if operators and not runner.is_confidential:
+                fail(as_json, f"the network in {folder} is not confidential; specify a new DIR")
             local_network.finish_setup(runner)
-            books_url = local_network.start_books_if_installed(runner)
+            books_urls = local_network.start_books_if_installed(runner)
             stop_requested = local_network.catch_stop_signals()
-            _print_running_network(runner, books_url, as_json)
+            _print_running_network(runner, books_urls, as_json)
             stop_requested.wait()
     except (OSError, OperationalError, WalletError) as error:
         fail(as_json, f"cannot run the network in {folder}: {format_error(error)}")
 
 
-def _print_running_network(runner: "NetworkRunner", books_url: str | None, as_json: bool) -> None:
+def _print_running_network(
+    runner: "NetworkRunner", books_urls: dict[str, str], as_json: bool
+) -> None:
     from tallystick.cli.bootstrap.local_network import build_first_payment_command
+    from tallystick.cli.bootstrap.network_init import REGULATOR
 
     bank = runner.file.genesis.participants[1].name
     with runner.blocking_wallet(bank) as wallet:
         level = wallet.level().level
     command = build_first_payment_command(runner)
     document = {"folder": str(runner.folder), "level": level, "members": list(runner.running)}
-    pages = f"{books_url} (sign in with {runner.folder / 'tokens' / bank}.jwt)"
+    books_url = books_urls.get(REGULATOR)
+    bank_urls = {owner: url for owner, url in books_urls.items() if owner != REGULATOR}
+    pages = [
+        f"{url} (sign in with {runner.folder / 'tokens' / (owner if bank_urls else bank)}.jwt)"
+        for owner, url in books_urls.items()
+    ] or ["not running: install the extra `books`"]
     print_result(
         as_json,
-        document | {"books": books_url, "first_payment": command},
-        f"The network in {runner.folder} is running at protocol level {level}.",
+        document | {"books": books_url, "bank_books": bank_urls, "first_payment": command},
+        f"The {'confidential ' if runner.is_confidential else ''}network in {runner.folder} is running at protocol level {level}.",
         f"  validators   {', '.join(runner.running)}",
-        f"  web pages    {pages if books_url else 'not running: install the extra `books`'}",
+        f"  web pages    {pages[0]}",
+        *(f"               {page}" for page in pages[1:]),
         "",
         "Send a payment from another terminal:",
         f"  {command}",

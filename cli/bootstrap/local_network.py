@@ -10,7 +10,7 @@ from itertools import product
 from pathlib import Path
 from typing import Final
 
-from tallystick.cli.bootstrap.network_init import ASSETS, SETUP_MARKER
+from tallystick.cli.bootstrap.network_init import ASSETS, REGULATOR, SETUP_MARKER
 from tallystick.cli.bootstrap.network_runner import NetworkRunner, limit_logging_to_errors
 from tallystick.network.wire.errors import OperationalError
 
@@ -42,10 +42,11 @@ def finish_setup(runner: NetworkRunner) -> None:
     if not marker.exists():
         return
     runner.raise_to_latest_level()
-    issuer_name, *banks = (participant.name for participant in runner.file.genesis.participants)
-    for name in issuer_name, *banks:
-        with runner.blocking_wallet(name) as wallet:
-            _require_success(wallet.replace_seed())
+    try:
+        runner.replace_public_seeds()
+    except ValueError as error:
+        raise OperationalError(f"a seed was not replaced: {error}") from None
+    issuer_name, *banks = list_banks(runner)
     with runner.blocking_wallet(issuer_name) as issuer:
         for bank, asset in product(banks, ASSETS):
             key = f"opening {asset} {bank}"
@@ -53,22 +54,36 @@ def finish_setup(runner: NetworkRunner) -> None:
     marker.unlink()
 
 
+def list_banks(runner: NetworkRunner) -> list[str]:
+    """Return the names of the central bank and the banks, without any neutral operators."""
+    genesis = runner.file.genesis
+    operators = {member.participant for member in genesis.members if runner.is_confidential}
+    return [entry.name for entry in genesis.participants if entry.id not in operators]
+
+
 def _require_success(outcome: object) -> None:
     if not outcome:
         raise OperationalError(f"a transaction that sets up the network did not settle: {outcome}")
 
 
-def start_books_if_installed(runner: NetworkRunner) -> str | None:
-    """Start the books service and return its address, or None if its extra is not installed."""
+def start_books_if_installed(runner: NetworkRunner) -> dict[str, str]:
+    """Start every books service and return the addresses by owner, or none without the extra."""
     if not all(map(find_spec, _BOOKS_MODULES)):
-        return None
+        return {}
     runner.start_books()
-    return runner.file.books[0].url
+    urls = {bank: shard.url for shard in runner.file.book_shards for bank in shard.banks}
+    owners = runner.books_configs
+    bank_urls = {
+        entry.name: urls[entry.id]
+        for entry in runner.file.genesis.participants
+        if entry.name in owners and entry.id in urls
+    }
+    return bank_urls | {REGULATOR: runner.file.books[0].url}
 
 
 def build_first_payment_command(runner: NetworkRunner) -> str:
     """Return a command that pays from the first bank to the second, or to the central bank."""
-    issuer, payer, *others = (participant.name for participant in runner.file.genesis.participants)
+    issuer, payer, *others = list_banks(runner)
     payee = runner.account(others[0] if others else issuer).hex()
     options = "--id", "invoice-77", "--as", payer, "--network", str(runner.folder)
     return shlex.join(("tallystick", "pay", payee, "12.50", ASSETS[0], *options))

@@ -9,7 +9,7 @@ module chooses names, ids, ports and default limits. The command line is in
 import json
 import secrets
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from string import ascii_lowercase
 from typing import Final
@@ -74,6 +74,9 @@ TOKEN_DAYS: Final = 365
 SETUP_MARKER: Final = "setup-unfinished"
 """The file that exists until `network up` has upgraded and funded the network that it created."""
 
+BANK_BOOKS: Final = "bank-books"
+"""The directory with one books service per bank, on a confidential network."""
+
 CREATED_PATHS: Final = (
     SETUP_MARKER,
     "genesis.json",
@@ -83,6 +86,7 @@ CREATED_PATHS: Final = (
     "wallets",
     "tokens",
     "books",
+    BANK_BOOKS,
 )
 """The files and directories of a new network."""
 
@@ -94,8 +98,8 @@ class NetworkPlan:
     folder: Path
     members: int = 4
     banks: int = 4
-    """Number of participants besides the central bank. Validators are assigned to banks
-    round-robin.
+    """Number of banks besides the central bank. Unless the network is confidential, validators are
+    assigned to banks round-robin.
     """
     base_port: int = 7600
     name: str = "tallystick"
@@ -106,6 +110,27 @@ class NetworkPlan:
     engine: EngineName = "pbft"
     vote_key_uri: str = ""
     """Where to create the vote keys, with `{name}` for each validator's name. Empty means files."""
+    confidential: bool = False
+    """Whether each validator belongs to a neutral operator, and each bank follows its own feed.
+
+    The central bank, which does not compete with the banks, keeps the network's roles. Operators
+    are numbered after the banks.
+    """
+
+    @property
+    def bank_names(self) -> tuple[str, ...]:
+        """The central bank and the banks, in the order of their numbers."""
+        return ("central-bank", *(bank_name(index) for index in range(self.banks)))
+
+    @property
+    def operator_names(self) -> tuple[str, ...]:
+        count = self.members if self.confidential else 0
+        return tuple(bank_name(index).replace("bank", OPERATOR) for index in range(count))
+
+    @property
+    def port_count(self) -> int:
+        """The length of the port range that includes every books service."""
+        return 2 * self.members + 3 + (len(self.bank_names) if self.confidential else 0)
 
     def peer_port(self, index: int) -> int:
         return self.base_port + 2 * index
@@ -172,17 +197,8 @@ def create_network(plan: NetworkPlan, now_ms: int) -> CreatedNetwork:
     invariant(not errors, "the generated genesis document is invalid", faults=errors)
     network = CreatedNetwork(genesis, chain_of(genesis_hash(genesis)), members, observer_key_hash)
     (plan.folder / "genesis.json").write_bytes(genesis_to_json(genesis))
-    books_entry = create_books_folder(
-        BooksPlan(
-            plan.folder / "books",
-            plan.folder / "network.json",
-            plan.folder / "tokens" / f"{BOOKS}.jwt",
-            plan.folder / "tokens" / "jwks.json",
-            plan.books_port,
-            plan.host,
-        )
-    )
-    (plan.folder / "network.json").write_text(_render_network_file(plan, network, books_entry))
+    books = _create_books_folders(plan)
+    (plan.folder / "network.json").write_text(_render_network_file(plan, network, books))
     for index, member in enumerate(members):
         path = plan.folder / "nodes" / member.name / "node.toml"
         path.write_text(_render_member_toml(plan, network, index))
@@ -192,10 +208,42 @@ def create_network(plan: NetworkPlan, now_ms: int) -> CreatedNetwork:
 
 
 def _create_member(plan: NetworkPlan, index: int) -> Member:
-    name = bank_name(index)
-    node_dir = plan.folder / "nodes" / name
-    keys = create_member_keys(node_dir, name, plan.vote_key_uri)
-    return Member(NodeId(index), name, ParticipantId(2 + index % plan.banks), keys)
+    if plan.confidential:
+        name, owner = plan.operator_names[index], 2 + plan.banks + index
+    else:
+        name, owner = bank_name(index), 2 + index % plan.banks
+    keys = create_member_keys(plan.folder / "nodes" / name, name, plan.vote_key_uri)
+    return Member(NodeId(index), name, ParticipantId(owner), keys)
+
+
+def _create_books_folders(plan: NetworkPlan) -> dict[str, object]:
+    """Create the full books and any feed books, and return their fields of network.json."""
+    tokens = plan.folder / "tokens"
+    full_books = BooksPlan(
+        plan.folder / "books",
+        plan.folder / "network.json",
+        tokens / f"{BOOKS}.jwt",
+        tokens / "jwks.json",
+        plan.books_port,
+        plan.host,
+    )
+    fields: dict[str, object] = {"books": [create_books_folder(full_books)]}
+    if plan.confidential:
+        fields["book_shards"] = [
+            create_books_folder(
+                replace(
+                    full_books,
+                    folder=plan.folder / BANK_BOOKS / bank,
+                    token=tokens / f"{bank}-{BOOKS}.jwt",
+                    port=plan.books_port + number,
+                    name=f"{bank}-{BOOKS}",
+                    banks=(number,),
+                    follows_feed=True,
+                )
+            )
+            for number, bank in enumerate(plan.bank_names, start=1)
+        ]
+    return fields
 
 
 def _create_wallets(plan: NetworkPlan) -> Iterator[ParticipantEntry]:
@@ -206,8 +254,7 @@ def _create_wallets(plan: NetworkPlan) -> Iterator[ParticipantEntry]:
 
     folder = plan.folder / "wallets"
     folder.mkdir()
-    names = ["central-bank", *(bank_name(index) for index in range(plan.banks))]
-    for number, name in enumerate(names, start=1):
+    for number, name in enumerate((*plan.bank_names, *plan.operator_names), start=1):
         key = PrivateKey()
         password = secrets.token_urlsafe(18)
         # A random password of 144 bits needs no slow key derivation.
@@ -306,7 +353,7 @@ def _render_network_file(
         "chain": network.chain,
         "endpoints": endpoints,
         "observers": [observer],
-        "books": [books],
+        **books,
         "participants": participants,
     }
     return json.dumps(document, indent=2) + "\n"
@@ -332,6 +379,7 @@ guard = "keys/guard"            # double-sign guard: never restore an old copy o
 peer_host = "{host}"
 peer_port = {peer_port}
 """
+_CONFIDENTIAL_TOML = "confidential = true             # state proofs only for read:all\n"
 _STORAGE_TOML = """
 [storage]
 key = "file:keys/storage.key"   # encrypts the data and keys; back it up separately
@@ -356,6 +404,8 @@ def _render_member_toml(plan: NetworkPlan, network: CreatedNetwork, index: int) 
         host=plan.host,
         peer_port=plan.peer_port(index),
     )
+    if plan.confidential:
+        text += _CONFIDENTIAL_TOML
     text += _STORAGE_TOML + "".join(_render_peer_tables(plan, network, excluded_id=member.id))
     return (
         text
@@ -377,6 +427,8 @@ def _render_observer_toml(plan: NetworkPlan, network: CreatedNetwork) -> str:
         host=plan.host,
         api_port=plan.api_port(plan.members),
     )
+    if plan.confidential:
+        text += _CONFIDENTIAL_TOML
     return text + _STORAGE_TOML + "".join(_render_peer_tables(plan, network, excluded_id=None))
 
 
@@ -399,7 +451,7 @@ def _render_peer_tables(
 
 def _create_tokens(plan: NetworkPlan, network: CreatedNetwork, now_ms: int) -> None:
     """Write one token for each participant (`BANK_SCOPES`), and one each for the regulator, the
-    books service, Prometheus and the operator."""
+    books services, Prometheus and the operator."""
     folder = plan.folder / "tokens"
     folder.mkdir(mode=0o700)
     key = create_issuer(folder)
@@ -407,6 +459,10 @@ def _create_tokens(plan: NetworkPlan, network: CreatedNetwork, now_ms: int) -> N
     for entry in network.genesis.participants:
         token = issue_token(key, network.chain, entry.name, BANK_SCOPES, entry.id, expires_s)
         write_private(folder / f"{entry.name}.jwt", token.encode())
+        if plan.confidential and entry.name in plan.bank_names:
+            name = f"{entry.name}-{BOOKS}"
+            token = issue_token(key, network.chain, name, (Scope.READ_OWN,), entry.id, expires_s)
+            write_private(folder / f"{name}.jwt", token.encode())
     token = issue_token(key, network.chain, OPERATOR, (Scope.OPERATE,), None, expires_s)
     write_private(folder / f"{OPERATOR}.jwt", token.encode())
     for name, scopes in (

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from tallystick.cli.bootstrap import tokens
+from tallystick.cli.bootstrap.network_init import BANK_BOOKS, REGULATOR
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state import ASSET, asset_key
 from tallystick.network.proofs.bank_records import BANKS_KEY, decode_banks
@@ -25,6 +26,7 @@ from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome, Settled
 from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.core.upgrade_readiness import SEEDS_LEVEL
 from tallystick.wallet.keys.signers import LocalSigner, Signer
 from tallystick.wallet.reads.protocol_level import CATCH_UP_TIMEOUT_S
 from tallystick.wallet.transport.network_file import NetworkFile
@@ -48,7 +50,7 @@ class NetworkRunner:
         self.folder = folder
         self.file = NetworkFile.load(folder)
         self._nodes: dict[str, Composed] = {}
-        self._books: RunningBooks | None = None
+        self._books: dict[str, RunningBooks] = {}
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="nodes", daemon=True)
 
@@ -61,6 +63,21 @@ class NetworkRunner:
     def running(self) -> tuple[str, ...]:
         """The names of the running nodes."""
         return tuple(self._nodes)
+
+    @property
+    def is_confidential(self) -> bool:
+        """Whether the validators have `confidential = true`."""
+        configs = self.folder.glob("nodes/*/node.toml")
+        return any(load_config(path, files=False).confidential for path in configs)
+
+    @property
+    def books_configs(self) -> dict[str, Path]:
+        """The path of each `books.toml` by owner: "regulator" for the full books, and on a
+        confidential network each bank.
+        """
+        paths = sorted(self.folder.glob(f"{BANK_BOOKS}/*/books.toml"))
+        full_books = {REGULATOR: self.folder / "books" / "books.toml"}
+        return full_books | {path.parent.name: path for path in paths}
 
     def wallet(
         self,
@@ -176,8 +193,8 @@ class NetworkRunner:
         transaction settled, so that a test can then query any of them.
         """
         self._wait(self._come_to(outcome.receipt.outcome.height))
-        if self._books is not None:
-            self._wait(self._books.wait_for_height(outcome.receipt.outcome.height))
+        for books in self._books.values():
+            self._wait(books.wait_for_height(outcome.receipt.outcome.height))
         return outcome
 
     @staticmethod
@@ -188,6 +205,8 @@ class NetworkRunner:
 
     def raise_level(self, level: int = 3) -> None:
         """Upgrade the network to a protocol level, one level at a time.
+
+        On a confidential network, level 7 is followed by `replace_public_seeds`.
 
         Args:
             level: The target level, by default 3. Changing limits requires level 2, and holding
@@ -206,6 +225,29 @@ class NetworkRunner:
 
         while (outcome := self._wait(raised())) is not None:
             self._known(self._expect(outcome))
+        if level >= SEEDS_LEVEL and self.is_confidential:
+            self.replace_public_seeds()
+
+    def replace_public_seeds(self) -> None:
+        """Give a secret seed to each root account that still has the one in the genesis file.
+        Requires protocol level 7.
+
+        Raises:
+            ValueError: A transaction did not settle.
+        """
+
+        async def replace_seed(participant: str) -> Outcome | None:
+            async with self.wallet(participant) as wallet:
+                is_public = await wallet.has_public_seed(wallet.account)
+                return await wallet.replace_seed() if is_public else None
+
+        async def replace_all_seeds() -> list[Outcome | None]:
+            founders = Banks.of(self.file.genesis)
+            return await asyncio.gather(*(replace_seed(bank.name) for bank in founders))
+
+        for outcome in self._wait(replace_all_seeds()):
+            if outcome is not None:
+                self._known(self._expect(outcome))
 
     def raise_to_latest_level(self) -> None:
         """Upgrade the network to the highest protocol level that this release supports.
@@ -319,16 +361,36 @@ class NetworkRunner:
         """
         self._start(name, compose_observer, self.folder / "observers" / name / "node.toml")
 
-    def start_books(self) -> None:
+    def start_books(self, owner: str | None = None) -> None:
         """Start the books service, which `history`, `statement` and `incoming` need. Requires the
         `books` extra.
+
+        Args:
+            owner: One of the names in `books_configs`, such as "bank-a" on a confidential network.
+                By default, every instance is started.
+
+        Raises:
+            KeyError: `owner` has no books.
         """
         from tallystick.services.books.app.embedded import start_books
         from tallystick.services.iso.message_source import GatewayMessages
 
-        if self._books is None:
-            source = self.folder / "books" / "books.toml"
-            self._books = self._wait(start_books(source, GatewayMessages()))
+        configs = self.books_configs
+        for name in configs if owner is None else [owner]:
+            if name not in self._books:
+                self._books[name] = self._wait(start_books(configs[name], GatewayMessages()))
+
+    def stop_books(self, owner: str | None = None) -> None:
+        """Stop the books service and keep its data.
+
+        Args:
+            owner: One of the names in `books_configs`. By default, every instance is stopped.
+
+        Raises:
+            KeyError: The books of `owner` are not running.
+        """
+        for name in list(self._books) if owner is None else [owner]:
+            self._wait(self._books.pop(name).stop())
 
     def start(self) -> None:
         """Start all validators and wait until they have committed their first block."""
@@ -353,8 +415,7 @@ class NetworkRunner:
 
     def close(self) -> None:
         """Stop all nodes and the books service."""
-        if self._books is not None:
-            self._wait(self._books.stop())
+        self.stop_books()
         for name in self.running:
             self.stop_node(name)
         self._loop.call_soon_threadsafe(self._loop.stop)

@@ -14,7 +14,7 @@ from tallystick.cli.books.commands import books_app
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.config import load_config
 from tallystick.services.books.sync import resharding
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import running_network
 from tallystick.wallet.errors import NotAccepted
 from tallystick.wallet.transport.network_file import NetworkFile
 from tests.e2e.gateway import build_message, fetch_payee_balance, pay_directly, run_gateway
@@ -24,11 +24,6 @@ pytestmark = pytest.mark.slow
 
 async def _skip_drop_replaced(*_: object) -> None:
     """Skip the ten seconds for which a rebuild waits for readers of the old tables."""
-
-
-def _stop_books(network: RunningNetwork) -> None:
-    network._wait(network._books.stop())
-    network._books = None
 
 
 def test_shard_serves_its_bank_and_adds_another_on_rebuild(
@@ -76,7 +71,7 @@ def test_shard_serves_its_bank_and_adds_another_on_rebuild(
             assert len(payee.history(receipts=True)) == 2
             with pytest.raises(NotAccepted, match="only the data of bank-a"):
                 payer.history()
-        _stop_books(network)
+        network.stop_books()
 
         config = folder / "books.toml"
         config.write_text(config.read_text().replace("banks = [", 'banks = ["bank-b", '))
@@ -104,7 +99,7 @@ def test_gateway_works_on_shard_restored_from_full_backup(
         asyncio.run(pay_directly(network, uetrs[0]))
         network.start_books()
         run_books("backup", "--to", tmp_path / "backups")
-        _stop_books(network)
+        network.stop_books()
         for file in config.parent.glob("*.sqlite*"):
             file.unlink()
         config.write_text('banks = ["bank-a"]\n' + config.read_text())

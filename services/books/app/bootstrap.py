@@ -16,7 +16,7 @@ _CONFIG_TEMPLATE = """\
 # See docs/guides/history-and-statements.md for all settings.
 name = "{name}"
 network = "{network}"
-token = "{token}"               # used to read blocks from the nodes; needs scope read:all
+token = "{token}"               # used to read from the nodes; needs scope {scope}
 jwks = "{jwks}"
 tls_key = "keys/tls.key"
 tls_certificate = "keys/tls.crt"
@@ -40,6 +40,8 @@ class BooksPlan:
     name: str = NAME
     banks: tuple[int, ...] = ()
     """The numbers of the banks that a shard is limited to."""
+    follows_feed: bool = False
+    """Whether the service reads the feed of the one bank in `banks`, instead of whole blocks."""
 
 
 def create_books_folder(plan: BooksPlan) -> dict[str, object]:
@@ -63,9 +65,12 @@ def create_books_folder(plan: BooksPlan) -> dict[str, object]:
         jwks=_relative_path(plan.folder, plan.jwks),
         host=plan.host,
         port=plan.port,
+        scope="read:own" if plan.follows_feed else "read:all",
     )
     if plan.banks:
         text += f"banks = {list(plan.banks)}   # a change needs `tallystick books rebuild`\n"
+    if plan.follows_feed:
+        text += 'source = "feed"                 # only the outcomes of this bank\n'
     (plan.folder / "books.toml").write_text(text, "utf-8")
     host = format_url_host(plan.host)
     return {

@@ -12,7 +12,6 @@ from tallystick import NetworkFile, Settled, Wallet, load_genesis, verify_receip
 from tallystick.network.proofs.checkpoints import document_to_bytes
 from tallystick.network.proofs.json_format import receipt_from_bytes, receipt_to_bytes
 from tallystick.network.proofs.statement_verifier import verify_statement
-from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.membership import SpareEntry
 from tallystick.services.books.index.account_proofs import enable_proofs, store_proof
@@ -44,7 +43,7 @@ def change_validator_set(network: RunningNetwork, epochs: range) -> None:
 
 def store_account_proof(network: RunningNetwork) -> None:
     """Give the books service a proof of bank A's account, as it fetches one twice a day."""
-    books, account = require_present(network._books, "no books"), network.account("bank-a")
+    books, account = network._books["regulator"], network.account("bank-a")
     with network.blocking_wallet("bank-a") as bank:
         record = bank.state_record(f"account/{account.hex()}")
     network._wait(books.wait_for_height(record.block.header.height))
@@ -65,8 +64,7 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
         assert rotate(running, "bank-a")[1]["epoch"] == LAST_EPOCH
         running.fund(running.account("bank-a"), "100.00")
         store_account_proof(running)
-        running._wait(require_present(running._books, "no books").stop())
-        running._books = None
+        running.stop_books()
         running.start_books()  # they must resume from a history of more than 64 changes
         yield running
 
