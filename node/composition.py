@@ -25,7 +25,7 @@ from tallystick.node.api.assessment_rules import LedgerAssessmentRules
 from tallystick.node.api.credential_expiry import iter_node_expiries
 from tallystick.node.api.dependencies import ApiDependencies, Network
 from tallystick.node.api.metrics import NodeRequestMetrics
-from tallystick.node.api.routes import ROUTES
+from tallystick.node.api.routes import ROUTES, confidential_routes
 from tallystick.node.api.scored_submitter import ScoredSubmitter
 from tallystick.node.api.state_metrics import (
     register_disk_metrics,
@@ -45,6 +45,7 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.core.observer_replica import ObserverReplica
 from tallystick.node.core.replica import Replica
+from tallystick.node.core.sync.recent_writes import RecentWrites
 from tallystick.node.maintenance.backup_segments import BACKED_UP, WIRE_CHUNK_BYTES
 from tallystick.node.node_keys import KeyFiles, ValidatorKeys, adopt_storage_key
 from tallystick.node.observer.http_app import make_observer_app
@@ -185,7 +186,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             waits=lambda account, payment_id: replica.pool.waits(account + payment_id),
             **shared.access,
         )
-        listener = shared.build_listener(parts, make_app(parts, ROUTES))
+        listener = shared.build_listener(parts, _build_validator_app(parts, replica))
         extra_components = (
             *build_rekeying_components(config, store),
             *build_pruning_components(config, replica.ledger, store, driver),
@@ -195,6 +196,13 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         return shared.assemble_node(
             driver, listener, cleanup.pop_all(), extra_components, driver.wait_halted
         )
+
+
+def _build_validator_app(parts: ApiDependencies, replica: Replica) -> web.Application:
+    if not parts.confidential:
+        return make_app(parts, ROUTES)
+    replica.reader.recent_writes = RecentWrites()
+    return make_app(parts, confidential_routes())
 
 
 def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed:

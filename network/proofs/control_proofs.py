@@ -2,10 +2,11 @@
 
 The key of the controls record contains the account's secret seed. The account's own proof shows
 that the seed is the right one, so a node cannot hide a restriction by proving that another key
-does not exist.
+does not exist. On a confidential network, each signer derives the key from its own ledger instead.
 """
 
-from typing import Final, Literal
+from collections.abc import Mapping, Sequence
+from typing import ClassVar, Final, Literal
 
 from msgspec import Struct
 
@@ -16,7 +17,7 @@ from tallystick.network.proofs.control_records import (
     customer_key,
 )
 from tallystick.network.proofs.state_proof import blind_of
-from tallystick.network.proofs.state_records import ProvenRecord, check_record
+from tallystick.network.proofs.state_records import ProvenRecord, SignedRecord, check_record
 from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX, Verifier
 from tallystick.network.wire import bounds, json_codec
 from tallystick.network.wire.errors import Refused
@@ -38,6 +39,28 @@ class ProvenControls(Struct, array_like=True, frozen=True, forbid_unknown_fields
     customer: ProvenRecord | None
     """None if the account is not linked to a customer."""
 
+    @property
+    def records(self) -> list[ProvenRecord]:
+        """The records that are present, in field order."""
+        return [self.account, self.controls, *([] if self.customer is None else [self.customer])]
+
+
+class SignedControls(ProvenControls, frozen=True):
+    """A version 2 proof of controls, which consists of signed records."""
+
+    PLACEHOLDERS: ClassVar[Mapping[str, object]] = {"written_height": 0}
+
+    version: Literal[2]  # type: ignore[assignment]  # a later version of the same format
+    account: SignedRecord
+    controls: SignedRecord
+    customer: SignedRecord | None
+
+
+def build_signed_controls(records: Sequence[SignedRecord]) -> SignedControls:
+    """Combine the records of an account, its controls and, if it has one, its customer."""
+    account, controls, *customer = records
+    return SignedControls(CONTROLS_FORMAT, 2, account, 0, controls, next(iter(customer), None))
+
 
 def controls_to_bytes(proof: ProvenControls) -> bytes:
     """Serialize a proof of controls as JSON."""
@@ -46,7 +69,8 @@ def controls_to_bytes(proof: ProvenControls) -> bytes:
 
 def controls_from_bytes(data: bytes) -> ProvenControls:
     """Parse a proof of controls, or raise `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL."""
-    return json_codec.from_json(data, ProvenControls, 3 * bounds.RECEIPT_BYTES_MAX)
+    type_ = SignedControls if json_codec.is_version_2(data) else ProvenControls
+    return json_codec.from_json(data, type_, 3 * bounds.RECEIPT_BYTES_MAX)
 
 
 def verify_controls_proof(
@@ -57,17 +81,24 @@ def verify_controls_proof(
     `bank` is the participant in the account's record. Raises `Refused(BAD_PROOF)` if a record is
     not certified, or is not the one that belongs to the account.
     """
-    records = [
-        record for record in (proof.account, proof.controls, proof.customer) if record is not None
-    ]
-    _require(
-        all(check_record(verifier, record).ok for record in records), "a record is not certified"
-    )
-    _require(len({record.block.header for record in records}) == 1, "the records' blocks differ")
+    is_certified = all(check_record(verifier, record).ok for record in proof.records)
+    _require(is_certified, "a record is not certified")
+    return extract_controls(proof, account, bank)
+
+
+def extract_controls(
+    proof: ProvenControls, account: bytes, bank: int
+) -> tuple[ControlsRecord, ControlsRecord | None]:
+    """Like `verify_controls_proof`, for a caller that authenticates the records itself."""
+    blocks = {(record.block.header, record.block.result) for record in proof.records}
+    _require(len(blocks) == 1, "the records' blocks differ")
     prefix, seed = proof.controls.key[:-16], proof.controls.key[-16:]
     _require(
         (proof.account.key, prefix) == (ACCOUNT_KEY_PREFIX + account, CONTROLS + account)
-        and proof.account.blind == blind_of(seed, proof.written_height),
+        and (
+            isinstance(proof, SignedControls)
+            or proof.account.blind == blind_of(seed, proof.written_height)
+        ),
         "the controls record does not belong to the account",
     )
     account_controls = _decode_controls(proof.controls)

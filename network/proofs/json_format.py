@@ -18,7 +18,12 @@ import msgspec
 from msgspec import Struct, inspect
 
 from tallystick.network.proofs.aml_findings import DECISIONS, RULE_MAX, Finding2, Unit
-from tallystick.network.proofs.non_inclusion import ABSENCE, NonInclusionProof
+from tallystick.network.proofs.non_inclusion import (
+    ABSENCE,
+    SIGNED_ABSENCE,
+    NonInclusionProof,
+    SignedNonInclusionProof,
+)
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import (
     BLOCK_PROOF,
@@ -36,6 +41,7 @@ from tallystick.network.proofs.state_proof import STATE_PROOF, StateProof
 from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.json_codec import get_placeholders
 from tallystick.network.wire.reason_codes import BY_NUMBER, FIRST_BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import (
@@ -208,7 +214,12 @@ def absence_to_document(absence: NonInclusionProof) -> Document:
 def absence_from_document(document: object) -> NonInclusionProof:
     """Parse a non-inclusion proof from a JSON object, which must be complete and canonical."""
     fields = _extract_proof_fields(document, ABSENCE_FORMAT)
-    absence = ABSENCE.decode(_document_to_msgpack(NonInclusionProof, fields))
+    proof = fields.get("proof")
+    absence: NonInclusionProof = (
+        SIGNED_ABSENCE.decode(_document_to_msgpack(SignedNonInclusionProof, fields))
+        if isinstance(proof, dict) and "signatures" in proof
+        else ABSENCE.decode(_document_to_msgpack(NonInclusionProof, fields))
+    )
     _require_canonical(absence_to_document(absence), document)
     return absence
 
@@ -350,8 +361,14 @@ def _build_struct_converters(type_: type) -> Converters:
     info = inspect.type_info(type_)
     if not isinstance(info, inspect.StructType):
         raise TypeError(f"{type_} is not a struct")
-    fields = {field.name: _build_field_converters(type_, field) for field in info.fields}
-    tag = [] if info.tag is None else [info.tag]
+    placeholders = get_placeholders(type_)
+    fields = {
+        field.name: _build_field_converters(type_, field)
+        for field in info.fields
+        if field.name not in placeholders
+    }
+    # Only leading fields can be placeholders here.
+    prefix = [*([] if info.tag is None else [info.tag]), *placeholders.values()]
 
     def to_json(value: Any) -> Document:
         return {name: converters[0](getattr(value, name)) for name, converters in fields.items()}
@@ -364,7 +381,7 @@ def _build_struct_converters(type_: type) -> Converters:
                 RejectReason.MALFORMED,
                 f"{type_.__name__}: missing or unknown fields: {mismatched_fields}",
             )
-        return tag + [converters[1](json_fields[name]) for name, converters in fields.items()]
+        return prefix + [converters[1](json_fields[name]) for name, converters in fields.items()]
 
     return to_json, from_json
 

@@ -6,15 +6,20 @@ record commits to a sorted Merkle tree of its entries, and two adjacent entries 
 is not between them. Entries for copies that the account's keys did not sign sort before that
 position, so they can neither pass for the transaction nor prevent the proof.
 
+The neighbouring entries describe other banks' payments. In version 2, which a confidential network
+returns, a quorum signs that it has made the same check.
+
 The file format is in `tallystick.network.proofs.json_format`, and the entry format in
 `tallystick.network.proofs.expiry_windows`.
 """
 
+from collections.abc import Mapping
 from hashlib import sha256
-from typing import Annotated, Final
+from typing import Annotated, Any, ClassVar
 
 from msgspec import Meta, Struct
 
+from tallystick.network.proofs.cosignatures import Cosignatures
 from tallystick.network.proofs.expiry_windows import (
     AUTHORISED,
     CLOSED_WINDOW,
@@ -30,12 +35,18 @@ from tallystick.network.proofs.expiry_windows import (
 from tallystick.network.proofs.hex_repr import format_repr
 from tallystick.network.proofs.merkle import leaf_hash, verify_inclusion
 from tallystick.network.proofs.outcome_checks import decode_proof_transaction
-from tallystick.network.proofs.receipts import BlockProof, Path
+from tallystick.network.proofs.receipts import BlockProof, EpochStep, Path
+from tallystick.network.proofs.signed_reads import (
+    NO_STATE_PROOF,
+    build_absence_statement,
+    check_quorum_statement,
+)
 from tallystick.network.proofs.state_proof import StateProof, verify_state_proof
 from tallystick.network.proofs.state_proof import leaf_hash as state_leaf
 from tallystick.network.proofs.verification_result import (
     EXIT_NOT_VERIFIED,
     Check,
+    Step,
     Verdict,
     check_well_formed,
     require_proof,
@@ -49,8 +60,6 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.field_checks import find_field_error
-
-_VERSION: Final = 1
 
 
 class Neighbour(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -116,6 +125,42 @@ class NonInclusionProof(Struct, array_like=True, frozen=True, forbid_unknown_fie
 Absence = NonInclusionProof
 
 
+class SignedAbsenceProof(AbsenceProof, frozen=True):
+    """Validators' signatures on a transaction's absence, with a block after its deadline.
+
+    The fields for Merkle proofs are empty, and JSON omits them.
+    """
+
+    PLACEHOLDERS: ClassVar[Mapping[str, object]] = {
+        "mark": WindowsMark(1, 0, 0, 0, 0, b""),
+        "mark_proof": NO_STATE_PROOF,
+        "window": None,
+        "window_proof": NO_STATE_PROOF,
+        "before": None,
+        "after": None,
+    }
+
+    epoch_step: EpochStep | None
+    """The change that ended the block's epoch, if the signers belong to the next one."""
+    signatures: Cosignatures
+
+
+class SignedNonInclusionProof(NonInclusionProof, frozen=True):
+    """A version 2 non-inclusion proof."""
+
+    proof: SignedAbsenceProof
+
+
+def build_signed_absence_proof(
+    block: BlockProof, epoch_step: EpochStep | None, signatures: Cosignatures
+) -> SignedAbsenceProof:
+    """Return the proof that consists of these signatures."""
+    unused: dict[str, Any] = dict(SignedAbsenceProof.PLACEHOLDERS)
+    return SignedAbsenceProof(**unused, block=block, epoch_step=epoch_step, signatures=signatures)
+
+
+SIGNED_ABSENCE_PROOF = Codec(SignedAbsenceProof, bytes_max=bounds.RECEIPT_BYTES_MAX)
+SIGNED_ABSENCE = Codec(SignedNonInclusionProof, bytes_max=bounds.RECEIPT_BYTES_MAX)
 ABSENCE_PROOF = Codec(AbsenceProof, bytes_max=bounds.RECEIPT_BYTES_MAX)
 ABSENCE = Codec(NonInclusionProof, bytes_max=bounds.RECEIPT_BYTES_MAX)
 
@@ -151,7 +196,8 @@ def check_absence(verifier: Verifier, absence: NonInclusionProof) -> Verdict:
 
     Otherwise the same as `verify_absence`.
     """
-    checks = run_checks([("form", lambda: check_well_formed(ABSENCE, absence))])
+    codec: Codec[Any] = SIGNED_ABSENCE if isinstance(absence, SignedNonInclusionProof) else ABSENCE
+    checks = run_checks([("form", lambda: check_well_formed(codec, absence))])
     if not checks[-1].ok:
         return Verdict(False, EXIT_NOT_VERIFIED, checks)
     verdict = verifier.block(absence.proof.block)
@@ -169,14 +215,21 @@ def _check_non_inclusion(verifier: Verifier, absence: NonInclusionProof) -> tupl
         transaction = decode_proof_transaction(absence.transaction)
     except Refused as refusal:
         return (Check("transaction", False, refusal.detail),)
+    steps: list[Step] = [
+        ("transaction", lambda: _check_transaction(verifier, absence, transaction)),
+        ("identity", lambda: _check_digest(verifier, absence, transaction)),
+    ]
+    if isinstance(absence, SignedNonInclusionProof):
+        return run_checks(
+            [*steps, ("signers", lambda: _check_signers(verifier, absence, transaction))]
+        )
     proof = absence.proof
     root, window_ms = proof.block.result.state_root, verifier.genesis.parameters.window_ms
     start_ms = window_start(transaction.valid_until_ms, window_ms)
     sort_key = lowest_authorized_entry(transaction.account, transaction.id, absence.digest)
     return run_checks(
         [
-            ("transaction", lambda: _check_transaction(verifier, absence, transaction)),
-            ("identity", lambda: _check_digest(verifier, absence, transaction)),
+            *steps,
             ("closed", lambda: _check_window_closed(proof, root, start_ms)),
             ("window", lambda: _check_window_record(proof, root, start_ms)),
             ("absent", lambda: _check_digest_absent(proof, sort_key)),
@@ -188,7 +241,7 @@ def _check_transaction(
     verifier: Verifier, absence: NonInclusionProof, transaction: Transaction
 ) -> str:
     require_proof(
-        absence.version == _VERSION,
+        absence.version == (2 if isinstance(absence, SignedNonInclusionProof) else 1),
         f"non-inclusion proof version {absence.version} is not supported",
     )
     require_proof(transaction.chain == verifier.chain, "the transaction is for another network")
@@ -210,6 +263,34 @@ def _check_digest(verifier: Verifier, absence: NonInclusionProof, transaction: T
         f"digest {digest.hex()} covers the deadline, so the transaction could be ordered only "
         f"until {until_ms}"
     )
+
+
+def describe_absence(transaction: Transaction, digest: bytes) -> bytes:
+    """Return the statement that validators sign for a transaction that was never ordered."""
+    return build_absence_statement(
+        transaction.chain,
+        transaction.lane,
+        transaction.account,
+        transaction.id,
+        digest,
+        transaction.valid_until_ms,
+    )
+
+
+def _check_signers(
+    verifier: Verifier, absence: SignedNonInclusionProof, transaction: Transaction
+) -> str:
+    proof = absence.proof
+    # Otherwise validators that retired before the deadline could sign, with a block of their time.
+    require_proof(
+        proof.block.header.time_ms > transaction.valid_until_ms,
+        "the block is not later than the transaction's deadline",
+    )
+    statement = describe_absence(transaction, absence.digest)
+    signed = check_quorum_statement(
+        verifier, proof.block, proof.epoch_step, proof.signatures, statement
+    )
+    return f"{signed} that the transaction was never ordered"
 
 
 def _check_window_closed(proof: AbsenceProof, root: bytes, start_ms: int) -> str:

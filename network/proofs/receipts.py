@@ -141,7 +141,7 @@ class Outcome2(Outcome, frozen=True):
     """The commitment to the AML findings (see `commitments_to`). Empty if no rule ran."""
 
 
-class _VersionedCodec(Codec[T]):
+class VersionedCodec(Codec[T]):
     """A codec for a struct with two versions, told apart by the field count in the first byte."""
 
     __slots__ = ("_v2_codec", "_v2_prefix")
@@ -163,7 +163,7 @@ class _VersionedCodec(Codec[T]):
 
 
 _OUTCOME_V2_PREFIX: Final = b"\xdc"
-OUTCOME = _VersionedCodec(Outcome, Outcome2, _OUTCOME_V2_PREFIX, bytes_max=8_192)
+OUTCOME = VersionedCodec(Outcome, Outcome2, _OUTCOME_V2_PREFIX, bytes_max=8_192)
 """The codec for outcomes. Version 1 has 15 fields and version 2 has 17."""
 
 
@@ -309,9 +309,9 @@ class Bundle2(Bundle, frozen=True):
 
 
 BLOCK_PROOF = Codec(BlockProof, bytes_max=bounds.RECEIPT_BYTES_MAX)
-RECEIPT = _VersionedCodec(Receipt, Receipt2, b"\x97", bytes_max=bounds.RECEIPT_BYTES_MAX)
+RECEIPT = VersionedCodec(Receipt, Receipt2, b"\x97", bytes_max=bounds.RECEIPT_BYTES_MAX)
 """The codec for receipts. Version 1 has six fields and version 2 has seven."""
-BUNDLE = _VersionedCodec(Bundle, Bundle2, b"\x93", bytes_max=bounds.FRAME_BYTES_MAX)
+BUNDLE = VersionedCodec(Bundle, Bundle2, b"\x93", bytes_max=bounds.FRAME_BYTES_MAX)
 """The codec for bundles. Version 1 has two fields and version 2 has three."""
 
 

@@ -7,17 +7,30 @@ docs/reference/wire-formats.md, section 5.
 """
 
 import re
-from typing import Final, Literal
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import ClassVar, Final, Literal
 
 from msgspec import Struct
 
+from tallystick.network.proofs.cosignatures import Cosignatures
 from tallystick.network.proofs.hex_repr import format_value
-from tallystick.network.proofs.receipts import BlockProof
-from tallystick.network.proofs.state_proof import StateProof
-from tallystick.network.proofs.verification_result import Verdict
+from tallystick.network.proofs.receipts import BlockProof, EpochStep, VersionedCodec
+from tallystick.network.proofs.signed_reads import (
+    NO_STATE_PROOF,
+    build_record_statement,
+    check_quorum_statement,
+)
+from tallystick.network.proofs.state_proof import NO_BLIND, StateProof
+from tallystick.network.proofs.verification_result import (
+    EXIT_NOT_VERIFIED,
+    Verdict,
+    check_well_formed,
+    run_checks,
+)
 from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX, Verifier
 from tallystick.network.wire import bounds, json_codec
-from tallystick.network.wire.blocks import Hash
+from tallystick.network.wire.blocks import Hash, compute_link
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
@@ -79,6 +92,34 @@ class ProvenRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
         name = format_record_key(self.key)
         height = self.block.header.height
         return f"ProvenRecord({name}, value={format_value(self.value)}, height={height})"
+
+
+class SignedRecord(ProvenRecord, frozen=True):
+    """A version 2 record, in which validators' signatures replace the Merkle proof.
+
+    A confidential network returns it. `blind` and `state` are empty, and the file omits them.
+    """
+
+    PLACEHOLDERS: ClassVar[Mapping[str, object]] = {"blind": NO_BLIND, "state": NO_STATE_PROOF}
+
+    version: Literal[2]  # type: ignore[assignment]  # a later version of the same format
+    epoch_step: EpochStep | None
+    """The change that ended the block's epoch, if the signers belong to the next one."""
+    signatures: Cosignatures
+    """A node's response has one signature. Offline verification requires a quorum's."""
+
+
+PROVEN_RECORD: Final = VersionedCodec(ProvenRecord, SignedRecord, b"\x99", bounds.RECEIPT_BYTES_MAX)
+"""The binary codec for records. Version 1 has seven fields and version 2 has nine."""
+
+
+def describe_record(record: ProvenRecord) -> bytes:
+    """Return the statement that validators sign for a record."""
+    header = record.block.header
+    link = compute_link(header, record.block.result)
+    return build_record_statement(
+        header.chain, header.lane, header.height, link, record.key, record.value
+    )
 
 
 def parse_record_name(name: str) -> bytes:
@@ -151,7 +192,8 @@ def record_to_bytes(record: ProvenRecord) -> bytes:
 
 def record_from_bytes(data: bytes) -> ProvenRecord:
     """Parse a record proof file, or raise `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL."""
-    return json_codec.from_json(data, ProvenRecord, bounds.RECEIPT_BYTES_MAX)
+    type_ = SignedRecord if json_codec.is_version_2(data) else ProvenRecord
+    return json_codec.from_json(data, type_, bounds.RECEIPT_BYTES_MAX)
 
 
 def verify_record(record: ProvenRecord, genesis: Genesis) -> Verdict:
@@ -175,4 +217,26 @@ def check_record(verifier: Verifier, record: ProvenRecord) -> Verdict:
 
     Otherwise the same as `verify_record`.
     """
+    if isinstance(record, SignedRecord):
+        return _check_signed_record(verifier, record)
     return verifier.record(record.key, record.value, record.blind, record.state, record.block)
+
+
+def _check_signed_record(verifier: Verifier, record: SignedRecord) -> Verdict:
+    def check_signers() -> str:
+        signed = check_quorum_statement(
+            verifier, record.block, record.epoch_step, record.signatures, describe_record(record)
+        )
+        contents = "no such record" if record.value is None else "exactly this record"
+        return (
+            f"{signed} that the state after height {record.block.header.height} contains {contents}"
+        )
+
+    checks = run_checks([("form", lambda: check_well_formed(PROVEN_RECORD, record))])
+    if not checks[-1].ok:
+        return Verdict(False, EXIT_NOT_VERIFIED, checks)
+    verdict = verifier.block(record.block)
+    checks = verdict.checks + (run_checks([("signers", check_signers)]) if verdict.ok else ())
+    if not checks[-1].ok:
+        return Verdict(False, EXIT_NOT_VERIFIED, checks)
+    return replace(verdict, checks=checks)

@@ -13,6 +13,7 @@ from typing import Annotated, Final, Literal, TypeVar
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
+from tallystick.network.proofs.cosignatures import Cosignatures
 from tallystick.network.proofs.epoch_steps import select_newest_steps
 from tallystick.network.proofs.postings import Posting, derive_postings
 from tallystick.network.proofs.receipts import (
@@ -24,7 +25,7 @@ from tallystick.network.proofs.receipts import (
     Receipt,
 )
 from tallystick.network.proofs.state_proof import StateProof
-from tallystick.network.proofs.state_records import ProvenRecord
+from tallystick.network.proofs.state_records import ProvenRecord, SignedRecord
 from tallystick.network.wire import bounds, json_codec
 from tallystick.network.wire.blocks import Hash
 from tallystick.network.wire.codec import Codec
@@ -105,6 +106,24 @@ class ProvenStatement(Struct, array_like=True, frozen=True, forbid_unknown_field
         return f"ProvenStatement(account={self.account.hex()}, heights={first}-{last}, payments={count})"
 
 
+class StatementRecord2(StatementRecord, frozen=True):
+    """An account's state in a version 2 statement.
+
+    With signatures, it is like a `SignedRecord`. Without any, it has a Merkle proof, so that one
+    statement can span the day on which a network became confidential.
+    """
+
+    epoch_step: EpochStep | None
+    signatures: Cosignatures
+
+
+class ProvenStatement2(ProvenStatement, frozen=True):
+    """A version 2 statement, which has at least one signed record."""
+
+    version: Literal[2]  # type: ignore[assignment]  # a later version of the same format
+    records: Annotated[tuple[StatementRecord2, ...], Meta(min_length=2, max_length=RECORDS_MAX)]
+
+
 class SentByHour(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """An account's hourly outgoing totals for one asset, as stored in its record."""
 
@@ -136,6 +155,7 @@ class AccountContents(Struct, array_like=True, frozen=True, forbid_unknown_field
 
 
 STATEMENT: Final = Codec(ProvenStatement, bytes_max=STATEMENT_BYTES_MAX)
+STATEMENT_2: Final = Codec(ProvenStatement2, bytes_max=STATEMENT_BYTES_MAX)
 ACCOUNT_CONTENTS: Final = Codec(AccountContents, bytes_max=65_536)
 
 
@@ -180,6 +200,11 @@ def build_statement(
             for receipt in block_receipts
         ]
         blocks.append(StatementBlock(replace(block_receipts[0].block, epochs=()), tuple(entries)))
+    if any(isinstance(record, SignedRecord) for record in records):
+        signed_records = tuple(map(_build_statement_record_2, records))
+        return ProvenStatement2(
+            FORMAT, 2, AccountId(account), epochs, signed_records, tuple(blocks)
+        )
     statement_records = [
         StatementRecord(record.value, record.blind, record.state, replace(record.block, epochs=()))
         for record in records
@@ -192,6 +217,13 @@ def build_statement(
         tuple(statement_records),
         tuple(blocks),
     )
+
+
+def _build_statement_record_2(record: ProvenRecord) -> StatementRecord2:
+    fields = record.value, record.blind, record.state, replace(record.block, epochs=())
+    if isinstance(record, SignedRecord):
+        return StatementRecord2(*fields, record.epoch_step, record.signatures)
+    return StatementRecord2(*fields, None, ())
 
 
 def statement_to_bytes(statement: ProvenStatement) -> bytes:
@@ -218,7 +250,8 @@ def statement_from_bytes(data: bytes) -> ProvenStatement:
     Raises:
         Refused: The file is invalid. The reason is OVERSIZED, MALFORMED or NON_CANONICAL.
     """
-    return json_codec.from_json(data, ProvenStatement, STATEMENT_BYTES_MAX)
+    type_ = ProvenStatement2 if json_codec.is_version_2(data) else ProvenStatement
+    return json_codec.from_json(data, type_, STATEMENT_BYTES_MAX)
 
 
 def compute_asset_totals(statement: ProvenStatement) -> tuple[AssetTotals, ...]:

@@ -16,7 +16,7 @@ from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from itertools import pairwise
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from tallystick.network.proofs.epoch_steps import get_start_epoch
 from tallystick.network.proofs.outcome_checks import resolves_pending_payment
@@ -30,10 +30,18 @@ from tallystick.network.proofs.receipts import (
     build_bundle_item,
     build_receipt,
 )
+from tallystick.network.proofs.signed_reads import NO_STATE_PROOF
+from tallystick.network.proofs.state_proof import NO_BLIND
+from tallystick.network.proofs.state_records import FORMAT as RECORD_FORMAT
+from tallystick.network.proofs.state_records import SignedRecord, check_record
 from tallystick.network.proofs.statement_file import (
     STATEMENT,
+    STATEMENT_2,
     AccountContents,
     ProvenStatement,
+    ProvenStatement2,
+    StatementRecord,
+    StatementRecord2,
     compute_account_postings,
     decode_account_contents,
 )
@@ -48,6 +56,7 @@ from tallystick.network.proofs.verification_result import (
 from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX, Verifier
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import Header
+from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import Instruction
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND, unknown_kind_number
@@ -87,9 +96,10 @@ def verify_statement(statement: ProvenStatement, genesis: Genesis) -> Verdict:
 def check_statement(verifier: Verifier, statement: ProvenStatement) -> Verdict:
     """Like `verify_statement`, but with an existing `Verifier` that caches validator sets."""
     checker = _StatementChecker(verifier, statement)
+    codec: Codec[Any] = STATEMENT_2 if isinstance(statement, ProvenStatement2) else STATEMENT
     checks = run_checks(
         [
-            ("form", lambda: check_well_formed(STATEMENT, statement)),
+            ("form", lambda: check_well_formed(codec, statement)),
             ("records", checker.check_records),
             ("period", checker.check_period),
             ("payments", checker.check_payments),
@@ -142,15 +152,31 @@ class _StatementChecker:
             "the number of validator set changes does not match the blocks' epochs",
         )
         for record in statement.records:
-            key = ACCOUNT_KEY_PREFIX + statement.account
-            block = self._build_standalone_proof(record.block)
-            verdict = self._verifier.record(key, record.value, record.blind, record.state, block)
+            verdict = self._verify_record(record)
             _require_verified(verdict, f"the record at height {record.block.header.height}")
             self.headers.append(record.block.header)
             self._contents.append(decode_account_contents(record.value))
             self.assurance = verdict.assurance
         require_proof(statement.records[-1].value is not None, "the account does not exist")
         return f"{len(self.headers)} account records are included in certified states"
+
+    def _verify_record(self, record: StatementRecord) -> Verdict:
+        key = ACCOUNT_KEY_PREFIX + self._statement.account
+        fields = (
+            key,
+            record.value,
+            record.blind,
+            record.state,
+            self._build_standalone_proof(record.block),
+        )
+        if not (isinstance(record, StatementRecord2) and (record.signatures or record.epoch_step)):
+            return self._verifier.record(*fields)
+        require_proof(
+            (record.blind, record.state) == (NO_BLIND, NO_STATE_PROOF),
+            "a signed record must not contain a Merkle proof",
+        )
+        signed = SignedRecord(RECORD_FORMAT, 2, *fields, record.epoch_step, record.signatures)
+        return check_record(self._verifier, signed)
 
     def check_period(self) -> str:
         """Check that the statement's account snapshots are in block order and at most 24 hours

@@ -306,6 +306,25 @@ class Verifier:
         assurance = _ASSURANCE[self.genesis.engine]
         return Verdict(True, EXIT_VERIFIED, checks, assurance=assurance, height=height)
 
+    def verify_signer_set(self, block: BlockProof, epoch_step: EpochStep | None) -> MemberSet:
+        """Return the validators that may sign statements about a block that is already verified.
+
+        They are those of the block's epoch, or of the next one if `epoch_step` leads to it. Raises
+        `Refused` if the step is invalid.
+        """
+        previous = block.epochs[-1] if block.epochs else None
+        if epoch_step is None:
+            return self.trust.get_members(previous)
+        self.trust.check_step(epoch_step, previous)
+        self.trust.check_consistency(epoch_step)
+        require_proof(
+            block.header.height <= epoch_step.header.height,
+            "the block is later than the end of its epoch",
+        )
+        if epoch_step.members.epoch > self._newest_members.epoch:
+            self._newest_members = epoch_step.members
+        return self.trust.get_members(epoch_step)
+
     def record(
         self, key: bytes, value: bytes | None, blind: bytes, proof: StateProof, block: BlockProof
     ) -> Verdict:

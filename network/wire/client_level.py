@@ -1,6 +1,7 @@
 """The request header in which a client states the newest protocol level that it understands.
 
-Servers record it to warn before a protocol upgrade. It never changes a response.
+Servers record it to warn before a protocol upgrade. A confidential network also refuses state reads
+from an SDK that states none, because such an SDK cannot verify signed records.
 """
 
 from typing import Final

@@ -6,6 +6,8 @@ the struct, with bytes as fixed-length hex strings, so field limits apply, nesti
 errors name the field.
 """
 
+import re
+from collections.abc import Mapping
 from functools import cache
 from types import GenericAlias, NoneType, UnionType
 from typing import Annotated, Any, TypeVar, Union, get_args, get_origin
@@ -18,11 +20,34 @@ from tallystick.network.wire.reason_codes import RejectReason
 
 T = TypeVar("T", bound=Struct)
 
+_VERSION_2 = re.compile(rb'\s*{\s*"format"\s*:\s*"[a-z/]+"\s*,\s*"version"\s*:\s*2\s*,')
+
+
+def is_version_2(data: bytes) -> bool:
+    """Return whether a file declares version 2 of its format, without parsing it."""
+    return _VERSION_2.match(data) is not None
+
+
+def get_placeholders(type_: type) -> Mapping[str, object]:
+    """Return the inherited fields that a struct does not use, with their fixed values.
+
+    A later version of a format declares them in the class variable `PLACEHOLDERS`. JSON omits them.
+    """
+    return getattr(type_, "PLACEHOLDERS", {})
+
+
+@cache
+def _list_written_fields(type_: type[Struct]) -> tuple[tuple[str, Any], ...]:
+    placeholders = get_placeholders(type_)
+    fields = msgspec.structs.fields(type_)
+    return tuple((field.name, field.type) for field in fields if field.name not in placeholders)
+
 
 def to_readable(value: Any) -> Any:
     """Convert a value to JSON-compatible dicts, lists, strings and integers, with bytes as hex."""
     if isinstance(value, Struct):
-        return {name: to_readable(getattr(value, name)) for name in value.__struct_fields__}
+        fields = _list_written_fields(type(value))
+        return {name: to_readable(getattr(value, name)) for name, _ in fields}
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, tuple):
@@ -61,7 +86,7 @@ def _json_struct_type(type_: type[Struct]) -> type[Struct]:
     arrays.
     """
     fields = [
-        (field.name, _json_field_type(field.type, ())) for field in msgspec.structs.fields(type_)
+        (name, _json_field_type(field_type, ())) for name, field_type in _list_written_fields(type_)
     ]
     return msgspec.defstruct(type_.__name__, fields, frozen=True, forbid_unknown_fields=True)
 
@@ -104,10 +129,11 @@ def _from_json_value(value: Any, type_: Any) -> Any:
         (inner,) = set(get_args(type_)) - {NoneType}
         return _from_json_value(value, inner)
     if isinstance(type_, type) and issubclass(type_, Struct):
-        fields = msgspec.structs.fields(type_)
-        return type_(
-            *(_from_json_value(getattr(value, field.name), field.type) for field in fields)
-        )
+        fields = {
+            name: _from_json_value(getattr(value, name), field_type)
+            for name, field_type in _list_written_fields(type_)
+        }
+        return type_(**fields, **get_placeholders(type_))
     if isinstance(value, tuple):
         return tuple(_from_json_value(item, get_args(type_)[0]) for item in value)
     return bytes.fromhex(value) if type_ is bytes else value

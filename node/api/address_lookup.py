@@ -22,6 +22,7 @@ from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS
+from tallystick.node.api.signed_reads import is_restricted
 from tallystick.server.http.parameters import parse_path_bytes
 
 _POSITION_PATTERN: Final = re.compile(r"([0-9]{1,13})-([0-9]{1,7})")
@@ -60,7 +61,14 @@ async def _was_opened_with_address(
             "as 48210-17.",
         )
     reader = request.app[PARTS].node.reader
-    receipt = await request.app[CPU_THROTTLE].receipt(reader, int(position[1]), int(position[2]))
+    height, index = int(position[1]), int(position[2])
+    try:
+        receipt = await request.app[CPU_THROTTLE].receipt(reader, height, index)
+    except Refused:
+        # Which positions exist would reveal the block's size. Whether it is stored is public.
+        if is_restricted(request) and reader.block(height) is not None:
+            return False
+        raise
     transaction = TRANSACTION.decode(receipt.transaction)
     if isinstance(transaction, OpenAccount):
         opened = receipt.outcome.opened

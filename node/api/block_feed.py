@@ -33,7 +33,7 @@ async def get_blocks(request: web.Request) -> web.Response:
             RejectReason.BAD_REQUEST,
             "The parameter `from` must be at least 1, the height of the first block.",
         )
-    await _wait_for_height(request.app, first_height, min(wait_ms, bounds.BLOCK_WAIT_MS_MAX))
+    await wait_for_height(request.app, first_height, min(wait_ms, bounds.BLOCK_WAIT_MS_MAX))
     async with request.app[CPU_THROTTLE].acquire():
         body = request.app[PARTS].node.reader.run(first_height)
     return web.Response(body=body, content_type=_CONTENT_TYPE)
@@ -48,7 +48,7 @@ async def get_incoming_findings(request: web.Request) -> web.Response:
     return web.Response(body=body, content_type=_CONTENT_TYPE)
 
 
-async def _wait_for_height(app: web.Application, height: int, wait_ms: int) -> None:
+async def wait_for_height(app: web.Application, height: int, wait_ms: int) -> None:
     """Wait until the block at `height` exists, `wait_ms` has passed, or the server stops."""
     parts, long_polls = app[PARTS], app[LONG_POLLS]
     if parts.arrivals is None or wait_ms == 0 or parts.node.reader.height >= height:

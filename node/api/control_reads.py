@@ -17,6 +17,7 @@ from tallystick.contracts.aml.rule_outcome import RuleOutcome
 from tallystick.network.proofs.control_proofs import (
     CONTROLS_FORMAT,
     ProvenControls,
+    build_signed_controls,
     controls_to_bytes,
 )
 from tallystick.network.proofs.control_records import (
@@ -27,7 +28,6 @@ from tallystick.network.proofs.control_records import (
 )
 from tallystick.network.proofs.governance_records import ASSETS, ASSETS_KEY
 from tallystick.network.proofs.pending_records import named_deal_key, pending_key
-from tallystick.network.proofs.state_records import record_to_bytes
 from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
@@ -35,8 +35,13 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.controls import Period, RestrictionFlag
 from tallystick.node.api import control_schemas as schemas
 from tallystick.node.api.dependencies import PARTS
-from tallystick.node.api.ledger_reads import require_certified_ledger, with_quorum_read
+from tallystick.node.api.ledger_reads import (
+    require_certified_ledger,
+    respond_with_record,
+    with_quorum_read,
+)
 from tallystick.node.api.ports import AccountView, Ledger
+from tallystick.node.api.signed_reads import SignedRead, begin_signed_read
 from tallystick.node.api.visibility import (
     check_account_access,
     check_bank_access,
@@ -89,8 +94,11 @@ async def get_limits(request: web.Request) -> web.Response:
 @with_quorum_read
 async def get_controls(request: web.Request) -> web.Response:
     """Respond with the controls records of an account and of its customer, with their proofs."""
+    signed_read = await begin_signed_read(request)
     reader, account_id, account = _load_requested_account(request)
     check_bank_access(request[PRINCIPAL], account.participant)
+    if signed_read is not None:
+        return _respond_with_signed_controls(signed_read, account_id, account.participant)
     account_controls = reader.prove_record(controls_key(account_id, account.seed))
     customer = (
         b""
@@ -109,27 +117,53 @@ async def get_controls(request: web.Request) -> web.Response:
     )
 
 
+def _respond_with_signed_controls(
+    read: SignedRead, account_id: AccountId, bank: int
+) -> web.Response:
+    state = read.open_state()
+    seed = state.read_seed(account_id)
+    if seed is None:
+        raise Refused(RejectReason.NOT_FOUND, "The account did not exist at that height.")
+    keys = [ACCOUNT_KEY_PREFIX + account_id, controls_key(account_id, seed)]
+    value = state.read_value(keys[1])
+    if value is not None and (customer := CONTROLS_RECORD.decode_trusted(value).customer):
+        keys.append(customer_key(bank, customer))
+    if read.cosigned_height is not None:
+        return read.cosign_records(state, keys)
+    return _json_response(controls_to_bytes(build_signed_controls(read.sign_records(state, keys))))
+
+
 @with_quorum_read
 async def get_pending_instruction(request: web.Request) -> web.Response:
     """Respond with the record of a pending instruction, or with proof that there is none."""
+    signed_read = await begin_signed_read(request)
     reader, account_id, account = _load_requested_account(request)
     key = pending_key(account.participant, account_id, parse_path_bytes(request, "id", 32))
-    check_pending_access(reader, request[PRINCIPAL], account_id, reader.record(key))
-    return _json_response(record_to_bytes(reader.prove_record(key)))
+    value = reader.record(key)
+    if signed_read is not None:
+        state = signed_read.open_state()
+        try:
+            value = state.read_value(key)
+        except Refused:
+            # That the record has just changed would tell another party that the id is in use.
+            check_pending_access(reader, request[PRINCIPAL], account_id, value)
+            raise
+    check_pending_access(reader, request[PRINCIPAL], account_id, value)
+    return respond_with_record(reader, signed_read, key)
 
 
 @with_quorum_read
 async def get_deal(request: web.Request) -> web.Response:
     """Respond with the record of one of an account's deals, or with proof that there is none."""
+    signed_read = await begin_signed_read(request)
     reader, account_id, account = _load_requested_account(request)
     check_account_access(request[PRINCIPAL], account_id, account)
     deal_hash = parse_query_bytes(request, "request", 32)
     counterparty = parse_query_bytes(request, "counterparty", 20)
     if deal_hash is None or counterparty is None:
         raise Refused(RejectReason.BAD_REQUEST, "Both request and counterparty are required.")
-    return _json_response(
-        record_to_bytes(reader.prove_record(named_deal_key(deal_hash, (account_id, counterparty))))
-    )
+    key = named_deal_key(deal_hash, (account_id, counterparty))
+    return respond_with_record(reader, signed_read, key)
 
 
 def _load_requested_account(request: web.Request) -> tuple[Ledger, AccountId, AccountView]:

@@ -32,6 +32,7 @@ _QUERY_PATTERNS = {
     "form": "^(document|note)$",
     "receipts": "^yes$",
     "batches": "^(each|once)$",
+    "at": "^[0-9]{1,18}$",
     "from": "^[0-9]{1,18}$",
     "height": "^[0-9]{1,18}$",
     "after": "^[0-9]{1,18}$",

@@ -9,7 +9,7 @@ import re
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial, wraps
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import msgspec
 from aiohttp import web
@@ -18,13 +18,16 @@ from pydantic import BaseModel
 from tallystick.contracts.aml.limit_status import StateView
 from tallystick.network.proofs.governance_records import RULES_KEY
 from tallystick.network.proofs.json_format import receipt_to_bytes, to_document
+from tallystick.network.proofs.non_inclusion import build_signed_absence_proof
 from tallystick.network.proofs.pending_records import PendingRecord, PendingState
-from tallystick.network.proofs.receipts import Receipt, Status, strip_findings
+from tallystick.network.proofs.receipts import BlockProof, Receipt, Status, strip_findings
+from tallystick.network.proofs.signed_reads import build_absence_statement
 from tallystick.network.proofs.state_records import parse_record_name, record_to_bytes
 from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX
 from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.json_codec import to_readable
 from tallystick.network.wire.money import asset_decimals
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Attest
@@ -32,8 +35,14 @@ from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND, body_id, 
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS, ApiDependencies
 from tallystick.node.api.outcome_summary import summarize_outcome
-from tallystick.node.api.ports import AccountView, Ledger
+from tallystick.node.api.ports import AccountView, Ledger, LocationView
 from tallystick.node.api.schemas import to_json_value
+from tallystick.node.api.signed_reads import (
+    SignedRead,
+    begin_signed_read,
+    build_cosigner_response,
+    is_restricted,
+)
 from tallystick.node.api.submission import parse_json_body, read_body
 from tallystick.node.api.visibility import (
     check_account_access,
@@ -99,9 +108,8 @@ async def get_receipt(request: web.Request) -> web.Response:
     requested_body_id = parse_query_bytes(request, "body_id", 32)
     digest = parse_query_bytes(request, "digest", 32)
     reader = parts.node.reader
-    location = (
-        None if requested_body_id is None else reader.locate_body(requested_body_id)
-    ) or reader.locate(account, id_)
+    location = await _locate_rejected_body(request, account, id_, requested_body_id)
+    location = location or reader.locate(account, id_)
     if location is None:
         if _get_authorized_pending_record(reader, principal, account, id_) is not None:
             raise _pruned_payment_error()
@@ -134,6 +142,19 @@ async def get_receipt(request: web.Request) -> web.Response:
         receipt = strip_findings(receipt)
     # Use the canonical encoding, so that a response saved with `curl` can be verified.
     return web.Response(body=receipt_to_bytes(receipt), content_type="application/json")
+
+
+async def _locate_rejected_body(
+    request: web.Request, account: AccountId, id_: bytes, requested_body_id: bytes | None
+) -> LocationView | None:
+    """Find a transaction that was rejected without using its id."""
+    reader = request.app[PARTS].node.reader
+    location = None if requested_body_id is None else reader.locate_body(requested_body_id)
+    if location is None or not is_restricted(request):
+        return location
+    # An accepted batch lists other banks' body ids. Their fate must look like that of unknown ones.
+    receipt = await request.app[CPU_THROTTLE].receipt(reader, location.height, location.index)
+    return location if (receipt.outcome.account, receipt.outcome.id) == (account, id_) else None
 
 
 async def find_used_ids(request: web.Request) -> web.Response:
@@ -221,6 +242,7 @@ async def get_absence_proof(request: web.Request) -> web.Response:
     until_ms = _parse_deadline(request)
     if digest is None or until_ms is None:
         raise Refused(RejectReason.BAD_REQUEST, "Both digest and valid_until_ms are required.")
+    signed_read = await begin_signed_read(request)
     reader = parts.node.reader
     if Scope.READ_ALL not in principal.scopes:
         check_account_access(principal, account, reader.account(account))
@@ -230,6 +252,14 @@ async def get_absence_proof(request: web.Request) -> web.Response:
         build_proof = reader.prepare_absence_proof(account, id_, digest, until_ms)
         # Sorting and hashing a full window takes half a second, so use a thread.
         proof = await asyncio.to_thread(build_proof)
+    if signed_read is not None:  # building the proof has checked the statement
+        chain, lane = parts.network.chain, parts.network.genesis.lane
+        statement = build_absence_statement(chain, lane, account, id_, digest, until_ms)
+        height = signed_read.cosigned_height or proof.block.header.height
+        signed = signed_read.sign_statements([statement], height)
+        if signed_read.cosigned_height is not None:
+            return build_cosigner_response(signed)
+        proof = build_signed_absence_proof(proof.block, signed.epoch_step, signed.signatures)
     return web.json_response(body=msgspec.json.encode(to_document(proof)))
 
 
@@ -339,47 +369,61 @@ async def account(request: web.Request) -> web.Response:
     """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     id_ = AccountId(parse_path_bytes(request, "account", 20))
+    signed_read = await begin_signed_read(request)
     reader = require_certified_ledger(parts)
     record = reader.account(id_)
     if record is None:
         raise Refused(RejectReason.NOT_FOUND, "There is no such account on the certified ledger.")
     check_account_access(principal, id_, record)
-    proven_record = reader.prove_record(ACCOUNT_KEY_PREFIX + id_)
-    header = proven_record.block.header
-    rules = reader.prove_record(RULES_KEY).value
-    controls = StateView(header.height, header.time_ms, reader.account, reader.record).controls()
-    return _json_response(
-        schemas.AccountResponse(
-            account=id_.hex(),
-            participant=record.participant,
-            serial=record.serial,
-            tier=record.tier,
-            threshold=record.threshold,
-            keys=[spend_key.hex() for spend_key in record.keys],
-            balances=_build_balances(parts, record),
-            headroom=[
-                schemas.Headroom.model_validate({"rule": "R04"} | to_json_value(headroom))
-                for headroom in parts.network.headroom(
-                    record,
-                    rules,
-                    header.height,
-                    header.time_ms,
-                    partial(controls.deferred_minor, id_),
-                )
-                if headroom.cap_minor is not None and headroom.limit_minor is not None
-            ],
-            height=header.height,
-            time_ms=header.time_ms,
-            state_root=proven_record.block.result.state_root.hex(),
-            proof=schemas.AccountProof(
-                key=proven_record.key.hex(),
-                value=None if proven_record.value is None else proven_record.value.hex(),
-                blind=proven_record.blind.hex(),
-                state=to_document(proven_record.state),
-                block=to_document(proven_record.block),
-            ),
+    key = ACCOUNT_KEY_PREFIX + id_
+    if signed_read is None:
+        proven_record = reader.prove_record(key)
+        proof = schemas.AccountProof(
+            key=proven_record.key.hex(),
+            value=None if proven_record.value is None else proven_record.value.hex(),
+            blind=proven_record.blind.hex(),
+            state=to_document(proven_record.state),
+            block=to_document(proven_record.block),
         )
+        fields = _describe_account(parts, id_, record, proven_record.block)
+        return _json_response(schemas.AccountResponse(**fields, proof=proof))
+    if signed_read.cosigned_height is not None:
+        return signed_read.respond_with_record(key)
+    (signed,) = signed_read.sign_records(signed_read.open_state(), [key])
+    fields = _describe_account(parts, id_, record, signed.block)
+    return _json_response(schemas.ConfidentialAccountResponse(**fields, record=to_readable(signed)))
+
+
+def _describe_account(
+    parts: ApiDependencies, id_: AccountId, record: AccountView, block: BlockProof
+) -> dict[str, Any]:
+    """Return the values of `schemas.AccountFields` after the last final block."""
+    reader, header = parts.node.reader, block.header
+    controls = StateView(header.height, header.time_ms, reader.account, reader.record).controls()
+    headrooms = parts.network.headroom(
+        record,
+        reader.record(RULES_KEY),
+        header.height,
+        header.time_ms,
+        partial(controls.deferred_minor, id_),
     )
+    return {
+        "account": id_.hex(),
+        "participant": record.participant,
+        "serial": record.serial,
+        "tier": record.tier,
+        "threshold": record.threshold,
+        "keys": [spend_key.hex() for spend_key in record.keys],
+        "balances": _build_balances(parts, record),
+        "headroom": [
+            schemas.Headroom.model_validate({"rule": "R04"} | to_json_value(headroom))
+            for headroom in headrooms
+            if headroom.cap_minor is not None and headroom.limit_minor is not None
+        ],
+        "height": header.height,
+        "time_ms": header.time_ms,
+        "state_root": block.result.state_root.hex(),
+    }
 
 
 @with_quorum_read
@@ -389,8 +433,16 @@ async def get_record(request: web.Request) -> web.Response:
     """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     key = parse_record_name(request.query.get("name", ""))
+    signed_read = await begin_signed_read(request)
     reader = require_certified_ledger(parts)
     check_record_access(reader, principal, key)
+    return respond_with_record(reader, signed_read, key)
+
+
+def respond_with_record(reader: Ledger, signed_read: SignedRead | None, key: bytes) -> web.Response:
+    """Respond with a record that the caller may read, with a signature or a Merkle proof."""
+    if signed_read is not None:
+        return signed_read.respond_with_record(key)
     body = record_to_bytes(reader.prove_record(key))
     return web.Response(body=body, content_type="application/json")
 

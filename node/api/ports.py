@@ -17,7 +17,7 @@ from tallystick.network.proofs.equivocation_file import EvidenceFile
 from tallystick.network.proofs.non_inclusion import AbsenceProof
 from tallystick.network.proofs.pending_records import PendingRecord
 from tallystick.network.proofs.quorum_certificates import Certificate
-from tallystick.network.proofs.receipts import Receipt
+from tallystick.network.proofs.receipts import BlockProof, EpochStep, Receipt
 from tallystick.network.proofs.signed_notes import SignedNote
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire.blocks import Header, Result
@@ -90,6 +90,20 @@ class BlockView(Protocol):
         ...
 
 
+class StateAtHeight(Protocol):
+    """The certified state after one recent block. It is valid until the handler next awaits.
+
+    A read raises `Refused(NOT_FOUND)` if the record has since changed and its old value is unknown.
+    """
+
+    @property
+    def height(self) -> int: ...
+    @property
+    def link(self) -> bytes: ...
+    def read_value(self, key: bytes, /) -> bytes | None: ...
+    def read_seed(self, account: bytes, /) -> bytes | None: ...
+
+
 class Ledger(Protocol):
     """Read access to the certified ledger, which excludes blocks that are not final."""
 
@@ -136,6 +150,17 @@ class Ledger(Protocol):
     def prove_record(self, key: bytes, /) -> ProvenRecord:
         """Return a record of the ledger state, with a Merkle proof against a certified block's
         state root.
+        """
+        ...
+
+    def open_state(self, height: int, /) -> StateAtHeight:
+        """Return the state after a block. Raises `Refused(NOT_FOUND)` unless it is recent."""
+        ...
+
+    def prove_block(self, height: int, /) -> BlockProof: ...
+    def find_later_epoch_step(self, height: int, /) -> EpochStep | None:
+        """Return the validator set change at or after a block, or None if there is none. Raises
+        `Refused(NOT_FOUND)` if there are several.
         """
         ...
 

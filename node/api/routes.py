@@ -42,6 +42,13 @@ _BATCHES_PARAM = (
         "list each batch once, under `batches`."
     ),
 )
+_AT_PARAM = (
+    "at",
+    (
+        "The height of another validator's signed response. Return only this validator's "
+        "signatures for that height, as msgpack. Ignored with `read:all`."
+    ),
+)
 _FORM_PARAM = (
     "form",
     (
@@ -391,4 +398,20 @@ def observer_routes() -> tuple[Route, ...]:
         else replace(route, scopes=ALL_READERS, for_payer=False)
         for route in ROUTES
         if route.served_by_observer
+    )
+
+
+def confidential_routes() -> tuple[Route, ...]:
+    """Return a confidential validator's routes, whose state reads also accept `at`."""
+    return tuple(
+        replace(
+            route,
+            query=(*route.query, _AT_PARAM),
+            kinds=(*route.kinds, "application/msgpack"),
+            response=route.response and schemas.ConfidentialAccountResponse,
+            msgpack_response="msgpack [[statement, ...], epoch step or nil, [signature, ...]]",
+        )
+        if route.name in ("absence", "account", "controls", "deal", "pending", "record")
+        else route
+        for route in ROUTES
     )

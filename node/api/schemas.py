@@ -191,8 +191,8 @@ class AccountProof(_Model):
     block: Document
 
 
-class AccountResponse(_Model):
-    """An account's state on the certified ledger."""
+class AccountFields(_Model):
+    """The readable part of an account's state."""
 
     account: Hex
     participant: int
@@ -205,7 +205,21 @@ class AccountResponse(_Model):
     height: int
     time_ms: int
     state_root: Hex
+
+
+class AccountResponse(AccountFields):
+    """An account's state on the certified ledger."""
+
     proof: AccountProof
+
+
+class ConfidentialAccountResponse(AccountFields):
+    """An account's state on a confidential network."""
+
+    proof: AccountProof | None = None
+    """Only for `read:all`."""
+    record: Document | None = None
+    """For other callers: the signed record, as `GET /v1/records` returns it."""
 
 
 class AddressResponse(_Model):

@@ -6,6 +6,7 @@ validators and has not halted.
 """
 
 from collections.abc import Sequence
+from typing import Final
 
 import structlog
 from aiohttp import web
@@ -20,6 +21,7 @@ from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import PARTS, ApiDependencies
 from tallystick.node.api.diagnostics import find_lag_reasons
 from tallystick.node.api.ports import StatusView
+from tallystick.node.api.signed_reads import is_restricted
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.client_levels import CLIENT_LEVELS
 from tallystick.server.http.metrics import metrics_response
@@ -28,13 +30,16 @@ from tallystick.server.http.openapi import OPENAPI
 
 log = structlog.get_logger("tallystick.operations")
 
+_HIDDEN_HALT: Final = "its operator can find the reason in the node's log"
+"""Replaces the reason for a halt on a confidential network, because it can describe a payment."""
+
 
 def list_not_ready_reasons(parts: ApiDependencies) -> tuple[str, ...]:
     """Return the reasons why the node is not ready, or an empty tuple if it is."""
     status = parts.node.status()
     reasons: list[str] = []
     if status.halted is not None:
-        reasons.append(f"halted: {status.halted}")
+        reasons.append(f"halted: {_HIDDEN_HALT if parts.confidential else status.halted}")
     reasons += find_lag_reasons(status, parts.now_ms(), parts.ready_lag_ms)
     reasons += parts.machine()
     members = parts.network.members
@@ -70,6 +75,8 @@ async def status(request: web.Request) -> web.Response:
     network = parts.network
     audit = None if parts.audit is None else parts.audit()
     connected_peers: Sequence[int] = node_status.peers_up
+    # Operators can download the whole ledger anyway.
+    is_hidden = is_restricted(request) and Scope.OPERATE not in request[PRINCIPAL].scopes
     response = schemas.StatusResponse(
         network=network.genesis.name,
         chain=network.chain,
@@ -85,8 +92,8 @@ async def status(request: web.Request) -> web.Response:
         link=node_status.link.hex(),
         state_root=node_status.state_root.hex(),
         block_time_ms=node_status.block_time_ms,
-        pool_size=node_status.pool_size,
-        in_flight=node_status.in_flight,
+        pool_size=0 if is_hidden else node_status.pool_size,
+        in_flight=0 if is_hidden else node_status.in_flight,
         peers_up=sorted(connected_peers),
         members=[
             schemas.Member(
@@ -98,7 +105,7 @@ async def status(request: web.Request) -> web.Response:
         ],
         waiting_for=node_status.waiting_for,
         alarm=node_status.alarm,
-        halted=node_status.halted,
+        halted=_HIDDEN_HALT if is_hidden and node_status.halted else node_status.halted,
         ready=not list_not_ready_reasons(parts),
         release=parts.version,
         level=parts.node.reader.level,
@@ -207,9 +214,10 @@ async def get_genesis(request: web.Request) -> web.Response:
 
 async def get_liveness(request: web.Request) -> web.Response:
     """Respond with 200 unless the node has halted."""
-    halted = request.app[PARTS].node.status().halted
-    if halted is not None:
-        raise Refused(RejectReason.NOT_READY, f"The node has halted: {halted}")
+    parts = request.app[PARTS]
+    if (halted := parts.node.status().halted) is not None:
+        reason = _HIDDEN_HALT if parts.confidential else halted
+        raise Refused(RejectReason.NOT_READY, f"The node has halted: {reason}")
     return web.json_response({"status": "ok"})
 
 
@@ -221,7 +229,14 @@ async def get_readiness(request: web.Request) -> web.Response:
 
 
 async def get_metrics(request: web.Request) -> web.Response:
-    """Respond with the node's Prometheus metrics."""
+    """Respond with the node's Prometheus metrics, which count every bank's payments and queues."""
+    principal = request.get(PRINCIPAL)
+    if principal is not None and principal.participant is not None and is_restricted(request):
+        raise Refused(
+            RejectReason.FORBIDDEN,
+            "On a confidential network, a node's metrics require read:all, or read:metrics in a "
+            "token that belongs to no bank.",
+        )
     return metrics_response(request, request.app[PARTS].registry)
 
 

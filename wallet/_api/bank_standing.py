@@ -96,7 +96,7 @@ class BankStandingMixin(WalletBase):
     async def _find_decline(self, outcome: Rejected) -> BankDecline | None:
         height = outcome.receipt.outcome.height
         if self._known_entries[0] < height:  # a batch of declined payments needs one request
-            record = await self.state_record("banks")
+            record = await self._fetch_record("banks")
             entries = list_bank_entries(self.network.genesis, record.value)
             self._known_entries = record.block.header.height, entries
         entries = self._known_entries[1]
@@ -145,7 +145,7 @@ class BankStandingMixin(WalletBase):
     async def _fetch_newer_record(self, name: str) -> bytes | None:
         """Return a record's value, or None if it does not exist or the nodes predate it."""
         try:
-            return (await self.state_record(name)).value
+            return (await self._fetch_record(name)).value
         except NotAccepted as error:
             if error.reason is not RejectReason.BAD_REQUEST:
                 raise

@@ -134,7 +134,7 @@ class WalletBase:
 
     async def _fetch_record_value(self, name: str, codec: Codec[T]) -> T | None:
         """Return the decoded value of a proven state record, or None if it does not exist."""
-        record = await self.state_record(name)
+        record = await self._fetch_record(name)
         return None if record.value is None else codec.decode(record.value)
 
     async def learn_assets(self) -> None:
@@ -246,6 +246,10 @@ class WalletBase:
 
     @abstractmethod
     async def state_record(self, name: str) -> ProvenRecord:
+        """Implemented by `QueriesMixin`."""
+
+    @abstractmethod
+    async def _fetch_record(self, name: str) -> ProvenRecord:
         """Implemented by `QueriesMixin`."""
 
     @abstractmethod

@@ -255,7 +255,7 @@ class GovernanceMixin(WalletBase):
             [witness.key for witness in transaction.witnesses] or sender.keys,
             is_root=sender.serial == 0,
             founding_governor=self.terms.root_account(self.network.genesis.governor),
-            read_record=self.state_record,
+            read_record=self._fetch_record,
         )
 
     async def raise_level(
@@ -313,7 +313,7 @@ class GovernanceMixin(WalletBase):
 
         The level is inferred from the format of the `members` record, which every release serves.
         """
-        members_record = (await self.state_record("members")).value or b""
+        members_record = (await self._fetch_record("members")).value or b""
         if members_record[1:2] == b"\x01":
             raise NotSent(RejectReason.NOT_AT_THIS_LEVEL)
 
@@ -438,7 +438,7 @@ class GovernanceMixin(WalletBase):
     async def _fetch_governance_state(
         self, accounts: set[AccountId], key_prefix: str = "role", role_names: Sequence[str] = ROLES
     ) -> GovernanceState:
-        rules = await self.state_record("rules")
+        rules = await self._fetch_record("rules")
         roles: dict[str, RoleRecord] = {}
         for name in role_names:
             role = await self._fetch_record_value(f"{key_prefix}/{name}", ROLE)
@@ -448,7 +448,7 @@ class GovernanceMixin(WalletBase):
         tiers: dict[bytes, TierRecord] = {}
         for account in accounts:
             try:
-                account_proof = await self.state_record(f"account/{account.hex()}")
+                account_proof = await self._fetch_record(f"account/{account.hex()}")
                 tier = await self._fetch_record_value(f"tier/{account.hex()}", TIER)
             except Denied:
                 # The account belongs to another bank. The ledger checks whether it exists.

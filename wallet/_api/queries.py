@@ -80,6 +80,8 @@ class QueriesMixin(WalletBase):
     async def state_record(self, name: str) -> ProvenRecord:
         """Return one record of the certified state, with its verified proof.
 
+        On a confidential network, the proof consists of a quorum's signatures.
+
         Args:
             name: The record's name, such as `account/` followed by 40 hex digits, `asset/USD`,
                 `rules` or `members`.
@@ -93,12 +95,21 @@ class QueriesMixin(WalletBase):
             Untrusted: No node returned a valid proof.
             Unreachable: No node responded.
         """
+        return await self._read_named_record(name, for_file=True)
+
+    record = state_record
+
+    async def _fetch_record(self, name: str) -> ProvenRecord:
+        """Like `state_record`, for a record that stays in the wallet. It needs fewer signatures."""
+        if type(self).state_record is not QueriesMixin.state_record:  # a subclass supplies records
+            return await self.state_record(name)
+        return await self._read_named_record(name, for_file=False)
+
+    async def _read_named_record(self, name: str, *, for_file: bool) -> ProvenRecord:
         self._check_open()
         with convert_refusals():
             parse_record_name(name)
-        return await self.reader.record(name)
-
-    record = state_record
+        return await self.reader.record(name, for_file=for_file)
 
     async def history(
         self,

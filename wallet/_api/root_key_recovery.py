@@ -192,7 +192,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         bank_id = self._resolve_bank(bank, await self._fetch_bank_entries())
-        record = await self.state_record(f"recovery/{bank_id}")
+        record = await self._fetch_record(f"recovery/{bank_id}")
         proposal = decode_recovery(record.value).proposal
         if proposal is None:
             completion = None if id is None else await self._find_completion(bank_id, id)

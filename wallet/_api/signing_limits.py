@@ -128,7 +128,7 @@ class SigningLimitsMixin(WalletBase):
     async def _fetch_signing_limits(self, account_id: AccountId) -> bytes | None:
         """Return an account's record, or None if it has none or the nodes predate the record."""
         try:
-            return (await self.state_record(f"signing-limits/{account_id.hex()}")).value
+            return (await self._fetch_record(f"signing-limits/{account_id.hex()}")).value
         except NotAccepted as error:
             if error.reason is not RejectReason.BAD_REQUEST:
                 raise

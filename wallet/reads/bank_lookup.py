@@ -5,19 +5,18 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from tallystick.network.proofs.bank_records import BANKS_KEY, decode_banks
+from tallystick.network.proofs.bank_records import decode_banks
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire.bank_directory import Bank, Banks
 from tallystick.wallet.errors import NotFound
-from tallystick.wallet.reads.node_reader import Reader
+from tallystick.wallet.reads.node_reader import Reader, build_record_path
 from tallystick.wallet.transport.endpoints import Endpoint, HttpAnswer
-from tallystick.wallet.transport.responses import error_from_http_response
 from tallystick.wallet.verification.response_checks import Checker
 
 SEARCH_INTERVAL_S: Final = 0.5
 """The minimum time between two searches for an unknown bank. Each search may query every node.
 """
-_PATH: Final = "/v1/records?name=banks"
+_PATH: Final = build_record_path("banks")
 
 
 class BankLookup:
@@ -33,7 +32,7 @@ class BankLookup:
         """Read the record, and return the updated directory."""
         # Nodes of earlier releases refuse the record's name. Their networks have no later banks.
         with suppress(NotFound):
-            await self._reader.fetch_newest(
+            await self._reader.query_newest(
                 _PATH, self._apply_record, lambda record: record.block.header.height
             )
         return self._checker.banks
@@ -58,25 +57,23 @@ class BankLookup:
     async def _search(self, name_or_id: str | int) -> None:
         """Query the nodes in turn until one lists the bank, because some may be lagging."""
 
-        def require_bank(endpoint: Endpoint, response: HttpAnswer) -> None:
-            self._apply_record(endpoint, response)
+        async def require_bank(endpoint: Endpoint, response: HttpAnswer) -> None:
+            await self._apply_record(endpoint, response)
             if not self._checker.banks.find(name_or_id):
                 raise NotFound(f"{endpoint.name} does not list the bank")
 
         await asyncio.sleep(self._failed_search_started_s + SEARCH_INTERVAL_S - time.monotonic())
         started_s = time.monotonic()
         try:
-            await self._reader.first(_PATH, require_bank)
+            await self._reader.query_nodes(_PATH, require_bank)
         except NotFound:
             self._failed_search_started_s = started_s
 
-    def _apply_record(self, endpoint: Endpoint, response: HttpAnswer) -> ProvenRecord:
+    async def _apply_record(self, endpoint: Endpoint, response: HttpAnswer) -> ProvenRecord:
         """Verify a node's response, and update the directory unless it has newer data."""
         if response.status == 400:
             raise NotFound(f"{endpoint.name} runs a release without the record")
-        if response.status != 200:
-            raise error_from_http_response(response)
-        record = self._checker.record(endpoint.name, response.body, BANKS_KEY)
+        record = await self._reader.verify_record("banks", endpoint, response)
         if record.block.header.height >= self._height:
             self._height = record.block.header.height
             self._checker.banks = self._checker.banks.with_updates(decode_banks(record.value))

@@ -6,9 +6,10 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
-from tallystick.network.proofs.control_proofs import ProvenControls
+from tallystick.network.proofs.control_proofs import ProvenControls, build_signed_controls
 from tallystick.network.proofs.control_records import ControlsRecord, Restriction
 from tallystick.network.proofs.hex_repr import format_repr
+from tallystick.network.proofs.state_records import SignedRecord
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import AssetCode
 from tallystick.network.wire.transactions.controls import Quantity
@@ -80,19 +81,22 @@ class _LimitsResponse(Struct, frozen=True):
 
 async def read_controls(reader: Reader, checker: Checker, account: AccountId) -> AccountControls:
     """Return an account's verified controls. Only its bank and supervisors may read them."""
+    path = f"/v1/accounts/{account.hex()}/controls"
 
-    def parse_response(endpoint: Endpoint, response: HttpAnswer) -> AccountControls:
+    async def parse_response(endpoint: Endpoint, response: HttpAnswer) -> AccountControls:
         if response.status != 200:
             raise error_from_http_response(response)
-        proof, own_controls, customer = checker.verify_controls(
-            endpoint.name, response.body, account
+        proof, own_controls, customer = await checker.run(
+            checker.verify_controls, endpoint.name, response.body, account
         )
+        records = await reader.confirm_records(endpoint, response, path, proof.records)
+        if signed_records := [record for record in records if isinstance(record, SignedRecord)]:
+            proof = build_signed_controls(signed_records)
         return AccountControls(
             account, proof.account.block.header.height, own_controls, customer, proof
         )
 
-    path = f"/v1/accounts/{account.hex()}/controls"
-    return await reader.fetch_newest(path, parse_response, lambda controls: controls.height)
+    return await reader.query_newest(path, parse_response, lambda controls: controls.height)
 
 
 async def read_usage(reader: Reader, terms: Terms, account: AccountId) -> ReportedUsage:

@@ -1,5 +1,5 @@
 """Reads outcomes, proven balances and status from nodes. One response with a valid proof is
-sufficient.
+sufficient. On a confidential network, other validators co-sign it (`verification.cosigners`).
 
 When nodes disagree, a proof takes precedence over "not found", because a node can lag but cannot
 forge a proof. A response that is older than a block the wallet has already seen is used only if no
@@ -7,10 +7,11 @@ node has a newer one.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
+from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
 from tallystick.common.clock import unix_ms
@@ -37,6 +38,7 @@ from tallystick.wallet.transport.responses import (
     error_from_http_response,
     read_json,
 )
+from tallystick.wallet.verification.cosigners import Superseded, confirm_records
 from tallystick.wallet.verification.response_checks import Checker
 
 T = TypeVar("T")
@@ -55,6 +57,14 @@ CONFIRM_TIMEOUT_S = 7.0
 """Timeout in seconds for a confirmed read. The node itself stops waiting for the quorum after 5
 s.
 """
+
+SIGNED_READ_ATTEMPTS = 2
+"""Requests per node for a read whose co-signers have moved on. They remember the write that
+prevented the first attempt, so the second succeeds.
+"""
+
+AsyncParser: TypeAlias = Callable[[Endpoint, HttpAnswer], Awaitable[T]]
+"""Parses and verifies a response, and may send further requests to do so."""
 
 
 class Holdings(dict[str, T]):
@@ -285,10 +295,14 @@ class Reader:
         overrides the network's terms, to include assets added since genesis.
         """
         terms = terms or self._terms
+        path = f"/v1/accounts/{account.hex()}{'?read=quorum' if confirmed else ''}"
 
-        def parse_response(endpoint: Endpoint, response: HttpAnswer) -> Balance:
+        async def parse_response(endpoint: Endpoint, response: HttpAnswer) -> Balance:
             account_response = read_json(response, AccountAnswer)
-            verified = self._checker.account(endpoint.name, account_response, account)
+            verified = await self._checker.run(
+                self._checker.account, endpoint.name, account_response, account
+            )
+            await self.confirm_records(endpoint, response, path, verified.unconfirmed)
             record, header = verified.record, verified.header
             balances_minor = dict(record.balances)
             texts = {code: self._terms.text(value, code) for code, value in balances_minor.items()}
@@ -314,26 +328,46 @@ class Reader:
             )
 
         if not confirmed:
-            return await self.fetch_newest(
-                f"/v1/accounts/{account.hex()}", parse_response, lambda balance: balance.height
-            )
-        return await self.first(
-            f"/v1/accounts/{account.hex()}?read=quorum", parse_response, CONFIRM_TIMEOUT_S
-        )
+            return await self.query_newest(path, parse_response, lambda balance: balance.height)
+        return await self.query_nodes(path, parse_response, CONFIRM_TIMEOUT_S)
 
-    async def record(self, name: str) -> ProvenRecord:
+    async def record(self, name: str, *, for_file: bool = False) -> ProvenRecord:
         """Return a proven state record, or the proof that it does not exist. `name` is parsed by
         `parse_record_name`.
+
+        A signed record has f+1 signatures. With `for_file`, it has a quorum's, for third parties.
         """
-        key = parse_record_name(name)
+        parse_record_name(name)
+        parse_response = partial(self.verify_record, name, for_file=for_file)
+        return await self.query_newest(
+            build_record_path(name), parse_response, lambda record: record.block.header.height
+        )
 
-        def parse_response(endpoint: Endpoint, response: HttpAnswer) -> ProvenRecord:
-            if response.status != 200:
-                raise error_from_http_response(response)
-            return self._checker.record(endpoint.name, response.body, key)
+    async def verify_record(
+        self, name: str, endpoint: Endpoint, response: HttpAnswer, *, for_file: bool = False
+    ) -> ProvenRecord:
+        """Return the verified record from a node's response to `build_record_path(name)`."""
+        if response.status != 200:
+            raise error_from_http_response(response)
+        checker, key = self._checker, parse_record_name(name)
+        record = await checker.run(checker.record, endpoint.name, response.body, key)
+        (confirmed,) = await self.confirm_records(
+            endpoint, response, build_record_path(name), [record], for_file=for_file
+        )
+        return confirmed
 
-        return await self.fetch_newest(
-            f"/v1/records?name={name}", parse_response, lambda record: record.block.header.height
+    async def confirm_records(
+        self,
+        endpoint: Endpoint,
+        response: HttpAnswer,
+        path: str,
+        records: Sequence[ProvenRecord],
+        *,
+        for_file: bool = False,
+    ) -> Sequence[ProvenRecord]:
+        """Collect the co-signatures that signed records need (`cosigners.confirm_records`)."""
+        return await confirm_records(
+            self._endpoints, self._checker, endpoint, response, path, records, for_file=for_file
         )
 
     async def fetch_newest(
@@ -342,18 +376,24 @@ class Reader:
         """Return the first response that is at least as recent as every block the wallet has seen,
         or else the most recent one.
         """
+        return await self.query_newest(path, self._make_async(parse), get_height)
+
+    async def query_newest(
+        self, path: str, parse: AsyncParser[T], get_height: Callable[[T], int]
+    ) -> T:
+        """Like `fetch_newest`, with an asynchronous callback."""
         min_height = self._checker.height
         stale_results = list[T]()
 
-        def parse_if_recent(endpoint: Endpoint, response: HttpAnswer) -> T:
-            result = parse(endpoint, response)
+        async def parse_if_recent(endpoint: Endpoint, response: HttpAnswer) -> T:
+            result = await parse(endpoint, response)
             if get_height(result) < min_height:
                 stale_results.append(result)
                 raise NotFound(f"{endpoint.name} has not reached block {min_height} yet")
             return result
 
         try:
-            return await self.first(path, parse_if_recent)
+            return await self.query_nodes(path, parse_if_recent)
         except WalletError:
             if not stale_results:
                 raise
@@ -462,14 +502,19 @@ class Reader:
 
         If none is accepted, raise an error that a node returned, or else `Unreachable`.
         """
+        return await self.query_nodes(path, self._make_async(read), timeout_s)
+
+    async def query_nodes(
+        self, path: str, read: AsyncParser[T], timeout_s: float | None = None
+    ) -> T:
+        """Like `first`, with an asynchronous callback."""
         best_error: WalletError | None = None
         last_failure = ""
         request_type = READ if timeout_s is None else CONFIRMED
         for endpoint in self._endpoints.ordered(request_type):
             started_s = self._endpoints.asked(endpoint, request_type)
             try:
-                response = await self._endpoints.call(endpoint, "GET", path, timeout_s=timeout_s)
-                result = await self._checker.run(read, endpoint, response)
+                result = await self._query_node(endpoint, path, read, timeout_s)
             except Silent as failure:
                 self._endpoints.silent(endpoint, failure)
                 last_failure = str(failure)
@@ -487,3 +532,21 @@ class Reader:
                 self._endpoints.took(endpoint, request_type, started_s)
                 return result
         raise best_error or Unreachable(f"No node responded: {last_failure}")
+
+    def _make_async(self, parse: Callable[[Endpoint, HttpAnswer], T]) -> AsyncParser[T]:
+        """Wrap a parser so that the validator sets that it lacks are fetched."""
+        return lambda endpoint, response: self._checker.run(parse, endpoint, response)
+
+    async def _query_node(
+        self, endpoint: Endpoint, path: str, read: AsyncParser[T], timeout_s: float | None
+    ) -> T:
+        send_request = partial(self._endpoints.call, endpoint, "GET", path, timeout_s=timeout_s)
+        for _ in range(SIGNED_READ_ATTEMPTS - 1):
+            with suppress(Superseded):
+                return await read(endpoint, await send_request())
+        return await read(endpoint, await send_request())
+
+
+def build_record_path(name: str) -> str:
+    """Return the request path for a named state record."""
+    return f"/v1/records?name={name}"

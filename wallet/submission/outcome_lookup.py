@@ -11,7 +11,10 @@ import asyncio
 import time
 
 import msgspec
+from msgspec.structs import replace
 
+from tallystick.network.proofs.non_inclusion import SignedAbsenceProof, describe_absence
+from tallystick.network.proofs.signed_reads import SignedStatements
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.wallet.core.outcomes import Expired, FinalOutcome, Interim, Reference
@@ -27,6 +30,7 @@ from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.submission.retry import receipt_path
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, HttpAnswer, Silent
 from tallystick.wallet.transport.responses import Ordered, read_json
+from tallystick.wallet.verification.cosigners import collect_cosignatures
 from tallystick.wallet.verification.response_checks import Checker
 
 
@@ -163,14 +167,23 @@ async def fetch_non_inclusion_proof(
     """
     path = f"/v1/absences/{reference.account.hex()}/{reference.id.hex()}"
     query = f"digest={reference.digest.hex()}&valid_until_ms={transaction.valid_until_ms}"
-    response = await endpoints.call(endpoint, "GET", f"{path}?{query}")
+    path = f"{path}?{query}"
+    response = await endpoints.call(endpoint, "GET", path)
     try:
         document = read_json(response, dict)
     except NotAccepted as error:
         if error.reason is RejectReason.ALREADY_ORDERED:
             raise _parse_already_ordered(response) from None
         raise
-    return await checker.run(checker.absence, endpoint.name, document, transaction, reference)
+    proof = await checker.run(checker.parse_absence, endpoint.name, document)
+    if isinstance(proof, SignedAbsenceProof):
+        statement = describe_absence(transaction, reference.digest)
+        first = SignedStatements((statement,), proof.epoch_step, proof.signatures)
+        (signatures,) = await collect_cosignatures(
+            endpoints, checker, endpoint, response, path, proof.block, first, for_file=True
+        )
+        proof = replace(proof, signatures=signatures)
+    return await checker.run(checker.absence, endpoint.name, proof, transaction, reference)
 
 
 def _parse_already_ordered(response: HttpAnswer) -> Exception:

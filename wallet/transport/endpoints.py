@@ -258,9 +258,17 @@ class Endpoints:
         """Return all endpoints in order of preference: healthy ones in file order, then slow ones,
         then failed ones by the end of their backoff.
         """
+        return self._rank_endpoints(self._all, work)
+
+    def order_cosigners(self, work: str) -> list[Endpoint]:
+        """Return the direct endpoints in order of preference, and then any load balancers."""
+        balancers = self.ordered(work) if self.balanced and self._direct else []
+        return self._rank_endpoints(self.nodes, work) + balancers
+
+    def _rank_endpoints(self, endpoints: Sequence[Endpoint], work: str) -> list[Endpoint]:
         now_s = self._clock_s()
-        healthy = [endpoint for endpoint in self._all if endpoint.rests_until_s <= now_s]
-        backing_off = [endpoint for endpoint in self._all if endpoint.rests_until_s > now_s]
+        healthy = [endpoint for endpoint in endpoints if endpoint.rests_until_s <= now_s]
+        backing_off = [endpoint for endpoint in endpoints if endpoint.rests_until_s > now_s]
         slow_s = self._slow_threshold_s(healthy, work)
 
         def rank(endpoint: Endpoint) -> float:

@@ -103,8 +103,10 @@ class AccountAnswer(Struct, frozen=True):
     amounts that it may still send under its AML limits.
     """
 
-    proof: AccountProof
+    proof: AccountProof | None = None
     headroom: tuple[Headroom, ...] = ()
+    record: msgspec.Raw = msgspec.field(default_factory=msgspec.Raw)
+    """The signed record, which replaces `proof` on a confidential network."""
 
 
 class TransactionResponse(Struct, frozen=True):

@@ -17,10 +17,13 @@ from tallystick.network.proofs.admissions import list_known_banks
 from tallystick.network.proofs.aml_findings import Unit, label_findings, matches_commitment
 from tallystick.network.proofs.control_proofs import (
     ProvenControls,
+    SignedControls,
     controls_from_bytes,
+    extract_controls,
     verify_controls_proof,
 )
 from tallystick.network.proofs.control_records import ControlsRecord
+from tallystick.network.proofs.cosignatures import check_cosignature
 from tallystick.network.proofs.json_format import (
     block_proof_from_document,
     from_document,
@@ -30,8 +33,11 @@ from tallystick.network.proofs.json_format import (
 from tallystick.network.proofs.merkle import compute_root_from_path, leaf_hash
 from tallystick.network.proofs.non_inclusion import (
     ABSENCE_PROOF,
+    SIGNED_ABSENCE_PROOF,
     AbsenceProof,
     NonInclusionProof,
+    SignedAbsenceProof,
+    SignedNonInclusionProof,
     check_absence,
 )
 from tallystick.network.proofs.outcome_checks import resolves_pending_payment
@@ -53,11 +59,17 @@ from tallystick.network.proofs.receipts import (
 )
 from tallystick.network.proofs.receipts import Finding as WireFinding
 from tallystick.network.proofs.receipts import Outcome as WireOutcome
-from tallystick.network.proofs.state_records import ProvenRecord, check_record, record_from_bytes
+from tallystick.network.proofs.signed_reads import SignedStatements
+from tallystick.network.proofs.state_records import (
+    ProvenRecord,
+    SignedRecord,
+    check_record,
+    record_from_bytes,
+)
 from tallystick.network.proofs.statement_file import ProvenStatement, statement_from_bytes
 from tallystick.network.proofs.statement_verifier import check_statement
 from tallystick.network.proofs.validator_set import MemberSet
-from tallystick.network.proofs.verification_result import Verdict
+from tallystick.network.proofs.verification_result import Verdict, require_proof
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.blocks import Header
 from tallystick.network.wire.errors import Refused
@@ -98,6 +110,8 @@ class CheckedAccount:
 
     record: AccountRecord
     header: Header
+    unconfirmed: tuple[ProvenRecord, ...] = ()
+    """A signed record that `cosigners.confirm_records` must accept before `record` is trusted."""
 
 
 class Checker:
@@ -233,17 +247,28 @@ class Checker:
             self._require_verified(node, self._verifier.block(block))
         return block_proofs
 
+    def parse_absence(self, node: str, document: object) -> AbsenceProof:
+        """Parse a node's non-inclusion proof and verify only its block, or raise `Untrusted`."""
+        parse: Callable[[], AbsenceProof] = (
+            partial(from_document, SignedAbsenceProof, SIGNED_ABSENCE_PROOF, document)
+            if isinstance(document, dict) and "signatures" in document
+            else partial(from_document, AbsenceProof, ABSENCE_PROOF, document)
+        )
+        proof = _parse_or_raise(node, "absence", parse)
+        self._require_verified(node, self._verifier.block(proof.block))
+        return proof
+
     def absence(
-        self, node: str, document: object, transaction: Transaction, ours: Reference
+        self, node: str, proof: AbsenceProof, transaction: Transaction, ours: Reference
     ) -> Expired:
         """Verify a non-inclusion proof for the transaction and return `Expired`, or raise
         `Untrusted`.
         """
-        proof = _parse_or_raise(
-            node, "absence", lambda: from_document(AbsenceProof, ABSENCE_PROOF, document)
-        )
-        absence = NonInclusionProof(
-            1, encode(replace(transaction, witnesses=())), ours.digest, proof
+        unsigned = encode(replace(transaction, witnesses=()))
+        absence = (
+            SignedNonInclusionProof(2, unsigned, ours.digest, proof)
+            if isinstance(proof, SignedAbsenceProof)
+            else NonInclusionProof(1, unsigned, ours.digest, proof)
         )
         self._require_verified(node, check_absence(self._verifier, absence))
         return Expired(ours, None, None, (), absence, self._exponents)
@@ -282,6 +307,11 @@ class Checker:
         """Verify an account proof and return the account's record, or raise `Untrusted`."""
         proof = answer.proof
         key = account_key(account)
+        if proof is None:
+            signed = self.record(node, bytes(answer.record), key)
+            read = partial(account_record.read, signed.value or b"")
+            contents = _parse_or_raise(node, "account record", read)
+            return CheckedAccount(contents, signed.block.header, (signed,))
         if proof.key != key.hex() or proof.value is None:
             raise Untrusted(f"{node} did not return a proof of the requested account's record")
         value = bytes.fromhex(proof.value)
@@ -300,23 +330,58 @@ class Checker:
     def record(self, node: str, data: bytes, key: bytes) -> ProvenRecord:
         """Verify and return the state record at `key`, or the proof that it does not exist. Raise
         `Untrusted` if verification fails.
+
+        Of a signed record, only the block is verified. Pass it to `cosigners.confirm_records`.
         """
         record = _parse_or_raise(node, "record", lambda: record_from_bytes(data))
         if record.key != key:
             raise Untrusted(f"{node} returned a proof for another record than the one requested")
-        self._require_verified(node, check_record(self._verifier, record))
+        self._verify_record(node, record)
         return record
+
+    def _verify_record(self, node: str, record: ProvenRecord) -> None:
+        if isinstance(record, SignedRecord):
+            self._require_verified(node, self._verifier.block(record.block))
+        else:
+            self._require_verified(node, check_record(self._verifier, record))
+
+    def verify_statements(
+        self, node: str, block: BlockProof, signed: SignedStatements
+    ) -> tuple[int, int]:
+        """Verify one validator's statements about a verified block, and return the signer and its
+        epoch. Raise `Untrusted` if a signature is invalid.
+        """
+        verifier = self._verifier
+        try:
+            members = verifier.verify_signer_set(block, signed.epoch_step)
+            signers = {signature.signer for signature in signed.signatures}
+            require_proof(
+                len(signers) == 1 and len(signed.signatures) == len(signed.statements),
+                "each statement must have the signature of the same validator",
+            )
+            for signature, statement in zip(signed.signatures, signed.statements, strict=True):
+                check_cosignature(signature, statement, verifier.chain, self.genesis.lane, members)
+        except Refused as error:
+            raise Untrusted(f"{node} returned an invalid signature: {error.detail}") from None
+        return signers.pop(), members.epoch
 
     def verify_controls(
         self, node: str, data: bytes, account: AccountId
     ) -> tuple[ProvenControls, ControlsRecord, ControlsRecord | None]:
-        """Verify and return the controls of an account and its customer, or raise `Untrusted`."""
+        """Verify and return the controls of an account and its customer, or raise `Untrusted`.
+
+        Signed records still need `cosigners.confirm_records`.
+        """
         proof = _parse_or_raise(node, "proof of controls", lambda: controls_from_bytes(data))
         record = _parse_or_raise(
             node, "account record", lambda: account_record.read(proof.account.value or b"")
         )
-        self._require_verified(node, check_record(self._verifier, proof.account))
-        check = partial(verify_controls_proof, self._verifier, proof, account, record.participant)
+        self._verify_record(node, proof.account)
+        check = (
+            partial(extract_controls, proof, account, record.participant)
+            if isinstance(proof, SignedControls)
+            else partial(verify_controls_proof, self._verifier, proof, account, record.participant)
+        )
         return proof, *_parse_or_raise(node, "proof of controls", check)
 
     def statement(self, node: str, data: bytes, account: AccountId) -> ProvenStatement:

@@ -63,6 +63,11 @@ from tallystick.node.core.ledger.speculative_state import Layer
 from tallystick.node.core.sync.block_outlines import get_body_ids
 from tallystick.node.core.sync.block_ranges import encode_incoming_batches, run_from
 from tallystick.node.core.sync.evidence_store import load_evidence
+from tallystick.node.core.sync.recent_writes import (
+    RecentState,
+    RecentWrites,
+    build_old_height_error,
+)
 
 BLOCKS_CACHED = 16
 """Number of recent blocks whose Merkle trees are cached. Most receipt requests are for recent
@@ -108,6 +113,8 @@ class LedgerReader:
         outcomes.
         """
         self._proven: dict[int, _ProvenBlock] = {}
+        self.recent_writes: RecentWrites | None = None
+        """Set on a confidential network, whose validators co-sign reads at recent heights."""
         self._absence_prover = AbsenceProver(ledger)
         self._get_epoch_step = lru_cache(2 * bounds.EPOCHS_PROVEN_MAX)(ledger.get_epoch_step)
 
@@ -119,6 +126,8 @@ class LedgerReader:
         """
         record = require_present(layer.record, "attempted to cache a block that is not final")
         self._recent_blocks[layer.header.height] = record, layer.transactions, layer.outcomes
+        if self.recent_writes is not None:
+            self.recent_writes.add_block(layer.header, layer.rows)
         for cache in (self._recent_blocks, self._proven):
             while len(cache) > BLOCKS_CACHED:
                 del cache[next(iter(cache))]
@@ -208,6 +217,22 @@ class LedgerReader:
         state_proof = ledger.state.map.prove(sha256(key).digest())
         block_proof = self._get_proven_block(ledger.height).proof
         return ProvenRecord(RECORD_FORMAT, 1, key, value, blind, state_proof, block_proof)
+
+    def open_state(self, height: int, /) -> RecentState:
+        """Return the state after the last final block or a recent one."""
+        return RecentState(self._ledger, self.recent_writes, height)
+
+    def prove_block(self, height: int, /) -> BlockProof:
+        return self._get_proven_block(height).proof
+
+    def find_later_epoch_step(self, height: int, /) -> EpochStep | None:
+        """Return the validator set change at or after a block, if there is one."""
+        epoch = self._ledger.members.epoch
+        steps = [self._get_epoch_step(number) for number in (epoch - 1, epoch) if number > 0]
+        later_steps = [step for step in steps if step.header.height >= height]
+        if len(later_steps) > 1:
+            raise build_old_height_error(height)
+        return later_steps[0] if later_steps else None
 
     def prepare_absence_proof(
         self, account: bytes, payment_id: bytes, digest: bytes, valid_until_ms: int, /

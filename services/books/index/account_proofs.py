@@ -10,10 +10,8 @@ from typing import Final
 
 from sqlalchemy import Column, Connection, LargeBinary, Table, func, insert, select
 
-from tallystick.network.proofs.state_records import ProvenRecord
+from tallystick.network.proofs.state_records import PROVEN_RECORD, ProvenRecord
 from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX
-from tallystick.network.wire import bounds
-from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.tables import PERMANENT_METADATA, Number
@@ -35,8 +33,6 @@ ACCOUNT_PROOFS: Final = Table(
 """Compressed account proofs (`ProvenRecord`). A row at height 0 has no proof and marks the
 opt-in.
 """
-
-PROVEN_RECORD: Final = Codec(ProvenRecord, bounds.RECEIPT_BYTES_MAX)
 
 
 def enable_proofs(connection: Connection, account: bytes, now_ms: int) -> None:

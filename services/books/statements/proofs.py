@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 from sqlalchemy import select
 
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, Cause, Receipt, Status
-from tallystick.network.proofs.state_records import ProvenRecord
+from tallystick.network.proofs.state_records import PROVEN_RECORD, ProvenRecord
 from tallystick.network.proofs.statement_file import ProvenStatement, build_statement
 from tallystick.network.proofs.statement_verifier import RECORD_INTERVAL_MS_MAX
 from tallystick.network.wire.errors import Refused
@@ -20,7 +20,7 @@ from tallystick.services.books.database.cursor import Place, decode_position, la
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.view_models import Line
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.index.account_proofs import ACCOUNT_PROOFS, PROVEN_RECORD
+from tallystick.services.books.index.account_proofs import ACCOUNT_PROOFS
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.queries.account_history import history
 from tallystick.services.books.queries.filters import PaymentQuery

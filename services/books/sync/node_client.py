@@ -103,12 +103,15 @@ class NodeConnections:
         self._token_path = config.token
         self._genesis = network.genesis
         self._entries = select_nodes(network, config.follow)
+        self._validators = network.endpoints
         self._token = read_token(config.token)
         self._endpoints = self._open_endpoints()
         self.nodes: Sequence[Node] = [HttpNode(entry.name, self) for entry in self._entries]
 
     def _open_endpoints(self) -> Endpoints:
-        endpoints = Endpoints(self._entries, Credentials(token=self._token), _TIMEOUTS)
+        endpoints = Endpoints(
+            self._entries, Credentials(token=self._token), _TIMEOUTS, behind=self._validators
+        )
         self._reader = Reader(endpoints, Checker(self._genesis, endpoints), Terms.of(self._genesis))
         return endpoints
 
@@ -128,7 +131,7 @@ class NodeConnections:
         provides one.
         """
         try:
-            return await self._reader.record(f"account/{account.hex()}")
+            return await self._reader.record(f"account/{account.hex()}", for_file=True)
         except WalletError as error:
             raise NoAnswer(error.sentence) from None
 

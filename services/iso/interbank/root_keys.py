@@ -6,11 +6,9 @@ from typing import Final, NamedTuple, Protocol
 
 from tallystick.network.wire.bank_directory import Bank, Banks
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import WalletError
-from tallystick.wallet.reads.node_reader import Balance
+from tallystick.wallet.verification.payee_credentials import Badges
 
 ROOT_KEYS_CACHE_S: Final = 60.0
 """Cache lifetime. A descriptor may remain valid for this long after its signing keys are
@@ -42,22 +40,24 @@ class RootKeySource(Protocol):
         ...
 
 
-class AccountReader(Protocol):
-    """The part of a wallet that is needed to find a bank and read an account."""
+class BankReader(Protocol):
+    """The part of a wallet that is needed to find a bank and its keys."""
 
-    terms: Terms
+    badges: Badges
 
-    async def balance(self, account: AccountId) -> Balance: ...
     async def learn_banks(self) -> Banks: ...
     async def find_bank(self, name_or_id: str | int) -> Bank | None: ...
 
 
 class LedgerRootKeys:
-    """Reads the keys of root accounts from the ledger, with proofs, and caches them."""
+    """Caches the keys of root accounts that f+1 validators report.
+
+    A proof of the account would require the right to read the other bank's balance.
+    """
 
     def __init__(
         self,
-        wallet: AccountReader,
+        wallet: BankReader,
         clock_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self._wallet = wallet
@@ -68,16 +68,15 @@ class LedgerRootKeys:
         read_s, keys = self._cache.get(bank, (float("-inf"), None))
         if keys is not None and self._clock_s() - read_s < ROOT_KEYS_CACHE_S:
             return keys
-        root = self._wallet.terms.root_account(ParticipantId(bank))
         try:
             if await self._wallet.find_bank(bank) is None:
                 raise Refused(RejectReason.BAD_FIELD, f"the network has no bank {bank}")
-            balance = await self._wallet.balance(root)
+            reported = await self._wallet.badges.fetch_keys(bank)
         except WalletError as error:
             raise OperationalError(
                 f"cannot read the keys of bank {bank} from the ledger: {error.sentence}"
             ) from None
-        keys = RootKeys(balance.keys, balance.threshold)
+        keys = RootKeys(tuple(sorted(reported.keys)), reported.threshold)
         self._cache[bank] = self._clock_s(), keys
         return keys
 

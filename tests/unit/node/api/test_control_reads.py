@@ -70,7 +70,9 @@ class ApiCaller:
         """Return the response about the customer's account, or the code of the refusal."""
         request = FakeRequest({PRINCIPAL: self.callers[who]})
         node, network = SimpleNamespace(reader=self.reader), Network(self.harness.genesis)
-        parts = SimpleNamespace(node=node, network=network, waits=lambda *_: False)
+        parts = SimpleNamespace(
+            node=node, network=network, waits=lambda *_: False, confidential=False
+        )
         request.app = {PARTS: parts, CPU_THROTTLE: CpuThrottle()}
         request.match_info = {
             "account": query.pop("of", self.harness.customer.hex()),
