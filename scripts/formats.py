@@ -87,6 +87,7 @@ from vectors.receipts_v2 import (
     make_receipt_v2,
 )
 from vectors.requests import build_request_vectors
+from vectors.signed_reads import build_signed_read_vectors
 from vectors.statements import build_statement_vectors
 from vectors.votes import build_evidence, build_evidence_vectors, build_signature_vectors
 
@@ -397,6 +398,7 @@ def vectors() -> dict[str, Any]:
         "records": build_record_vectors(state, block["block_proof"]),
         "absence": build_absence_vectors(network),
         "statement": build_statement_vectors(network),
+        "signed": build_signed_read_vectors(network),
         "checkpoint": checkpoint_vectors(network),
         "frames": {"parts": frames, "message": pack_many(frames)},
         "segment": build_segment_vectors(),

@@ -3,7 +3,8 @@
 //
 // The payment's digest covers its deadline, so it could appear only in that deadline's expiry
 // window. The certified state shows that this window is closed and commits to its entries. Two
-// adjacent entries show that the payment is not among them.
+// adjacent entries show that the payment is not among them. In version 2, a quorum signs that
+// instead.
 
 import { bytesEqual, compareBytes, concatBytes, encodeAscii, toBigEndian, toHex } from "./bytes.js";
 import { isUndecoded, undecodableMessage } from "./document.js";
@@ -12,6 +13,7 @@ import { findFieldError } from "./fields.js";
 import { hashLeaf, verifyInclusion } from "./merkle.js";
 import { assertProof } from "./refused.js";
 import { CLOSED_WINDOW, WINDOWS_MARK } from "./shapes.js";
+import { checkAbsenceSigners } from "./signed_reads.js";
 import { verifyStateProof } from "./state.js";
 
 const AUTHORISED = Uint8Array.of(1);
@@ -21,12 +23,16 @@ const PAYMENT_KEY_BYTES = 84;
 export function buildAbsenceSteps(absence, network) {
   const { transaction, digest, proof } = absence;
   if (isUndecoded(transaction)) return [["transaction", () => assertProof(false, undecodableMessage(transaction))]];
+  const commonSteps = [
+    ["transaction", () => checkTransaction(absence, network)],
+    ["identity", () => checkIdentity(transaction, digest, network)],
+  ];
+  if ("signatures" in proof) return [...commonSteps, ["signers", () => checkAbsenceSigners(absence, network)]];
   const stateRoot = proof.block.result.state_root;
   const windowStartMs =
     transaction.valid_until_ms - (transaction.valid_until_ms % network.genesis.parameters.window_ms);
   return [
-    ["transaction", () => checkTransaction(absence, network)],
-    ["identity", () => checkIdentity(transaction, digest, network)],
+    ...commonSteps,
     ["closed", () => checkWindowClosed(proof, stateRoot, windowStartMs)],
     ["window", () => checkWindowRecord(proof, stateRoot, windowStartMs)],
     // The smallest possible entry that the payer authorized. Copies signed with other keys sort
@@ -35,8 +41,8 @@ export function buildAbsenceSteps(absence, network) {
   ];
 }
 
-function checkTransaction({ version, transaction }, { chain, genesis }) {
-  assertProof(version === 1n, `non-inclusion proof version ${version} is not supported`);
+function checkTransaction({ version, transaction, proof }, { chain, genesis }) {
+  assertProof(version === ("signatures" in proof ? 2n : 1n), `non-inclusion proof version ${version} is not supported`);
   assertProof(transaction.chain === chain, "the transaction is for another network");
   assertProof(transaction.lane === genesis.lane, "the transaction is for another lane");
   assertProof(

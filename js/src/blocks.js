@@ -29,7 +29,8 @@ export function checkEpochStep(step, previous, network) {
 }
 
 const hashHeader = (header) => taggedHash("block", HEADER.encode(header));
-const computeLink = (header, result) => taggedHash("link", hashHeader(header), taggedHash("result", RESULT.encode(result)));
+export const computeLink = (header, result) =>
+  taggedHash("link", hashHeader(header), taggedHash("result", RESULT.encode(result)));
 
 export function checkHeader(header, { chain, genesis }, members) {
   assertProof(header.version === 1n, `header version ${header.version} is not known`);

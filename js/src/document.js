@@ -10,9 +10,11 @@ import {
   GENESIS,
   NAMED_KIND_COUNT,
   RECORD,
+  SIGNED_RECORD,
   buildAbsenceSchema,
   buildReceipt2Schema,
   buildReceiptSchema,
+  buildSignedAbsenceSchema,
 } from "./shapes.js";
 import { unpackValue } from "./unpacking.js";
 
@@ -22,6 +24,7 @@ const TRANSACTION_BYTES_MAX = 8_192;
 const JSON_CONTAINERS_MAX = 8_192;
 const FORMAT_PATTERN =
   /^[ \t\n\v\f\r]*\{[ \t\n\v\f\r]*"format"[ \t\n\v\f\r]*:[ \t\n\v\f\r]*"tallystick\/(absence|record)"/;
+const RECORD_2_PATTERN = /^\s*\{\s*"format"\s*:\s*"[a-z/]+"\s*,\s*"version"\s*:\s*2\s*,/;
 
 const BYTES = bytes(0, Infinity);
 const TRANSACTION = { read: readTransaction, write: writeTransaction };
@@ -29,6 +32,7 @@ const PROOF_SCHEMAS = {
   receipt: buildReceiptSchema(TRANSACTION),
   receipt2: buildReceipt2Schema(TRANSACTION),
   absence: buildAbsenceSchema(TRANSACTION),
+  absence2: buildSignedAbsenceSchema(TRANSACTION),
 };
 
 /**
@@ -58,7 +62,9 @@ export function parseProof(data, kind) {
     throw new Refused("OVERSIZED", "the transaction is larger than its bound");
   }
   assertSameJson(writeTransaction(transaction), fields.get("transaction"));
-  const schema = PROOF_SCHEMAS[kind === "receipt" && fields.has("findings") ? "receipt2" : kind];
+  const isSigned = fields.get("proof") instanceof Map && fields.get("proof").has("signatures");
+  const isVersion2 = kind === "receipt" ? fields.has("findings") : isSigned;
+  const schema = PROOF_SCHEMAS[isVersion2 ? `${kind}2` : kind];
   const proof = schema.read(fields, false);
   const serialized = new Map([["format", format], ...schema.write(proof, false)]);
   if (`${stringifyJson(serialized, 2)}\n` !== decodeUtf8(data)) {
@@ -91,7 +97,10 @@ export function expandSingleLineReceipt(data) {
 export const parseGenesis = (data) => parseCanonicalJson(data, GENESIS, GENESIS_FILE_BYTES_MAX);
 
 /** Parses a state record proof. */
-export const parseRecord = (data) => parseCanonicalJson(data, RECORD, RECEIPT_BYTES_MAX);
+export function parseRecord(data) {
+  const isSigned = RECORD_2_PATTERN.test(String.fromCharCode(...data.subarray(0, 256)));
+  return parseCanonicalJson(data, isSigned ? SIGNED_RECORD : RECORD, RECEIPT_BYTES_MAX);
+}
 
 /** Parses a document that must be canonical apart from whitespace. */
 function parseCanonicalJson(data, schema, bytesMax) {

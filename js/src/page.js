@@ -26,6 +26,7 @@ const EXPLANATIONS = {
   window: "The validators certified the complete list of ordered transactions with a deadline in that window.",
   absent: "The entries are sorted, and the payment would fall between two adjacent ones, so it is not in the list.",
   state: "The validators certified the whole state, in which this record has exactly one possible position.",
+  signers: "A quorum of validators checked this in their own ledgers. A confidential network gives no Merkle proofs.",
 };
 /** Explanations that differ for a non-inclusion proof. */
 const ABSENCE_EXPLANATIONS = {

@@ -247,6 +247,19 @@ export const RECORD = struct("ProvenRecord", {
   block: BLOCK_PROOF,
 });
 
+const COSIGNATURE = struct("Cosignature", { signer: U16, epoch: U63, read_key: HASH, key_signature: SIGNATURE, signature: SIGNATURE });
+const SIGNED_BLOCK = { block: BLOCK_PROOF, epoch_step: optional(EPOCH_STEP), signatures: list(COSIGNATURE, 0, 64) };
+export const SIGNED_RECORD = struct("SignedRecord", {
+  format: RECORD.fields.format,
+  version: literal(VERSION, 2n),
+  key: RECORD.fields.key,
+  value: RECORD.fields.value,
+  ...SIGNED_BLOCK,
+});
+const SIGNED_ABSENCE_PROOF = struct("SignedAbsenceProof", { ...SIGNED_BLOCK });
+export const buildSignedAbsenceSchema = (transaction) =>
+  struct("SignedNonInclusionProof", { version: VERSION, transaction, digest: HASH, proof: SIGNED_ABSENCE_PROOF });
+
 /** The schema of a non-inclusion proof. `document.js` supplies the transaction's schema. */
 export const buildAbsenceSchema = (transaction) =>
   struct("NonInclusionProof", {

@@ -20,6 +20,7 @@ import { BYTES_ONLY_REASONS, INTERIM_REASONS, checkOutcome, encodeOutcome, wasOr
 import { lookUpReason } from "./reasons.js";
 import { Refused, assertProof } from "./refused.js";
 import { GENESIS } from "./shapes.js";
+import { checkRecordSigners } from "./signed_reads.js";
 import { verifyStateProof } from "./state.js";
 import { EPOCHS_PROVEN_MAX, EPOCHS_RECENT, Trust, getStartEpoch } from "./trust.js";
 
@@ -62,7 +63,9 @@ export const verifyAbsence = (absence, network) =>
   verifyBlockAndSteps(absence.proof.block, network, buildAbsenceSteps(absence, network));
 
 /** Verifies the value of one key in the state after a block, or that the key is absent. */
-export function verifyRecord({ key, value, blind, state, block }, network) {
+export function verifyRecord(record, network) {
+  const { version, key, value, blind, state, block } = record;
+  if (version === 2n) return verifyBlockAndSteps(block, network, [["signers", () => checkRecordSigners(record, network)]]);
   function checkState() {
     assertProof(
       value !== null || blind.every((byte) => byte === 0),

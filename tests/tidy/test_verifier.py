@@ -17,6 +17,7 @@ from typing import Any
 from msgspec import Struct
 
 from tallystick.network.proofs import quorum_certificates, receipts, state_proof
+from tallystick.network.proofs.cosignatures import Cosignature
 from tallystick.network.proofs.expiry_windows import ClosedWindow, WindowsMark
 from tallystick.network.proofs.non_inclusion import Absence, AbsenceProof, Neighbour
 from tallystick.network.proofs.state_proof import StateProof
@@ -124,6 +125,7 @@ def collect_structs() -> dict[str, type[Struct]]:
     for type_ in (
         Absence,
         AbsenceProof,
+        Cosignature,
         Neighbour,
         ProvenRecord,
         StateProof,

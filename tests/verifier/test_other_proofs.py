@@ -45,6 +45,8 @@ FILES = {
     "an-absence": ABSENCES["file"].encode(),
     "a-record": PUBLISHED["records"]["present"].encode(),
     "no-record": PUBLISHED["records"]["absent"].encode(),
+    "a-signed-absence": PUBLISHED["signed"]["absence"]["verified"]["signed"].encode(),
+    "a-signed-record": PUBLISHED["signed"]["record"]["verified"]["present"].encode(),
 }
 
 
@@ -92,6 +94,20 @@ def test_verifiers_agree_on_published_absences(other: JsVerifier) -> None:
         )
         seen_steps.add("VERIFIED" if python_result.ok else python_result.checks[-1].name)
     assert seen_steps == {"VERIFIED", "transaction", "identity", "closed", "window", "absent"}
+
+
+@pytest.mark.parametrize("kind", ["record", "absence"])
+def test_verifiers_agree_on_published_signed_reads(other: JsVerifier, kind: str) -> None:
+    cases = PUBLISHED["signed"][kind]
+    texts = [*cases["verified"].values(), *(case["file"] for case in cases["refused"].values())]
+    files = [text.encode() for text in texts]
+    js_results = other.verify_files(GENESIS, files)
+    for file, js_result in zip(files, js_results, strict=True):
+        verdict = check_proof_file(file, Verifier(genesis_from_json(GENESIS)), kind == "absence")
+        assert [list(check.values()) for check in js_result["checks"]] == [
+            [check.name, check.ok, check.sentence] for check in verdict.checks
+        ]
+    assert sum(js_result["ok"] for js_result in js_results) == len(cases["verified"])
 
 
 KEY, OTHER, VALUE = b"rules", b"members", b"\x01"
@@ -169,7 +185,7 @@ def test_verifiers_agree_on_every_changed_byte(other: JsVerifier, name: str) -> 
     )
     flips = [(offset, mutate(byte)) for offset, byte in enumerate(file) for mutate in mutations]
     flips = [(offset, byte) for offset, byte in flips if file[offset] != byte]
-    verifier, is_absence = Verifier(genesis_from_json(GENESIS)), name == "an-absence"
+    verifier, is_absence = Verifier(genesis_from_json(GENESIS)), name.endswith("absence")
     mismatches: list[Any] = []
     for (offset, byte), js_result in zip(
         flips, other.verify_flips(GENESIS, file, flips), strict=True
