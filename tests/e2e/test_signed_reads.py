@@ -3,6 +3,7 @@
 import asyncio
 import json
 import ssl
+import subprocess
 import time
 import urllib.error
 import urllib.request
@@ -12,6 +13,8 @@ from decimal import Decimal
 import pytest
 from msgspec.structs import replace
 
+from localnet.network import tallystick_command
+from localnet.releases import find_release_unavailable_reason, unpack_previous_release
 from tallystick import Expired, Settled, Wallet, verify_absence
 from tallystick.network.proofs.json_format import absence_from_bytes, absence_to_bytes
 from tallystick.network.proofs.signed_reads import SIGNED_STATEMENTS
@@ -22,6 +25,7 @@ from tallystick.network.proofs.state_records import (
 )
 from tallystick.network.wire.genesis import Parameters
 from tallystick.node.api import signed_reads
+from tallystick.services.iso.interbank.root_keys import LedgerRootKeys
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.errors import Denied, Unreachable
@@ -32,6 +36,22 @@ pytestmark = pytest.mark.timeout(180)
 
 RELEASED_SDK = {"Accept": "application/json, application/problem+json"}
 MERKLE_FIELDS = (b'"blind"', b'"bucket"', b'"siblings"', b'"before"', b'"mark"')
+RELEASED_APP = """
+import sys
+from tallystick import BlockingWallet, LocalSigner, verify_receipt
+from tallystick.errors import Denied
+
+folder, token, payee = sys.argv[1:]
+password = open(f"{folder}/wallets/bank-a.password").read().strip()
+signer = LocalSigner.from_keystore(f"{folder}/wallets/bank-a.keystore.json", password)
+with BlockingWallet.connect(folder, signer, token=token) as wallet:
+    outcome = wallet.pay(payee, "2.00", "USD", id="RELEASED-1")
+    print(bool(verify_receipt(outcome.receipt, wallet.network.genesis, amount="2.00")))
+    try:
+        wallet.balance()
+    except Denied as error:
+        print(error)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -122,6 +142,29 @@ def test_released_sdk_is_told_to_upgrade(net):
     assert get(net, "/v1/status", headers=RELEASED_SDK)[0] == 200
 
 
+@pytest.mark.slow
+def test_released_sdk_still_pays_and_verifies_receipts(net, tmp_path):
+    if obstacle := find_release_unavailable_reason("9d94f64"):
+        pytest.skip(obstacle)
+    python = unpack_previous_release(tmp_path, "9d94f64", "0.2.0")
+    arguments = net.folder, net.token("bank-a"), net.account("bank-b").hex()
+    command = [python, "-P", "-c", RELEASED_APP, *arguments]
+    process = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert process.stdout.startswith("True\nFORBIDDEN"), process.stderr
+    assert "Upgrade Tallystick" in process.stdout
+
+
+@pytest.mark.slow
+def test_record_saved_by_the_command_line_verifies_offline(net, tmp_path):
+    file, name = tmp_path / "record.json", f"account/{net.account('bank-a').hex()}"
+    show = ("record", "show", name, "--out", file, "--network", net.folder, "--as", "bank-a")
+    for words in (show, ("record", "verify", file, "--genesis", net.genesis_file)):
+        command = tallystick_command(*map(str, words))
+        process = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert process.returncode == 0, process.stdout + process.stderr
+    assert "of epoch 0 signed" in " ".join(process.stdout.split())
+
+
 def test_cosigners_check_access(net):
     height = json.loads(get(net, "/v1/status")[1])["height"]
     for path in list_state_paths(net)[:-1]:
@@ -163,6 +206,12 @@ async def test_every_wallet_read_works(net):
             assert verify_record(record_from_bytes(record_to_bytes(proof)), net.file.genesis).ok
         with pytest.raises(Denied):
             await wallet.balance(net.account("bank-b"))
+
+
+async def test_gateway_gets_another_banks_keys_without_reading_its_account(net):
+    async with net.wallet("bank-a") as wallet:
+        bank = wallet.banks.find("bank-b")
+        assert await LedgerRootKeys(wallet).of(bank.id) == ((net.signer("bank-b").key,), 1)
 
 
 async def test_live_read_asks_two_validators_and_a_file_three(net, requests, monkeypatch):
