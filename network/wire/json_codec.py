@@ -7,7 +7,7 @@ errors name the field.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import cache
 from types import GenericAlias, NoneType, UnionType
 from typing import Annotated, Any, TypeVar, Union, get_args, get_origin
@@ -71,7 +71,7 @@ def from_json(data: bytes, type_: type[T], bytes_max: int) -> T:
         decoded = msgspec.json.decode(data, type=_json_struct_type(type_))
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
         raise Refused(RejectReason.MALFORMED, str(error)) from None
-    value: T = _from_json_value(decoded, type_)
+    value: T = _build_converter(type_)(decoded)
     if msgspec.json.format(data, indent=-1) != msgspec.json.encode(to_readable(value)):
         raise Refused(
             RejectReason.NON_CANONICAL,
@@ -119,21 +119,23 @@ def _json_field_type(type_: Any, meta: tuple[Meta, ...]) -> Any:
     return type_
 
 
-def _from_json_value(value: Any, type_: Any) -> Any:
-    """Convert decoded JSON values back to the struct's own types, reversing `to_readable`."""
+@cache
+def _build_converter(type_: Any) -> Callable[[Any], Any]:
+    """Return a function that converts decoded JSON back to `type_`, reversing `to_readable`."""
     while get_origin(type_) is Annotated or hasattr(type_, "__supertype__"):
         type_ = type_.__supertype__ if hasattr(type_, "__supertype__") else get_args(type_)[0]
-    if value is None:
-        return None
     if get_origin(type_) in (Union, UnionType):
         (inner,) = set(get_args(type_)) - {NoneType}
-        return _from_json_value(value, inner)
+        convert_inner = _build_converter(inner)
+        return lambda value: None if value is None else convert_inner(value)
     if isinstance(type_, type) and issubclass(type_, Struct):
-        fields = {
-            name: _from_json_value(getattr(value, name), field_type)
-            for name, field_type in _list_written_fields(type_)
-        }
-        return type_(**fields, **get_placeholders(type_))
-    if isinstance(value, tuple):
-        return tuple(_from_json_value(item, get_args(type_)[0]) for item in value)
-    return bytes.fromhex(value) if type_ is bytes else value
+        converters = {name: _build_converter(field) for name, field in _list_written_fields(type_)}
+        placeholders = get_placeholders(type_)
+        return lambda value: type_(
+            **{name: convert(getattr(value, name)) for name, convert in converters.items()},
+            **placeholders,
+        )
+    if get_origin(type_) is tuple:
+        convert_item = _build_converter(get_args(type_)[0])
+        return lambda items: tuple(map(convert_item, items))
+    return bytes.fromhex if type_ is bytes else lambda value: value

@@ -38,7 +38,7 @@ RELEASED_SDK = {"Accept": "application/json, application/problem+json"}
 MERKLE_FIELDS = (b'"blind"', b'"bucket"', b'"siblings"', b'"before"', b'"mark"')
 RELEASED_APP = """
 import sys
-from tallystick import BlockingWallet, LocalSigner, verify_receipt
+from tallystick import BlockingWallet, LocalSigner, load_genesis, verify_receipt
 from tallystick.errors import Denied
 
 folder, token, payee = sys.argv[1:]
@@ -46,7 +46,7 @@ password = open(f"{folder}/wallets/bank-a.password").read().strip()
 signer = LocalSigner.from_keystore(f"{folder}/wallets/bank-a.keystore.json", password)
 with BlockingWallet.connect(folder, signer, token=token) as wallet:
     outcome = wallet.pay(payee, "2.00", "USD", id="RELEASED-1")
-    print(bool(verify_receipt(outcome.receipt, wallet.network.genesis, amount="2.00")))
+    print(bool(verify_receipt(outcome.receipt, load_genesis(f"{folder}/genesis.json"), amount="2.00")))
     try:
         wallet.balance()
     except Denied as error:
