@@ -95,7 +95,7 @@ def load_engine_state(
                 f"to vote on it: {error}"
             ) from None
         if data.header.height > ledger.height and data.header.epoch == ledger.members.epoch:
-            validator.cache_uncommitted(Link(key[1:]), data, needed=True)
+            validator.cache(Link(key[1:]), data, needed=True)
             blocks.append(encode_block(data))
     return engine_api.Restored(
         record,

@@ -267,7 +267,7 @@ class Replica:
                 )
             ) is not None:
                 self._drive_engine(censorship_event, now_ms)
-            self._arrived = self.pool.arrival_count
+            self._arrived = self.pool.arrived
             self._batches.submissions.sweep()
             self._catch_up_server.snapshots.close_idle_snapshots(now_ms)
             report_clock_skew(self.clock, self.ledger, now_ms, self._step)
@@ -283,9 +283,7 @@ class Replica:
         self.stall_times.on_peer_up(peer)
         if peer in self.ledger.members:
             self._drive_engine(engine_api.PeerUp(peer), now_ms)
-            self.intake.members.resend_oldest(
-                peer, self.pool.arrival_count, len(self.pool), self._step
-            )
+            self.intake.members.resend_oldest(peer, self.pool.arrived, len(self.pool), self._step)
         self.checkpoints.on_peer_up(peer, self._step)
 
     def _on_persisted(self, token: int, now_ms: int) -> bool:
@@ -409,9 +407,7 @@ class Replica:
                 # A vote implies that we store the block's transactions too, and a client may have
                 # only just submitted one of them.
                 self._batches.flush(now_ms, step, force=True)
-                self.proposal_validator.cache_uncommitted(
-                    block.link, get_block_content(block), needed=True
-                )
+                self.proposal_validator.cache(block.link, get_block_content(block), needed=True)
                 if block.height > self.ledger.height:
                     self._saved_proposals.save(block, step.pairs)
             case engine_api.ValidateBlock():
@@ -419,9 +415,7 @@ class Replica:
             case engine_api.Final(block, certificate):
                 return self._apply_final_block(block.link, certificate, now_ms)
             case engine_api.CacheBlock(block):
-                self.proposal_validator.cache_uncommitted(
-                    block.link, get_block_content(block), needed=False
-                )
+                self.proposal_validator.cache(block.link, get_block_content(block), needed=False)
             case engine_api.MakeBlock():
                 self._batches.flush(now_ms, step, force=True)
                 return self.block_builder.build_block(effect, now_ms, step)

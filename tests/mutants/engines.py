@@ -448,7 +448,7 @@ def unforwarded_payments_count_against_leader(patch: pytest.MonkeyPatch) -> None
     patch.setattr(
         censorship_detection.CensorshipDetector,
         "record_resend",
-        lambda state, _: original(state, state.pool.arrival_count),
+        lambda state, _: original(state, state.pool.arrived),
     )
 
 

@@ -180,7 +180,7 @@ def test_old_leader_cannot_crowd_out_needed_blocks(lab: ReplicaNetwork) -> None:
     assert len(core.proposal_validator.uncommitted) == UNSOLICITED_BLOCKS_MAX
     data = BLOCK_DATA.decode(make_old_view_proposals(lab, UNCOMMITTED_MAX + 11)[-1].block)
     link = encode_block(data).link
-    core.proposal_validator.cache_uncommitted(link, data, needed=False)
+    core.proposal_validator.cache(link, data, needed=False)
     assert link not in core.proposal_validator.uncommitted
-    core.proposal_validator.cache_uncommitted(link, data, needed=True)
+    core.proposal_validator.cache(link, data, needed=True)
     assert link in core.proposal_validator.uncommitted

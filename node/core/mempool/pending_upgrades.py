@@ -83,7 +83,7 @@ class PendingUpgrades:
         """
         pool = self.pool
         if not pool.apart:
-            return pool.proposable_count, pool.orderable_count, pool.arrival_count
+            return pool.proposable_count, pool.orderable_count, pool.arrived
         self._leader = leader = engine.status().leader
         upgrade = self._find_unproposed_upgrade(leader)
         can_propose_upgrade = (
@@ -92,7 +92,7 @@ class PendingUpgrades:
         return (
             pool.proposable_count + can_propose_upgrade,
             pool.orderable_count + (upgrade is not None),
-            pool.arrival_count,
+            pool.arrived,
         )
 
     def claim_upgrade(self, parent: Link, time_ms: int) -> CheckedBody | None:

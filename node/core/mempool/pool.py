@@ -95,7 +95,7 @@ class Mempool:
     """
     proposed: set[BodyId] = field(default_factory=set)
     """The transactions in `apart` that are in a proposal on the current chain."""
-    arrival_count: int = 0
+    arrived: int = 0
     """Total number of transactions received. The leader uses it to measure load."""
     _transactions: dict[BodyId, PendingTransaction] = field(default_factory=dict)
     _proposable: dict[BodyId, PendingTransaction] = field(default_factory=dict)
@@ -211,9 +211,9 @@ class Mempool:
         if not new_by_id:
             return ()
         new_transactions = new_by_id.values()
-        for number, pending in enumerate(new_transactions, self.arrival_count + 1):
+        for number, pending in enumerate(new_transactions, self.arrived + 1):
             pending.number = number
-        self.arrival_count += len(new_transactions)
+        self.arrived += len(new_transactions)
         self._transactions.update(new_by_id)
         self._proposable.update(new_by_id)
         self._keys.update([pending.body.key for pending in new_transactions])
@@ -372,7 +372,7 @@ class Mempool:
         if the mempool is empty.
         """
         first = next(iter(self._transactions.values()), None)
-        return self.arrival_count + 1 if first is None else first.number
+        return self.arrived + 1 if first is None else first.number
 
     def oldest(self, arrived_before: int, count: int) -> tuple[list[bytes], int]:
         """Return up to `count` of the oldest raw transactions whose arrival number is at most
@@ -421,11 +421,11 @@ class Mempool:
             self._requeue_as_new(body_id)
 
     def _requeue_as_new(self, body_id: BodyId) -> None:
-        self.arrival_count += 1
+        self.arrived += 1
         pending = self._transactions[body_id] = self._proposable[body_id] = self._transactions.pop(
             body_id
         )
-        pending.number = self.arrival_count
+        pending.number = self.arrived
 
     @property
     def _excluded_ids(self) -> Container[BodyId]:

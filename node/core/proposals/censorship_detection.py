@@ -122,7 +122,7 @@ class CensorshipDetector:
                 continue
             tracked = self._banks.get(bank)
             if tracked is None or (tracked.oldest != body_id and bank in served):
-                self._banks[bank] = _BankState(body_id, self.pool.arrival_count)
+                self._banks[bank] = _BankState(body_id, self.pool.arrived)
                 continue
             # The previous oldest transaction may have expired, which does not count as serving the
             # bank.
