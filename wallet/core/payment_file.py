@@ -334,16 +334,13 @@ def _parse_line(
 
     def parse_payer(text: str) -> AccountId:
         if not text and account is None:
-            raise Refused(
-                RejectReason.BAD_FIELD,
-                "no paying account: fill in the account column or pass --account",
-            )
+            message = "no paying account: fill in the account column or pass --account"
+            raise Refused(RejectReason.BAD_FIELD, message)
         return parse_account_cell(text) if text or account is None else account
 
     def parse_creditor(text: str) -> AccountId:
-        return (
-            parse_account_cell(text) if _looks_like_account(text) else context.resolve_payee(text)
-        )
+        parse = parse_account_cell if _looks_like_account(text) else context.resolve_payee
+        return parse(text)
 
     payment_id = row.parse_cell("id", lambda text: _parse_id_cell(text, row.cell_kind("id")))
     payer = row.parse_cell("account", parse_payer)
