@@ -4,6 +4,9 @@ with four nodes.
 The gateway validates, signs, submits and reports on each payment of a pain.001 file, or of as many
 pacs.008 messages. Each response is a separate file. All processes share this machine's CPUs.
 
+With --single, each run is repeated with one message per file, and the table shows the ratio of the
+two rates. The files are written beforehand, and moved into the folder while the clock runs.
+
 With --between-banks, the payee's bank also runs a gateway and receives each message first. Both
 banks then run a books service and write a camt.054 for each entry. These notifications, and the
 messages for the payee's bank, may appear after the last response; CPU time is counted until they
@@ -44,24 +47,28 @@ _PARTIES_XML = (
 )
 
 
-def generate_transfers_xml(count: int) -> Iterator[str]:
+def build_transfer_xml(number: int, creditor: str = "") -> str:
+    """Return a pacs.008 with a new UETR, from bank-a to bank-b."""
+    return (
+        '<Document xmlns="urn:iso:std:iso:20022:tech:xsd:pacs.008.001.08"><FIToFICstmrCdtTrf><GrpHdr>'
+        f"<MsgId>M-{number}</MsgId><CreDtTm>2026-12-24T09:00:00Z</CreDtTm><NbOfTxs>1</NbOfTxs><SttlmInf><SttlmMtd>CLRG</SttlmMtd></SttlmInf>"
+        f"</GrpHdr><CdtTrfTxInf><PmtId><EndToEndId>E-{number}</EndToEndId><UETR>{uuid.uuid4()}</UETR></PmtId>"
+        '<IntrBkSttlmAmt Ccy="EUR">1.25</IntrBkSttlmAmt><IntrBkSttlmDt>2020-12-24</IntrBkSttlmDt><ChrgBr>SHAR</ChrgBr>'
+        f"{_AGENTS_XML}{_PARTIES_XML}<Cdtr><Nm>{creditor or f'Creditor {number}'}</Nm><PstlAdr><TwnNm>Paris</TwnNm><Ctry>FR</Ctry></PstlAdr></Cdtr>"
+        f"<CdtrAcct><Id><Othr><Id>{number}</Id></Othr></Id></CdtrAcct></CdtTrfTxInf></FIToFICstmrCdtTrf></Document>\n"
+    )
+
+
+def generate_transfers_xml(count: int, first: int = 0) -> Iterator[str]:
     """Yield the XML for `count` pacs.008 messages in one envelope."""
     yield "<Envelope>"
-    for number in range(count):
-        yield (
-            '<Document xmlns="urn:iso:std:iso:20022:tech:xsd:pacs.008.001.08"><FIToFICstmrCdtTrf><GrpHdr>'
-            f"<MsgId>M-{number}</MsgId><CreDtTm>2026-12-24T09:00:00Z</CreDtTm><NbOfTxs>1</NbOfTxs><SttlmInf><SttlmMtd>CLRG</SttlmMtd></SttlmInf>"
-            f"</GrpHdr><CdtTrfTxInf><PmtId><EndToEndId>E-{number}</EndToEndId><UETR>{uuid.uuid4()}</UETR></PmtId>"
-            '<IntrBkSttlmAmt Ccy="EUR">1.25</IntrBkSttlmAmt><IntrBkSttlmDt>2020-12-24</IntrBkSttlmDt><ChrgBr>SHAR</ChrgBr>'
-            f"{_AGENTS_XML}{_PARTIES_XML}<Cdtr><Nm>Creditor {number}</Nm><PstlAdr><TwnNm>Paris</TwnNm><Ctry>FR</Ctry></PstlAdr></Cdtr>"
-            f"<CdtrAcct><Id><Othr><Id>{number}</Id></Othr></Id></CdtrAcct></CdtTrfTxInf></FIToFICstmrCdtTrf></Document>\n"
-        )
+    yield from map(build_transfer_xml, range(first, first + count))
     yield "</Envelope>"
 
 
-def build_input_file(kind: str, count: int) -> bytes:
+def build_input_file(kind: str, count: int, first: int = 0) -> bytes:
     if kind == "pacs.008":
-        return "".join(generate_transfers_xml(count)).encode()
+        return "".join(generate_transfers_xml(count, first)).encode()
     text = re.sub(
         r"[0-9.]+</InstdAmt>", "1.25</InstdAmt>", "".join(generate_orders_xml(count))
     )  # within AML limits
@@ -89,7 +96,15 @@ def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
             gateway.start()
         for count in options.payments:
             Console(stderr=True).print(f"[dim]{count:,} payments as {options.kind}[/]")
-            results["files"].append(measure_file(gateways, options.kind, count))
+            if options.single:  # so that neither run is the first to see these people
+                measure_file(gateways, options.kind, count)
+            large = measure_file(gateways, options.kind, count)
+            results["files"].append(large)
+            if options.single:
+                single = measure_file(gateways, options.kind, count, is_single=True)
+                results["files"].append(
+                    single | {"ratio": round(single["per_s"] / large["per_s"], 2)}
+                )
     finally:
         for gateway in gateways:
             gateway.stop()
@@ -97,18 +112,23 @@ def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     return results
 
 
-def measure_file(gateways: Sequence[LocalGateway], kind: str, count: int) -> dict[str, Any]:
-    """Submit one file to the first gateway and return the measurements. Raise `ScriptError` unless
-    every payment settles.
+def measure_file(
+    gateways: Sequence[LocalGateway], kind: str, count: int, is_single: bool = False
+) -> dict[str, Any]:
+    """Submit one file, or one for each payment, to the first gateway and return the measurements.
+    Raise `ScriptError` unless every payment settles.
     """
     gateway = gateways[0]
-    file_content = build_input_file(kind, count)
+    per_file = 1 if is_single else count
+    files = [gateway.folder / f"{first}.xml" for first in range(0, count, per_file)]
+    size = sum(file.write_bytes(build_input_file(kind, per_file, int(file.stem))) for file in files)
     for running_gateway in gateways:
         reset_peak_memory(running_gateway)
     gateway_cpu_before_s = process_cpu_s(gateway.process)
     total_cpu_before_s = total_cpu_s(gateways)
     started_s = time.monotonic()
-    gateway.hand_in(f"{count}.xml", file_content)
+    for file in files:
+        file.rename(gateway.place("in") / file.name)
     collect_responses(gateway, count)
     seconds = time.monotonic() - started_s
     if len(gateways) > 1:
@@ -120,7 +140,8 @@ def measure_file(gateways: Sequence[LocalGateway], kind: str, count: int) -> dic
             collect_notifications(folder, count)
     return {
         "payments": count,
-        "size_mb": round(len(file_content) / 1e6, 1),
+        "files": len(files),
+        "size_mb": round(size / 1e6, 1),
         "seconds": round(seconds, 1),
         "seconds_until_told": round(time.monotonic() - started_s, 1),
         "per_s": round(count / seconds),
@@ -203,7 +224,8 @@ def read_peak_memory_mb(gateway: LocalGateway) -> int:
 
 def build_table(result: dict[str, Any]) -> Table:
     table = Table(
-        "payments in the file",
+        "payments",
+        "files",
         "MB",
         "seconds",
         "payments/s",
@@ -211,11 +233,13 @@ def build_table(result: dict[str, Any]) -> Table:
         "gateway CPU, ms per payment",
         "total CPU, ms per payment",
         "gateway memory, MB",
+        "rate ÷ one file",
     )
     for file in result["files"]:
         figures = (
             file[name]
             for name in (
+                "files",
                 "size_mb",
                 "seconds",
                 "per_s",
@@ -225,7 +249,7 @@ def build_table(result: dict[str, Any]) -> Table:
                 "memory_mb",
             )
         )
-        table.add_row(f"{file['payments']:,}", *map(str, figures))
+        table.add_row(f"{file['payments']:,}", *map(str, figures), str(file.get("ratio", "")))
     return table
 
 
@@ -235,6 +259,7 @@ def main(arguments: list[str]) -> int:
     )
     parser.add_argument("--payments", type=int, nargs="+", default=[1_000, 10_000])
     parser.add_argument("--kind", choices=("pain.001", "pacs.008"), default="pacs.008")
+    parser.add_argument("--single", action="store_true", help="also send one message per file")
     parser.add_argument("--between-banks", action="store_true")
     parser.add_argument("--json", type=Path, metavar="FILE")
     return run_and_report(run_benchmark, build_table, parser.parse_args(arguments))

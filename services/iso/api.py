@@ -54,7 +54,7 @@ from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.secret_file import read_secret_text
 
 XML: Final = "application/xml"
-POLL_INTERVAL_S: Final = 0.25
+POLL_INTERVAL_S: Final = 2.0
 """Interval at which a waiting request polls for its payment's outcome if it is not notified."""
 DECLARATION_END: Final = b"?>\n"
 
@@ -205,13 +205,18 @@ def _grant_implied_scope(
 async def _submit_messages(request: web.Request) -> web.Response:
     """Handle `POST /v1/iso20022`: store the messages and return their status reports."""
     parts = _authorize_caller(request)
-    result = await parts.intake.ingest_file([await request.read()], is_request=True)
+    result = await parts.intake.ingest_request(await request.read())
     if result.bad is not None:
         refusal = await parts.answers.reject_file(result.bad, "request", in_folder=False)
         return web.Response(status=422, body=refusal, content_type=XML)
     parts.worker.call()
-    responses = await _await_responses(parts, [*result.repeated, *result.numbers], parts.answer_s)
-    return _xml_response(responses)
+    deadline_s = time.monotonic() + parts.answer_s
+    if not result.repeated:  # the worker passes the responses on, so the store need not be read
+        timeout_s = min(POLL_INTERVAL_S, parts.answer_s)
+        if responses := await parts.answers.wait_for_final(result.numbers, timeout_s):
+            return _xml_response(responses)
+    numbers = [*result.repeated, *result.numbers]
+    return _xml_response(await _await_responses(parts, numbers, deadline_s - time.monotonic()))
 
 
 async def _get_status_reports(request: web.Request) -> web.Response:
@@ -265,7 +270,8 @@ async def _await_responses(
         if remaining_s <= 0:
             await parts.worker.report_pending(unanswered)
             break
-        await parts.answers.wait(min(POLL_INTERVAL_S, remaining_s))
+        open_numbers = [row.number for row in unanswered]
+        await parts.answers.wait_for_final(open_numbers, min(POLL_INTERVAL_S, remaining_s))
     responses = await parts.answers.of(numbers)
     return [content for number in numbers for _, content in responses.get(number, [])]
 

@@ -4,21 +4,29 @@ processing only if the whole file is valid.
 Nothing is paid from a file that contains an error or a future-dated payment that the ledger cannot
 queue. Duplicates are detected here: a repeated message gets its original response again, and a
 different message with the same UETR is left to `payment_attempts`. `worker` processes the messages.
+
+Small files that arrive together share one transaction, and each gets the result that it would get
+alone.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, tzinfo
 from itertools import chain, islice
 from secrets import randbits
-from typing import Final
+from typing import Final, TypeAlias
+
+from sqlalchemy import Connection
 
 from tallystick.network.iso20022.errors import Unreadable
 from tallystick.network.iso20022.messages import Message, iter_messages
-from tallystick.network.proofs.uetr_ids import list_attempt_ids
+from tallystick.network.proofs.uetr_ids import ids_for_uetr, list_attempt_ids
+from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
+from tallystick.services.iso.call_batcher import CallBatcher
+from tallystick.services.iso.data_subjects import referenced_uetrs
 from tallystick.services.iso.execution_dates import FUTURE_DATE, find_future_date_error
 from tallystick.services.iso.interbank.original_payments import read_original_subjects
 from tallystick.services.iso.legacy_orders import LegacyOrders, index_legacy_orders
@@ -40,6 +48,10 @@ from tallystick.services.personal_data.vault import Vault
 
 MESSAGES_PER_TRANSACTION: Final = 500
 """Number of messages stored per database transaction."""
+SMALL_FILE_BYTES_MAX: Final = 32 * 1024
+"""Size up to which a file is parsed in one piece and can share a transaction with others."""
+SMALL_FILES_MAX: Final = 250
+"""Maximum number of small files that are held in memory together."""
 REPEATED_MAX: Final = 100_000
 """Maximum number of duplicate messages that are recorded for one file."""
 NOT_ACCEPTED_REASON: Final = "NOT_TAKEN"
@@ -66,15 +78,17 @@ class FileRejection:
 class IntakeResult:
     """The result of reading one file."""
 
-    file: int
-    """The file's number in the store."""
     new: int = 0
     """The number of new messages that were released for processing."""
     numbers: list[int] = field(default_factory=list)
-    """Row numbers of the new messages. Set only for an HTTP request."""
+    """Row numbers of the new messages. Set only for an HTTP request or a small file."""
     repeated: list[int] = field(default_factory=list)
     """Row numbers of earlier messages that this file repeats with the same content."""
     bad: FileRejection | None = None
+
+
+_Resolved: TypeAlias = NewMessage | store.MessageRow | None
+"""A message to store, the stored one that it repeats, or None for a repeat within its batch."""
 
 
 class _BadFile(Exception):
@@ -84,8 +98,8 @@ class _BadFile(Exception):
 
 
 class Intake:
-    """Validates and stores incoming files, one at a time so that duplicates across files are
-    detected.
+    """Validates and stores incoming files, one transaction at a time so that duplicates across
+    files are detected.
     """
 
     def __init__(
@@ -113,6 +127,7 @@ class Intake:
         self._now_ms = now_ms
         self._zone = zone
         self._lock = asyncio.Lock()
+        self._requests = CallBatcher(self.ingest_small_files, SMALL_FILES_MAX)
         self._unfinished_file: int | None = None
         """A file that was neither released nor deleted because the store failed. It must be deleted
         before the next file, or its messages would be mistaken for duplicates.
@@ -125,6 +140,62 @@ class Intake:
         await self._database.write_durably(store.drop_unreleased)
         await index_legacy_orders(self._database, self._vault)
 
+    async def ingest_request(self, body: bytes) -> IntakeResult:
+        """Validate and store the messages of an HTTP request, together with concurrent ones."""
+        if len(body) > SMALL_FILE_BYTES_MAX:
+            return await self.ingest_file([body], is_request=True)
+        return await self._requests.submit(body)
+
+    async def ingest_small_files(
+        self, contents: Sequence[bytes]
+    ) -> AsyncGenerator[IntakeResult | Exception, None]:
+        """Validate and store files in order, and yield each one's result once it is durable.
+
+        An internal error affects only its file, and is yielded in place of the result.
+
+        Raises:
+            OperationalError: The store failed. No later file is stored, so the order is kept.
+        """
+        for group in await asyncio.to_thread(list, _group_independent_files(contents)):
+            if isinstance(group, Exception):
+                yield _convert_to_result(group)
+            else:
+                for result in await self._ingest_group(group):
+                    yield result
+
+    async def _ingest_group(
+        self, files: Sequence[Sequence[Message]]
+    ) -> Sequence[IntakeResult | Exception]:
+        try:
+            async with self._lock:
+                return await self._store_group(files)
+        except OperationalError:
+            raise
+        except Exception as error:  # noqa: BLE001  # returned to the file's sender
+            if len(files) == 1:
+                return [_convert_to_result(error)]
+        middle = len(files) // 2
+        return [
+            *await self._ingest_group(files[:middle]),
+            *await self._ingest_group(files[middle:]),
+        ]
+
+    async def _store_group(self, files: Sequence[Sequence[Message]]) -> list[IntakeResult]:
+        """Store and release all of these files in one transaction, or raise `_BadFile`."""
+        await self._drop_unfinished_file()
+        legacy = LegacyOrders(self._database, self._read_stored_messages)
+        resolved = await self._resolve_messages(list(chain(*files)), legacy, self._local_time())
+        new_rows = [row for row in resolved if isinstance(row, NewMessage)]
+        numbers = iter(
+            await self._database.write_durably(_add_released_messages, new_rows, self._now_ms())
+        )
+        results, remaining = [], iter(resolved)
+        for messages in files:
+            rows = list(islice(remaining, len(messages)))
+            own_numbers = [next(numbers) for row in rows if isinstance(row, NewMessage)]
+            results.append(IntakeResult(len(own_numbers), own_numbers, _list_repeated(rows)))
+        return results
+
     async def ingest_file(self, chunks: Iterable[bytes], is_request: bool = False) -> IntakeResult:
         """Validate and store the messages of a file, which is given in chunks of any size.
 
@@ -132,70 +203,77 @@ class Intake:
         `is_request` if the caller waits for the responses and needs the messages' row numbers.
         """
         async with self._lock:
-            if self._unfinished_file is not None:
-                await self._database.write_durably(store.drop_file, self._unfinished_file)
-            result = IntakeResult(randbits(62))
-            self._unfinished_file = result.file
+            await self._drop_unfinished_file()
+            result = IntakeResult()
+            file = self._unfinished_file = randbits(62)
             try:
-                await self._store_messages(chunks, result)
+                await self._store_messages(chunks, file, result)
                 if is_request:
-                    result.numbers = await self._database.read(
-                        store.read_file_row_numbers, result.file
-                    )
+                    result.numbers = await self._database.read(store.read_file_row_numbers, file)
                 result.new = await self._database.write_durably(
-                    store.release_file, result.file, self._now_ms()
+                    store.release_file, file, self._now_ms()
                 )
             except BaseException as error:
-                await asyncio.shield(self._database.write_durably(store.drop_file, result.file))
+                await asyncio.shield(self._database.write_durably(store.drop_file, file))
                 if not isinstance(error, _BadFile | Unreadable):
                     raise
-                result.bad = (
-                    error.bad if isinstance(error, _BadFile) else FileRejection("", error.sentence)
-                )
+                result.bad = _describe_rejection(error)
             self._unfinished_file = None
             return result
 
-    async def _store_messages(self, chunks: Iterable[bytes], result: IntakeResult) -> None:
+    async def _drop_unfinished_file(self) -> None:
+        if self._unfinished_file is not None:
+            await self._database.write_durably(store.drop_file, self._unfinished_file)
+            self._unfinished_file = None
+
+    def _local_time(self) -> datetime:
+        return datetime.fromtimestamp(self._now_ms() / 1_000, self._zone)
+
+    async def _store_messages(
+        self, chunks: Iterable[bytes], file: int, result: IntakeResult
+    ) -> None:
         messages = add_file_summaries(iter_messages(chunks))
         legacy = LegacyOrders(self._database, self._read_stored_messages)
-        now = datetime.fromtimestamp(self._now_ms() / 1_000, self._zone)
+        now = self._local_time()
         while batch := await asyncio.to_thread(list, islice(messages, MESSAGES_PER_TRANSACTION)):
-            await self._validate_messages(batch, now)
-            originals = await read_original_subjects(
-                self._database, (message.content for message in batch)
-            )
-            new_rows = await asyncio.to_thread(encrypt_messages, self._vault, batch, originals)
-            new_rows, changed = await legacy.apply_legacy_keys(new_rows, batch)
-            if changed is not None:
-                raise _reused_id_error(changed)
-            new_rows = await self._with_attempt_keys(new_rows, batch)
-            keys = {new_row.key for new_row in new_rows}
-            stored = await self._read_stored_messages(keys)
-            summaries = [
-                candidate
-                for candidate in batch
-                if is_summary(candidate) and derive_message_key(candidate) not in stored
-            ]
-            if (
-                summaries
-                and self._find_reused_id is not None
-                and (reused_summary := await self._find_reused_id(summaries))
-            ):
-                raise _reused_id_error(reused_summary)
-            if stored or len(keys) < len(batch):
-                new_rows = await asyncio.to_thread(
-                    _filter_duplicates, new_rows, batch, stored, result
-                )
-                stored_variants = await self._read_stored_messages(
-                    {new_row.key for new_row in new_rows} - keys
-                )
-                result.repeated += [
-                    row.number
-                    for row, _ in stored_variants.values()
-                    if _is_recordable_duplicate(row, result)
-                ]
-                new_rows = [new_row for new_row in new_rows if new_row.key not in stored_variants]
-            await self._database.write(store.add_messages, result.file, new_rows, self._now_ms())
+            resolved = await self._resolve_messages(batch, legacy, now)
+            result.repeated += _list_repeated(resolved)[: REPEATED_MAX - len(result.repeated)]
+            new_rows = [row for row in resolved if isinstance(row, NewMessage)]
+            await self._database.write(store.add_messages, file, new_rows, self._now_ms())
+
+    async def _resolve_messages(
+        self, batch: Sequence[Message], legacy: LegacyOrders, now: datetime
+    ) -> Sequence[_Resolved]:
+        """Validate and encrypt messages, and determine which of them are duplicates."""
+        await self._validate_messages(batch, now)
+        originals = await read_original_subjects(
+            self._database, (message.content for message in batch)
+        )
+        new_rows = await asyncio.to_thread(encrypt_messages, self._vault, batch, originals)
+        new_rows, changed = await legacy.apply_legacy_keys(new_rows, batch)
+        if changed is not None:
+            raise _reused_id_error(changed)
+        new_rows = await self._with_attempt_keys(new_rows, batch)
+        keys = {new_row.key for new_row in new_rows}
+        stored = await self._read_stored_messages(keys)
+        summaries = [
+            candidate
+            for candidate in batch
+            if is_summary(candidate) and derive_message_key(candidate) not in stored
+        ]
+        if (
+            summaries
+            and self._find_reused_id is not None
+            and (reused_summary := await self._find_reused_id(summaries))
+        ):
+            raise _reused_id_error(reused_summary)
+        if not stored and len(keys) == len(batch):
+            return new_rows
+        resolved = await asyncio.to_thread(_resolve_duplicates, new_rows, batch, stored)
+        variants = await self._read_stored_messages(
+            {row.key for row in resolved if isinstance(row, NewMessage)} - keys
+        )
+        return [variants[row.key][0] if row and row.key in variants else row for row in resolved]
 
     async def _with_attempt_keys(
         self, new: Sequence[NewMessage], messages: Sequence[Message]
@@ -247,30 +325,83 @@ class Intake:
         return {row.key: (row, message) for row, message in decrypted if message is not None}
 
 
-def _filter_duplicates(
-    new_rows: Sequence[NewMessage], messages: Sequence[Message], stored: Known, result: IntakeResult
-) -> list[NewMessage]:
-    """Filter out messages that were already received. A message that has the same id as an earlier
+def _group_independent_files(
+    contents: Sequence[bytes],
+) -> Iterator[list[list[Message]] | Exception]:
+    """Parse files, and yield them in order: an error for an unreadable one, and otherwise groups
+    that can share a transaction.
+
+    A file that repeats or refers to a message of the group starts the next group, because it must
+    find that message in the store.
+    """
+    group: list[list[Message]] = []
+    group_keys = set[bytes]()
+    for content in contents:
+        try:
+            messages = list(add_file_summaries(iter_messages([content])))
+            valid = [message for message in messages if not message.faults]
+            keys = set(map(derive_message_key, valid))
+            related_keys = keys.union(*map(_list_referenced_ids, valid))
+        except Exception as error:  # noqa: BLE001  # returned to the file's sender
+            yield from [group, error] if group else [error]
+            group, group_keys = [], set()
+            continue
+        if len(group_keys) >= MESSAGES_PER_TRANSACTION or not group_keys.isdisjoint(related_keys):
+            yield group
+            group, group_keys = [], set()
+        group.append(messages)
+        group_keys |= keys
+    if group:
+        yield group
+
+
+def _list_referenced_ids(message: Message) -> list[bytes]:
+    uetrs = [] if message.content is None else referenced_uetrs(message.content)
+    return [id_ for uetr in uetrs for id_ in ids_for_uetr(uetr)]
+
+
+def _add_released_messages(
+    connection: Connection, messages: Sequence[NewMessage], now_ms: int
+) -> list[int]:
+    """Insert messages that are ready for processing, and return their row numbers in order."""
+    file = randbits(62)
+    store.add_messages(connection, file, messages, now_ms)
+    numbers = store.read_file_row_numbers(connection, file)
+    store.release_file(connection, file, now_ms)
+    return numbers
+
+
+def _resolve_duplicates(
+    new_rows: Sequence[NewMessage], messages: Sequence[Message], stored: Known
+) -> list[_Resolved]:
+    """Replace the messages that were already received. A message that has the same id as an earlier
     one but different content is kept, under a new database key.
     """
     hashes = {key: duplicate_hash(message) for key, (_, message) in stored.items()}
-    unique: dict[bytes, NewMessage] = {}
+    resolved: list[_Resolved] = []
     for new_row, message in zip(new_rows, messages, strict=True):
-        content_hash = duplicate_hash(message)
-        if new_row.key not in hashes:
-            hashes[new_row.key] = content_hash
-            unique[new_row.key] = new_row
-        elif hashes[new_row.key] == content_hash:
-            if new_row.key in stored and _is_recordable_duplicate(
-                row := stored[new_row.key][0], result
-            ):
-                result.repeated.append(row.number)
-        elif is_summary(message):
-            raise _reused_id_error(message)
+        key, content_hash = new_row.key, duplicate_hash(message)
+        if hashes.get(key, content_hash) != content_hash:
+            if is_summary(message):
+                raise _reused_id_error(message)
+            key = derive_conflict_key(key, message)
+        if key in hashes:
+            resolved.append(stored[key][0] if key in stored else None)
         else:
-            variant_key = derive_conflict_key(new_row.key, message)
-            unique[variant_key] = replace(new_row, key=variant_key)
-    return list(unique.values())
+            hashes[key] = content_hash
+            resolved.append(replace(new_row, key=key))
+    return resolved
+
+
+def _describe_rejection(error: _BadFile | Unreadable) -> FileRejection:
+    return error.bad if isinstance(error, _BadFile) else FileRejection("", error.sentence)
+
+
+def _convert_to_result(error: Exception) -> IntakeResult | Exception:
+    """Return the rejection for an error that is the sender's, and any other error unchanged."""
+    if isinstance(error, _BadFile | Unreadable):
+        return IntakeResult(bad=_describe_rejection(error))
+    return error
 
 
 def _reused_id_error(summary: Message) -> _BadFile:
@@ -279,11 +410,14 @@ def _reused_id_error(summary: Message) -> _BadFile:
     )
 
 
-def _is_recordable_duplicate(row: store.MessageRow, result: IntakeResult) -> bool:
-    """Return whether a duplicate message should be listed as a repeat, so that its earlier response
-    is sent again.
+def _list_repeated(rows: Iterable[_Resolved]) -> list[int]:
+    """Return the numbers of the repeated messages whose earlier responses are sent again.
 
     Only messages from fully validated files are listed, since a message repeated within one file
     has one response.
     """
-    return row.state is not State.CHECKED and len(result.repeated) < REPEATED_MAX
+    return [
+        row.number
+        for row in rows
+        if isinstance(row, store.MessageRow) and row.state is not State.CHECKED
+    ]

@@ -9,7 +9,9 @@ import fcntl
 import os
 import signal
 import sys
+import time
 from enum import Enum, auto
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
@@ -58,10 +60,14 @@ def detect_writer(file: Path) -> WriterState:
 
 
 def _is_remote_device(device: int) -> bool:
+    return _look_up_device(MOUNTINFO_PATH, device, int(time.monotonic()))
+
+
+@lru_cache(maxsize=16)
+def _look_up_device(mountinfo: Path, device: int, _second: int) -> bool:
+    """Return whether a device is remote. The result is reused within one second."""
     device_id = f"{os.major(device)}:{os.minor(device)}"
-    mounts = (
-        line.split(" ") for line in MOUNTINFO_PATH.read_text(errors="replace").split("\n") if line
-    )
+    mounts = (line.split(" ") for line in mountinfo.read_text(errors="replace").split("\n") if line)
     return any(
         fields[2] == device_id and fields[fields.index("-") + 1].startswith(REMOTE_FS_PREFIXES)
         for fields in mounts

@@ -65,7 +65,8 @@ class GatewayResponses:
         self._folder = folder
         self._metrics = metrics
         self._now_ms = now_ms
-        self._new_response = asyncio.Condition()
+        self._waiters: dict[int, list[asyncio.Future[list[bytes]]]] = {}
+        """The requests that wait for a message's final responses, by its number."""
         self._has_unpublished = False
         """True if an error may have left stored responses unpublished."""
 
@@ -141,7 +142,6 @@ class GatewayResponses:
             )
             self._count_responses(stored)
             await self._publish_interim([(response.id, response.message) for response in stored])
-        await self._notify_waiters()
 
     async def _publish_interim(self, answers: Sequence[tuple[str, int]]) -> None:
         """Publish interim responses to the output folder, skipping messages that already have a
@@ -162,11 +162,21 @@ class GatewayResponses:
         if not replies:
             return False
         with self._flag_backlog_on_error():
-            has_new = await self._store_and_publish_final(replies)
-        await self._notify_waiters()
-        return has_new
+            stored_ids = await self._store_and_publish_final(replies)
+        contents = defaultdict[int, list[bytes]](list)
+        for reply in sorted(replies, key=lambda reply: reply.number):
+            if reply.number in stored_ids:
+                contents[reply.row.number].append(reply.content)
+        self._notify_waiters(contents)
+        return bool(stored_ids)
 
-    async def _store_and_publish_final(self, replies: Sequence[Reply]) -> bool:
+    async def end_without_response(self, numbers: Sequence[int]) -> None:
+        """Mark messages that get no response as complete."""
+        if numbers:
+            await self._database.write_durably(store.mark_complete, numbers)
+            self._notify_waiters({number: [] for number in numbers})
+
+    async def _store_and_publish_final(self, replies: Sequence[Reply]) -> set[str]:
         if self._folder is not None:
             files = {response_file_name(reply.number): reply.content for reply in replies}
             await asyncio.to_thread(self._folder.stage, files)
@@ -184,7 +194,7 @@ class GatewayResponses:
                 if response.id not in recorded_ids
             ]
             await asyncio.to_thread(self._folder.discard, orphaned)
-        return bool(stored)
+        return {response.id for response in stored}
 
     async def republish(
         self, numbers: Sequence[int], only_ids: Collection[str] | None = None
@@ -219,16 +229,27 @@ class GatewayResponses:
                 answers[response.message].append((response.id, content))
         return answers
 
-    async def wait(self, seconds: float) -> bool:
-        """Wait up to `seconds` for a new response to any message, and return whether there was
-        one.
+    async def wait_for_final(self, numbers: Sequence[int], timeout_s: float) -> list[bytes] | None:
+        """Wait until all of these messages end, and return their stored final responses.
+
+        Returns None after `timeout_s`, also if a message had ended before the call.
         """
+        loop = asyncio.get_running_loop()
+        futures: dict[int, asyncio.Future[list[bytes]]] = {
+            number: loop.create_future() for number in numbers
+        }
+        for number, future in futures.items():
+            self._waiters.setdefault(number, []).append(future)
         try:
-            async with asyncio.timeout(seconds), self._new_response:
-                await self._new_response.wait()
+            async with asyncio.timeout(timeout_s):
+                return [content for number in numbers for content in await futures[number]]
         except TimeoutError:
-            return False
-        return True
+            return None
+        finally:
+            for number, future in futures.items():
+                self._waiters[number].remove(future)
+                if not self._waiters[number]:
+                    del self._waiters[number]
 
     async def reject_file(
         self, rejection: FileRejection, name: str, in_folder: bool = True
@@ -318,9 +339,11 @@ class GatewayResponses:
         for response in answers:
             self._metrics.responses.labels(response.status).inc()
 
-    async def _notify_waiters(self) -> None:
-        async with self._new_response:
-            self._new_response.notify_all()
+    def _notify_waiters(self, contents: Mapping[int, list[bytes]]) -> None:
+        for number in contents.keys() & self._waiters.keys():
+            for future in self._waiters[number]:
+                if not future.done():
+                    future.set_result(contents[number])
 
     async def _publish_final(self, ids: Sequence[str]) -> None:
         if not ids:

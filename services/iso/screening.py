@@ -29,6 +29,8 @@ from tallystick.services.iso.stored_messages import split_subject_ids
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 POLL_S: Final = 0.05
+UNWAITED_MAX: Final = 100
+"""Up to this many payments are submitted at once. The service screens them when a node asks."""
 STALL_S: Final = 10.0
 """Payments stop waiting to be screened if none of them has been screened for this long."""
 
@@ -66,7 +68,9 @@ class MessageScreening:
             people = split_subject_ids(row.people)
             key = outgoing_key(payer, row.key)
             messages.append(MessageToScreen(message.canonical, people, key, payer, None, until_ms))
-        await self._wait_until_screened(await self.request(messages))
+        keys = await self.request(messages)
+        if len(keys) > UNWAITED_MAX:
+            await self._wait_until_screened(keys)
 
     async def request(self, messages: Sequence[MessageToScreen]) -> list[bytes]:
         """Durably store the messages' parties. Return the keys of the stored requests."""

@@ -6,7 +6,7 @@ any time.
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Final, Protocol
@@ -16,6 +16,7 @@ import structlog
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
+from tallystick.services.iso.call_batcher import CallBatcher
 from tallystick.services.iso.inquiries import InquiryResults
 from tallystick.services.iso.message_ids import is_payment_message, list_message_keys
 from tallystick.services.iso.payment_attempts import PaymentAttempts, needs_assignment
@@ -30,6 +31,10 @@ BATCH_SIZE: Final = 500
 """Maximum number of messages per batch."""
 BATCHES_MAX: Final = 4
 """Maximum number of concurrent batches. While one waits for its block, the next is signed."""
+PARTIAL_BATCH_WAIT_S: Final = 0.5
+"""How long a batch that is not full may run alone. Messages that arrive meanwhile share the next
+batch, instead of each paying for its own requests and commits.
+"""
 RECHECK_MS: Final = 5_000
 """Delay before rechecking a message whose outcome is unknown."""
 RECALL_RECHECK_MS: Final = 30_000
@@ -80,6 +85,7 @@ class GatewayWorker:
         self._open_after_ms = open_after_ms
         self._in_progress: dict[int, None] = {}
         self._wakeup = asyncio.Event()
+        self._pending_reports = CallBatcher(self._report_pending_groups, BATCH_SIZE)
         self._error = ""
         self.credential_error = ""
         """Why the nodes refuse the gateway's token or key; empty if they do not."""
@@ -102,14 +108,16 @@ class GatewayWorker:
             group.create_task(self._report_overdue_periodically())
             while True:
                 await batch_slots.acquire()
+                self._wakeup.clear()
                 rows = await self._read_due_messages()
                 if rows:
                     self._in_progress |= dict.fromkeys(row.number for row in rows)
                     task = group.create_task(self._process_batch(rows))
                     task.add_done_callback(lambda _: batch_slots.release())
+                    if len(rows) < BATCH_SIZE:
+                        await asyncio.wait([task], timeout=PARTIAL_BATCH_WAIT_S)
                     continue
                 batch_slots.release()
-                self._wakeup.clear()
                 try:
                     async with asyncio.timeout(POLL_INTERVAL_S):
                         await self._wakeup.wait()
@@ -196,8 +204,7 @@ class GatewayWorker:
                 "messages cannot be decrypted and will get no response; resend them",
                 count=unreadable_count,
             )
-        if no_response:
-            await parts.database.write_durably(store.mark_complete, no_response)
+        await parts.answers.end_without_response(no_response)
         if inquiries:  # first, so that a recall finds its payment unsigned
             await self._answer_inquiries(inquiries)
         if payments:
@@ -226,7 +233,7 @@ class GatewayWorker:
         results = await parts.asked.answer(inquiries)
         await parts.answers.end(results.final)
         await parts.answers.open(results.interim)
-        await parts.database.write_durably(store.mark_complete, results.silent)
+        await parts.answers.end_without_response(results.silent)
         now_ms = parts.now_ms()
         await parts.database.write(store.reschedule, results.later, now_ms + RECHECK_MS)
         interim_numbers = {reply.row.number for reply in results.interim}
@@ -270,7 +277,16 @@ class GatewayWorker:
             await parts.database.write(store.reschedule, numbers, now_ms + delay_ms)
 
     async def report_pending(self, rows: Sequence[store.MessageRow]) -> None:
-        """Report PDNG for those of these payments that have no response yet."""
+        """Report PDNG for those of these payments that have no response yet.
+
+        Concurrent calls share a commit, because many requests time out together under overload.
+        """
+        await self._pending_reports.submit(rows)
+
+    async def _report_pending_groups(
+        self, groups: Sequence[Sequence[store.MessageRow]]
+    ) -> AsyncGenerator[None, None]:
+        rows = list({row.number: row for group in groups for row in group}.values())
         pairs = [(row.people, row.sealed) for row in rows]
         messages = await asyncio.to_thread(decrypt_messages, self._parts.vault, pairs)
         decrypted = zip(rows, messages, strict=True)
@@ -281,6 +297,8 @@ class GatewayWorker:
                 if message is not None and is_payment_message(message)
             ]
         )
+        for _ in groups:
+            yield None
 
 
 OUTCOME_UNKNOWN_TEXT: Final = "The outcome of the payment is not known yet."

@@ -35,7 +35,9 @@ from tallystick.services.personal_data.vault import Vault
 DELIVERY_BATCH_MAX: Final = 500
 """Maximum number of messages delivered in one pass."""
 POLL_INTERVAL_S: Final = 0.5
-"""Interval between two polls for settled payments."""
+"""Longest interval between two polls for settled payments."""
+HEIGHT_POLL_S: Final = 0.05
+"""Interval at which the books' height is read, so that a new block is delivered sooner."""
 RETRY_DELAY_S: Final = 5.0
 RETENTION_MARGIN_MS: Final = 3_600_000
 """How long a message is kept after its payment's deadline, measured in ledger time."""
@@ -102,6 +104,8 @@ class InboundDelivery:
         """True if no recorded file can be left in the staging folder."""
         self._needs_staging_cleanup = True
         """True until this process has cleared the staging folder."""
+        self._height = 0
+        """The height of the books at the last pass."""
         self._last_cleanup_ms = 0
         """The ledger time at which expired messages were last deleted."""
 
@@ -110,15 +114,21 @@ class InboundDelivery:
         while True:
             started_s = time.monotonic()
             try:
-                if await self.deliver_settled() == DELIVERY_BATCH_MAX:
-                    continue
-                pause_s = max(POLL_INTERVAL_S, time.monotonic() - started_s)
+                if await self.deliver_settled() < DELIVERY_BATCH_MAX:
+                    await asyncio.sleep(max(HEIGHT_POLL_S, time.monotonic() - started_s))
+                    await self._wait_for_block(started_s + POLL_INTERVAL_S)
             except (OperationalError, Refused, OSError) as error:
-                pause_s = RETRY_DELAY_S
                 log.warning(
                     "cannot deliver the messages of settled payments; will retry", why=str(error)
                 )
-            await asyncio.sleep(pause_s)
+                await asyncio.sleep(RETRY_DELAY_S)
+
+    async def _wait_for_block(self, deadline_s: float) -> None:
+        """Return once the books have a block that the last pass did not see, or at the deadline."""
+        while time.monotonic() < deadline_s:
+            if await self._books.ask(lambda snapshot: snapshot.as_of.height) != self._height:
+                return
+            await asyncio.sleep(HEIGHT_POLL_S)
 
     async def deliver_settled(self) -> int:
         """Deliver the messages of up to `DELIVERY_BATCH_MAX` settled payments, and return their
@@ -184,6 +194,7 @@ class InboundDelivery:
         The last is None if no message may be deleted now. That includes the time during which a
         backlog is delivered, because its messages can be past their deadlines.
         """
+        self._height = snapshot.as_of.height
         settled, ledger_ms = _read_settled_payments(snapshot)
         undelivered = sum(payment.row.state is State.WAITS for payment in settled)
         if (

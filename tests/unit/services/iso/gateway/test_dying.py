@@ -5,7 +5,7 @@ message one final response.
 import pytest
 
 from tallystick.services.books.database.connections import open_database
-from tallystick.services.iso import store
+from tallystick.services.iso import inbox, store
 from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
 from tests.unit.services.iso.gateway.stage import Killed, make_uetrs, payment_xml, running_gateway
 
@@ -13,9 +13,12 @@ STEPS = ("add_messages", "release_file", "add_final_responses", "mark_published"
 """The transactions of `store`, in order."""
 
 
+@pytest.mark.parametrize("is_large", [False, True], ids=["small", "large"])
 @pytest.mark.parametrize("when", ["before", "after"])
 @pytest.mark.parametrize("step", [*STEPS, "stage", "publish"])
-async def test_gateway_resumes_after_crash_at_any_step(tmp_path, monkeypatch, step, when):
+async def test_gateway_resumes_after_crash_at_any_step(tmp_path, monkeypatch, step, when, is_large):
+    if is_large:
+        monkeypatch.setattr(inbox, "SMALL_FILE_BYTES_MAX", 0)
     ids = make_uetrs(3)
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
     folder = tmp_path / "in"

@@ -1,0 +1,63 @@
+"""Combines concurrent calls into batches, so that they share a database commit (group commit).
+
+A call never waits for others to arrive. Those that arrive while a batch runs form the next one.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing
+from typing import Generic, TypeVar
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+
+
+class CallBatcher(Generic[Item, Result]):
+    """Runs one batch at a time, in order of arrival. Use it from one event loop."""
+
+    def __init__(
+        self,
+        process: Callable[[Sequence[Item]], AsyncGenerator[Result | Exception, None]],
+        size_max: int,
+    ) -> None:
+        """`process` yields each item's result or error, in order. If it raises, the rest of its
+        batch gets that error.
+        """
+        self._process = process
+        self._size_max = size_max
+        self._waiting = deque[tuple[Item, asyncio.Future[Result]]]()
+        self._task: asyncio.Task[None] | None = None
+
+    async def submit(self, item: Item) -> Result:
+        """Return the item's result. If the caller is cancelled, the item may still be processed."""
+        future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
+        self._waiting.append((item, future))
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._process_waiting())
+        return await future
+
+    async def _process_waiting(self) -> None:
+        while self._waiting:
+            size = min(self._size_max, len(self._waiting))
+            batch = [self._waiting.popleft() for _ in range(size)]
+            futures = deque(future for _, future in batch)
+            try:
+                async with aclosing(self._process([item for item, _ in batch])) as results:
+                    async for result in results:
+                        _resolve_future(futures.popleft(), result)
+            except Exception as error:  # noqa: BLE001  # each caller raises it
+                for future in futures:
+                    _resolve_future(future, error)
+            finally:
+                for future in futures:
+                    future.cancel()
+
+
+def _resolve_future(future: asyncio.Future[Result], result: Result | Exception) -> None:
+    if future.done():
+        return
+    if isinstance(result, Exception):
+        future.set_exception(result)
+    else:
+        future.set_result(result)
