@@ -111,6 +111,15 @@ BOOKS_ALARMS: Final = (
         "operator makes these blocks available.",
     ),
     AlertRule(
+        "FalseFeed",
+        Severity.PAGE,
+        'tallystick_books_open_alarms{kind="false-feed"} > 0',
+        0,
+        "A validator sent a false feed to {{ $labels.node }}",
+        "The books service rejected it and follows the other validators. GET /v1/status names the "
+        "validator.",
+    ),
+    AlertRule(
         "PeopleKeysMismatch",
         Severity.TICKET,
         'tallystick_books_open_alarms{kind="people-keys"} > 0',

@@ -47,6 +47,11 @@ class Tree:
         self._cached_upper_path: tuple[int, tuple[bytes, ...]] = (-1, ())
         self.root = level or EMPTY_ROOT
 
+    @property
+    def levels(self) -> list[bytes]:
+        """The concatenated hashes of each level below the root, starting with the leaves."""
+        return self._lower_levels + self._upper_levels
+
     def path(self, index: int) -> tuple[bytes, ...]:
         """Return the inclusion path of leaf `index`, from the leaf upwards.
 

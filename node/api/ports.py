@@ -25,6 +25,7 @@ from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.transactions import Ready
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
+from tallystick.node.core.sync.feed_builder import FeedBuilder
 
 
 class AccountView(Protocol):
@@ -211,6 +212,10 @@ class Ledger(Protocol):
         """Return an encoded range of blocks that starts at height `first`. May raise
         `Refused(BELOW_SNAPSHOT)`.
         """
+        ...
+
+    def start_feed_page(self, bank: int, first: int, last: int | None, /) -> FeedBuilder:
+        """Return a builder for a bank's feed from the final block `first`."""
         ...
 
     def incoming_batches(self, height: int, after: int, /) -> bytes:

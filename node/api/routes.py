@@ -10,6 +10,7 @@ from dataclasses import replace
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
 from tallystick.node.api.assessment_exchange import ASSESSMENTS_ROUTE
+from tallystick.node.api.bank_feed import FEED_ROUTE
 from tallystick.node.api.route_terms import (
     ALL_READERS,
     ANYBODY_KNOWN,
@@ -203,6 +204,7 @@ ROUTES: tuple[Route, ...] = (
         kinds=("application/octet-stream",),
         refusals=(RejectReason.BAD_REQUEST, RejectReason.BELOW_SNAPSHOT),
     ),
+    FEED_ROUTE,
     Route(
         "incoming_findings",
         "GET",

@@ -12,19 +12,19 @@ whether another bank's account has used an id.
 from typing import Final
 
 from tallystick.contracts.state import MEMBERS_KEY
+from tallystick.network.proofs.audience import find_audience
 from tallystick.network.proofs.bank_records import BANKS_KEY
 from tallystick.network.proofs.business_calendar import CALENDAR
 from tallystick.network.proofs.governance_records import ASSETS_KEY, RULES_KEY
 from tallystick.network.proofs.incoming_findings import INCOMING_HEAD_KEY
 from tallystick.network.proofs.pending_records import PENDING_RECORD, PendingRecord, PendingState
-from tallystick.network.proofs.receipts import Cause, Receipt, Status, redact_for_customer
+from tallystick.network.proofs.receipts import Receipt, Status, redact_for_customer
 from tallystick.network.proofs.state_records import PER_ACCOUNT_PREFIXES, find_key_bank
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, require_present
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
     Attest,
-    Instruction,
     Subject,
     Transaction,
     all_parties,
@@ -137,10 +137,7 @@ def check_receipt_access(
     if Scope.READ_ALL in principal.scopes:
         return
     transaction = TRANSACTION.decode(receipt.transaction)
-    parties = all_parties(transaction)
-    if not _is_visible_to_all_parties(principal, transaction, receipt):
-        parties = parties[:1]
-    if not _owns_any_account(reader, principal, parties):
+    if not _is_in_audience(reader, principal, transaction, receipt):
         raise Refused(RejectReason.FOREIGN_ACCOUNT)
     # An endorsement concerns the bank's own transaction, and its approver needs to see it.
     is_service_attestation = (
@@ -155,22 +152,25 @@ def check_receipt_access(
         )
 
 
-def _is_visible_to_all_parties(
-    principal: Principal, transaction: Transaction, receipt: Receipt
+def _is_in_audience(
+    reader: Ledger, principal: Principal, transaction: Transaction, receipt: Receipt
 ) -> bool:
-    """Return whether parties other than the sender may see an outcome.
-
-    A hold for review or a rejection would tip off the payee. An authorization or a deal that has
-    reserved funds awaits the other parties, so they see it and how it ends.
+    """Return whether the principal may see an outcome. A customer must also be one of its parties,
+    because a restriction, for example, goes to the holder's bank but not to the holder.
     """
-    outcome = receipt.outcome
-    if outcome.status == Status.SETTLED:
-        return not principal.is_customer or redact_for_customer(receipt) is not None
-    if isinstance(transaction, Instruction):
-        was_reserved = outcome.status == Status.HELD or outcome.cause != Cause.TRANSACTION
-        awaits_party = transaction.is_authorization or transaction.counterparty is not None
-        return was_reserved and awaits_party
-    return False
+    if _owns_any_account(reader, principal, (transaction.account,)):
+        return True
+    audience = find_audience(
+        transaction,
+        receipt.outcome,
+        lambda account: require_present(reader.account(account), "no such account").participant,
+    )
+    if not principal.is_customer:
+        return audience.is_public or _owns_any_account(reader, principal, audience.accounts)
+    if receipt.outcome.status == Status.SETTLED and redact_for_customer(receipt) is None:
+        return False
+    parties = tuple(party for party in all_parties(transaction) if party in audience.accounts)
+    return _owns_any_account(reader, principal, parties)
 
 
 def may_see_attestations(principal: Principal) -> bool:

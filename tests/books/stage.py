@@ -31,10 +31,15 @@ from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.shard import adopt_shard
 from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.books.index.block_store.block_ranges import store_ranges
+from tallystick.services.books.index.incoming_findings import (
+    read_proven_height,
+    store_feed_findings,
+)
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.personal_data.tables import pair_with_key_database
+from tests.books.feeds import list_feed_ranges
 from tests.books.keys import create_vault
 from tests.books.ledgers import AccountHolder, FakeLedger
 from tests.books.runs import iter_encoded_ranges
@@ -57,9 +62,10 @@ class BooksHarness:
         connections_max: int = 2_048,
         issuers: Path | None = None,
         banks: tuple[str, ...] = (),
+        feed: bool = False,
         **overrides: Any,
     ) -> None:
-        self.town, self.banks = town, banks
+        self.town, self.banks, self.feed = town, banks, feed
         self.clock = FakeClock()
         self.clock.ms = town.now_ms
         self.issuer = FakeTokenIssuer()
@@ -120,14 +126,20 @@ class BooksHarness:
 
     def index_new_blocks(self) -> None:
         """Index the blocks added since the last call, verifying them like a node's response."""
+        first_height = self._verifier.height + 1
         ranges = [
             self._verifier.verify_next_range(data)
-            for data in iter_encoded_ranges(self.town, self._verifier.height + 1)
+            for data in iter_encoded_ranges(self.town, first_height)
         ]
+        if self.feed:
+            ranges = list_feed_ranges(self.town.ledger, int(self.banks[0]), first_height)
 
         def write_blocks(connection: Connection) -> None:
             blocks = [block for block_range in ranges for block in block_range.blocks]
             store_ranges(connection, ranges, self._writer.write(connection, blocks))
+            if self.feed:
+                read_proven_height(connection)
+                store_feed_findings(connection, [block.feed for block in blocks])
 
         if ranges:
             self.run(self.database.write(write_blocks))

@@ -235,6 +235,7 @@ def check_get_routes(network: RealNetwork, edge: RawHttpsClient) -> set[str]:
         "ready",
         "checkpoint",
         "absence",
+        "feed",  # needs a confidential network; see tests/e2e/test_feed_route.py
         "incoming_findings",  # needs protocol level 4; see tests/e2e/test_controls.py
     }
     return seen

@@ -148,6 +148,7 @@ NODE = {
     **LEDGER_READS,
     **INCOMING,
     "POST /v1/transactions": allow(SUBMITTERS - OTHER_BANK_CALLERS),
+    "GET /v1/feed": allow(INSTITUTIONS, 400),  # the network is not confidential
     "POST /v1/assessments": allow(INSTITUTIONS, 400),  # the request has no key proof
     "POST /v1/accounts/{account}/ids": allow(OWN_BANK | SUPERVISORS),
     **for_routes(

@@ -68,6 +68,8 @@ from tallystick.node.core.sync.recent_writes import (
     RecentWrites,
     build_old_height_error,
 )
+from tallystick.node.core.sync.feed_builder import FeedBuilder
+from tallystick.node.core.sync.feed_index import FeedIndex
 
 BLOCKS_CACHED = 16
 """Number of recent blocks whose Merkle trees are cached. Most receipt requests are for recent
@@ -116,6 +118,7 @@ class LedgerReader:
         self.recent_writes: RecentWrites | None = None
         """Set on a confidential network, whose validators co-sign reads at recent heights."""
         self._absence_prover = AbsenceProver(ledger)
+        self._feed_index = FeedIndex(ledger, self._find_transaction_bytes)
         self._get_epoch_step = lru_cache(2 * bounds.EPOCHS_PROVEN_MAX)(ledger.get_epoch_step)
 
     def cache_block(self, layer: Layer) -> None:
@@ -128,6 +131,7 @@ class LedgerReader:
         self._recent_blocks[layer.header.height] = record, layer.transactions, layer.outcomes
         if self.recent_writes is not None:
             self.recent_writes.add_block(layer.header, layer.rows)
+        self._feed_index.cache_block(layer)
         for cache in (self._recent_blocks, self._proven):
             while len(cache) > BLOCKS_CACHED:
                 del cache[next(iter(cache))]
@@ -371,6 +375,10 @@ class LedgerReader:
         The result is an encoded `BlockRangeResponse`.
         """
         return run_from(self._ledger, first_height)
+
+    def start_feed_page(self, bank: int, first: int, last: int | None, /) -> FeedBuilder:
+        """Return a builder for a bank's feed from the final block `first`."""
+        return FeedBuilder(self._ledger, self._feed_index, bank, first, last)
 
     def incoming_batches(self, height: int, after: int, /) -> bytes:
         """Return the encoded findings on incoming payments of block `height`, and of the blocks

@@ -19,6 +19,7 @@ import structlog
 from tallystick.common.address import HostPort
 from tallystick.common.background_tasks import start_background_task
 from tallystick.common.child_processes import tallystick_command
+from tallystick.network.wire.errors import OperationalError
 from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.supervisor import (
     Component,
@@ -32,7 +33,12 @@ from tallystick.services.books.database.connections import Database, open_databa
 from tallystick.services.books.database.payment_messages import MessageSource
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.time_zones import load_time_zone
-from tallystick.services.books.statements.historical_proofs.jobs import add_proof_job
+from tallystick.services.books.statements.historical_proofs.jobs import (
+    NOT_ON_FEED_MESSAGE,
+    add_proof_job,
+    fail_proof_jobs,
+    pending_proof_jobs,
+)
 from tallystick.services.books.statements.historical_proofs.worker import run_proof_jobs
 from tallystick.services.books.statements.proofs import resolve_proof_heights
 
@@ -140,6 +146,10 @@ def run_proof_generation(
         database = open_books(config, config_path)
         genesis = NetworkFile.load(config.network).genesis
         try:
+            if config.source == "feed":  # jobs may remain from before the switch to the feed
+                jobs = await database.read(pending_proof_jobs)
+                await database.write_durably(fail_proof_jobs, jobs, NOT_ON_FEED_MESSAGE)
+                raise OperationalError(NOT_ON_FEED_MESSAGE)
             if account:
                 zone = load_time_zone(config.time_zone)
                 first_height, last_height = await Books(database, genesis).ask(

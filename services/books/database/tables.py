@@ -20,6 +20,7 @@ from sqlalchemy import (
     SmallInteger,
     String,
     Table,
+    Text,
     TypeDecorator,
 )
 
@@ -84,6 +85,17 @@ EPOCHS: Final = Table(
 )
 """The `EpochStep` that started each epoch, from epoch 1 on."""
 
+FEED_EVIDENCE: Final = Table(
+    "feed_evidence",
+    PERMANENT_METADATA,
+    Column("epoch", Number, primary_key=True, autoincrement=False),
+    Column("signer", Integer, primary_key=True, autoincrement=False),
+    Column("summaries", Text, nullable=False),
+)
+"""For each validator that signed a false feed, a JSON list of its `SignedFeedSummary` and of those
+that contradict it.
+"""
+
 GENERATIONS: Final = Table(
     "generations",
     PERMANENT_METADATA,
@@ -129,7 +141,8 @@ class Tables:
 
     `participant` is NULL for an account that was mentioned but does not exist. `address` is its
     permanent Ethereum address: that of the single key it was opened with, unless an earlier account
-    has that address, and otherwise the account id.
+    has that address, and otherwise the account id. In a feed, another bank's accounts other than
+    its root have neither `tier` nor `address`, and `opened` is when they were announced.
     """
     banks: Table
     """The id, name and current `BankFlag` bits of each current or former member bank."""

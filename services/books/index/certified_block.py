@@ -5,9 +5,10 @@ Code that receives a `Block` or a `VerifiedRange` does not need to verify it aga
 
 from bisect import bisect_left
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from tallystick.network.proofs.block_range import BlockRun
+from tallystick.network.proofs.feed_pages import FeedBlock, FeedPage
 from tallystick.network.proofs.receipts import EpochStep
 from tallystick.network.wire.blocks import Header, Result, compute_link
 from tallystick.network.wire.ids import Link
@@ -33,6 +34,8 @@ class Block:
     """
     kept: tuple[int, ...] | None = None
     """In a shard, the ascending indexes of the outcomes that it stores. Others may be empty."""
+    feed: FeedBlock | None = None
+    """The block as a bank's feed delivered it, or None if it came from a whole block."""
 
     @property
     def ordered_indexes(self) -> Sequence[int]:
@@ -54,14 +57,14 @@ class VerifiedRange:
     """A verified range of blocks that is ready to be stored."""
 
     data: bytes
-    """The encoded `BlockRun`."""
+    """The encoded `BlockRun`, or the encoded `FeedPage` if the blocks are from a feed."""
     blocks: tuple[Block, ...]
     closes: EpochStep | None
 
     @property
     def payments(self) -> int:
         """The number of transactions of all kinds in the range."""
-        return sum(len(block.bodies) for block in self.blocks)
+        return sum(len(block.ordered_indexes) for block in self.blocks)
 
 
 def blocks_from_range(block_range: BlockRun, links: Sequence[Link] = ()) -> tuple[Block, ...]:
@@ -77,4 +80,13 @@ def blocks_from_range(block_range: BlockRun, links: Sequence[Link] = ()) -> tupl
             Block(block.header, block.result, link, block.bodies, block.outcomes, block.findings)
             for block, link in zip(block_range.blocks, block_links, strict=True)
         ]
+    )
+
+
+def blocks_from_page(page: FeedPage, links: Sequence[Link] = ()) -> tuple[Block, ...]:
+    """Like `blocks_from_range`, for a verified page of a bank's feed."""
+    blocks = blocks_from_range(page.to_padded_range(), links)
+    return tuple(
+        replace(block, kept=feed_block.indexes, feed=feed_block)
+        for block, feed_block in zip(blocks, page.blocks, strict=True)
     )

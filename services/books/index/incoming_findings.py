@@ -2,17 +2,19 @@
 
 The log is linked from the newest batch to the oldest, so it is verified and stored in that order.
 A gap records where to continue. `sync.incoming_collector` fetches the batches, and
-`compliance.controls.incoming_findings` reads the findings.
+`compliance.controls.incoming_findings` reads the findings. A bank's feed includes its findings, and
+leaves no gaps.
 """
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from msgspec.structs import astuple
 from sqlalchemy import Connection, delete, func, insert, select, update
 
-from tallystick.network.proofs.incoming_findings import IncomingBatch, IncomingHead
+from tallystick.network.proofs.feed_pages import FeedBlock
+from tallystick.network.proofs.incoming_findings import CreditFindings, IncomingBatch, IncomingHead
 from tallystick.services.books.database.cursor import first_position_in
 from tallystick.services.books.database.shard import Shard, covers, load_shard
 from tallystick.services.books.database.tables import GENERATIONS, INCOMING
@@ -57,7 +59,9 @@ def store_batches(connection: Connection, gap: Gap, batches: Sequence[IncomingBa
     oldest_batch = batches[-1]
     position_range = first_position_in(oldest_batch.height), first_position_in(gap.height + 1) - 1
     connection.execute(delete(table).where(table.c.position.between(*position_range)))
-    rows = [row for batch in batches for row in _iter_finding_rows(batch, shard)]
+    rows = [
+        row for batch in batches for row in _iter_finding_rows(batch.height, batch.credits, shard)
+    ]
     insert_rows(connection, table, rows)
     if oldest_batch.previous_height <= gap.after:
         return None
@@ -68,14 +72,40 @@ def store_batches(connection: Connection, gap: Gap, batches: Sequence[IncomingBa
     return remaining_gap
 
 
-def _iter_finding_rows(batch: IncomingBatch, shard: Shard) -> Iterator[tuple[object, ...]]:
+def read_proven_height(connection: Connection) -> int:
+    """Return the block up to which the findings are stored, or recorded as a gap."""
+    return _adopt_shard(connection)[1]
+
+
+def store_feed_findings(connection: Connection, blocks: Sequence[FeedBlock]) -> None:
+    """Store the findings of consecutive feed blocks, which start at most one block after
+    `read_proven_height`.
+    """
+    table, progress = INCOMING.findings, INCOMING.progress
+    first_height, last_height = blocks[0].header.height, blocks[-1].header.height
+    rows = [
+        row
+        for block in blocks
+        for row in _iter_finding_rows(block.header.height, block.incoming, None)
+    ]
+    if rows:
+        positions = first_position_in(first_height), first_position_in(last_height + 1) - 1
+        connection.execute(delete(table).where(table.c.position.between(*positions)))
+        insert_rows(connection, table, rows)
+    is_behind = progress.c.proven < last_height
+    connection.execute(update(progress).where(is_behind).values(proven=last_height))
+
+
+def _iter_finding_rows(
+    height: int, credit_findings: Iterable[CreditFindings], shard: Shard
+) -> Iterator[tuple[object, ...]]:
     """Yield a batch's rows. Each bank's are numbered separately, or a paging cursor would show how
     many findings other banks have.
     """
     counts = Counter[int]()
-    for credit in batch.credits:
+    for credit in credit_findings:
         if shard is None or credit.bank in shard:
-            position = first_position_in(batch.height) + counts[credit.bank]
+            position = first_position_in(height) + counts[credit.bank]
             counts[credit.bank] += 1
             payment_fields = credit.account, credit.payment, credit.asset, credit.amount_minor
             for step, result in enumerate(credit.results):

@@ -18,6 +18,8 @@ class BooksAlertKind(StrEnum):
     """The validators certified two different blocks at one height. Indexing has stopped."""
     HISTORY_GONE = "history-gone"
     """No node has the next blocks that must be indexed, or some findings on incoming payments."""
+    FALSE_FEED = "false-feed"
+    """A validator omitted, reordered or invented entries of the feed. The subject is its name."""
     PEOPLE_KEYS = "people-keys"
     """The store and the key database do not match."""
 

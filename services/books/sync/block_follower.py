@@ -17,7 +17,6 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import SQLAlchemyError
 
 from tallystick.common.clock import unix_ms
-from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.wire.errors import OperationalError, Refused, require_present
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.config import BooksConfig
@@ -44,8 +43,9 @@ from tallystick.services.books.sync.alerts import (
     resolve_alert,
 )
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier, DivergentHistory
+from tallystick.services.books.sync.feed_source import BankFeed
 from tallystick.services.books.sync.incoming_collector import IncomingCollector
-from tallystick.services.books.sync.node_client import NodeConnections, load_network_file
+from tallystick.services.books.sync.node_client import NoAnswer, NodeConnections, load_network_file
 from tallystick.services.books.sync.node_monitor import HttpStatusSource, NodeMonitor
 from tallystick.services.books.sync.node_selection import (
     BlockResponse,
@@ -54,6 +54,7 @@ from tallystick.services.books.sync.node_selection import (
 )
 from tallystick.services.books.sync.progress import record_progress
 from tallystick.services.books.sync.proof_collector import ProofCollector
+from tallystick.services.books.sync.range_source import RangeSource, WholeBlocks
 from tallystick.services.books.sync.reconciliation import BalanceReconciler
 
 WAIT_MS: Final = 5_000
@@ -116,17 +117,22 @@ async def follow(config: BooksConfig, database: Database, stop: asyncio.Event) -
         if stop.is_set():
             return
         await database.write(adopt_shard, network.genesis, config.banks)
-        follower = BlockFollower(network.genesis, NodeSelector(connections.nodes), database)
+        genesis, selector = network.genesis, NodeSelector(connections.nodes)
+        if (bank := connections.feed_bank) is None:
+            follower = BlockFollower(genesis, selector, database)
+            collectors = [IncomingCollector(database, connections).run()]
+        else:
+            feed = BankFeed(genesis, bank, connections, selector, database)
+            follower, collectors = BlockFollower(genesis, selector, database, range_source=feed), []
         reconciler = BalanceReconciler(Books(database, network.genesis), connections)
         proof_collector = ProofCollector(database, connections)
-        incoming_collector = IncomingCollector(database, connections)
         monitor = NodeMonitor(database, statuses)
         await _run_until_first_finishes(
             stop.wait(),
             follower.run(),
             reconciler.run(),
             proof_collector.run(),
-            incoming_collector.run(),
+            *collectors,
             monitor.run(),
         )
     finally:
@@ -158,7 +164,9 @@ class BlockFollower:
         source: NodeSelector,
         database: Database,
         now_ms: Callable[[], int] = unix_ms,
+        range_source: RangeSource | None = None,
     ) -> None:
+        self._range_source = range_source or WholeBlocks()
         self._genesis = genesis
         self._source = source
         self._database = database
@@ -200,9 +208,10 @@ class BlockFollower:
         while await self._database.write(self._index_stored_blocks):
             pass
         verifier = await self._database.write(self._create_verifier)
+        await self._range_source.prepare(self._database)
         queue: asyncio.Queue[FetchedRange] = asyncio.Queue(QUEUED_RANGES_MAX)
         await _run_until_first_finishes(
-            self._fetch_ranges(verifier, queue), self._write_ranges(queue)
+            self._fetch_ranges_or_alert(verifier, queue), self._write_ranges(queue)
         )
 
     def _log_rebuild_progress(self, height: int, goal: int) -> None:
@@ -249,13 +258,19 @@ class BlockFollower:
     ) -> None:
         """Fetch and verify block ranges, and queue the valid ones for writing."""
         while True:
-            response = await self._fetch_blocks(verifier.height + 1)
+            response = await self._source.ask(verifier.height + 1, WAIT_MS)
+            received_s = time.monotonic()
             source_info = response.by.name, response.height
             if response.run is None:
                 await self._database.write(record_progress, *source_info, self._now_ms())
                 continue
             try:
-                block_range = await asyncio.to_thread(verifier.verify_next_range, response.run)
+                block_range = await self._range_source.verify_range(
+                    verifier, response.run, response.by.name
+                )
+            except NoAnswer as error:
+                self._source.report_unconfirmed(response.by, str(error))
+                continue
             except DivergentHistory as divergence:
                 await queue.join()
                 await self._check_for_fork(verifier, response)
@@ -269,16 +284,22 @@ class BlockFollower:
             if last_header.height == response.height and age_ms > BEHIND_MS:
                 self._source.behind(response.by, f"its last block is {age_ms} ms old")
             await queue.put(FetchedRange(block_range, *source_info))
+            pause_s = received_s + self._range_source.poll_interval_s - time.monotonic()
+            if pause_s > 0 and last_header.height >= response.height:
+                await asyncio.sleep(pause_s)
 
-    async def _fetch_blocks(self, first_height: int) -> BlockResponse:
-        """Fetch blocks from `first_height`. Raise an alert if no node has them any longer."""
+    async def _fetch_ranges_or_alert(
+        self, verifier: BlockRangeVerifier, queue: asyncio.Queue[FetchedRange]
+    ) -> None:
+        """Fetch block ranges. Raise an alert if too few nodes still have the next block."""
         try:
-            return await self._source.ask(first_height, WAIT_MS)
+            await self._fetch_ranges(verifier, queue)
         except HistoryUnavailable as error:
+            await queue.join()
             alert_args = (
                 BooksAlertKind.HISTORY_GONE,
                 _MISSING_HISTORY_SUBJECT,
-                first_height,
+                verifier.height + 1,
                 str(error),
                 self._now_ms(),
             )
@@ -308,6 +329,7 @@ class BlockFollower:
             connection, [block for block_range in ranges for block in block_range.blocks]
         )
         store_ranges(connection, ranges, written)
+        self._range_source.store_extras(connection, ranges)
         record_progress(connection, batch[-1].by, batch[-1].node_height, now_ms, payments)
         if self._lacks_history:
             resolve_alert(connection, BooksAlertKind.HISTORY_GONE, _MISSING_HISTORY_SUBJECT, now_ms)
@@ -320,7 +342,8 @@ class BlockFollower:
         Both blocks are stored as evidence.
         """
         data = await self._source.again(response, verifier.height) if verifier.height else None
-        if data is None or not verifier.is_conflicting_range(data):
+        decode_range = self._range_source.decode_range
+        if data is None or not verifier.is_conflicting_range(data, decode_range):
             return
         height = verifier.height
         message = (
@@ -330,7 +353,7 @@ class BlockFollower:
         )
 
         def record_fork(connection: Connection) -> None:
-            store_conflicting_range(connection, BLOCK_RUN.decode(data))
+            store_conflicting_range(connection, decode_range(data))
             subject = str(height)
             raise_alert(
                 connection, BooksAlertKind.TWO_BLOCKS, subject, height, message, self._now_ms()

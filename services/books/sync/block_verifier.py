@@ -6,7 +6,7 @@ therefore authenticated, and receipts built from it verify. Blocks are not execu
 validators have signed the results. Fetching and storing blocks are in other modules.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from tallystick.network.proofs.aml_findings import commitments_to
 from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun, RunBlock
@@ -78,24 +78,39 @@ class BlockRangeVerifier:
         Raises `Refused` if it is invalid, in which case the state is unchanged.
         """
         block_range = BLOCK_RUN.decode(data)
+        links, step = self.check_headers(block_range)
+        for block in block_range.blocks:
+            _check_contents(block)
+        verified_range = VerifiedRange(data, blocks_from_range(block_range, links), step)
+        self.advance(verified_range)
+        return verified_range
+
+    def check_headers(self, block_range: BlockRun) -> tuple[list[Link], EpochStep | None]:
+        """Verify everything about the next range except its blocks' contents, without advancing.
+
+        Returns the block hashes, and the validator set change if the range ends its epoch.
+        """
         links = self._verify_continuity(block_range)
         self._check_certificate(block_range, links[-1])
         _check_history(block_range, links)
-        for block in block_range.blocks:
-            _check_contents(block)
-        step = self._extract_epoch_step(block_range)
-        if step is not None:
-            self._epochs.apply_epoch_step(step)
-            self.epoch += 1
-        self.height, self.link = block_range.blocks[-1].header.height, links[-1]
-        return VerifiedRange(data, blocks_from_range(block_range, links), step)
+        return links, self._extract_epoch_step(block_range)
 
-    def is_conflicting_range(self, data: bytes) -> bool:
+    def advance(self, block_range: VerifiedRange) -> None:
+        """Move to the end of the next range. Raises `Refused` if its validator set is invalid."""
+        if block_range.closes is not None:
+            self._epochs.apply_epoch_step(block_range.closes)
+            self.epoch += 1
+        last_block = block_range.blocks[-1]
+        self.height, self.link = last_block.header.height, last_block.link
+
+    def is_conflicting_range(
+        self, data: bytes, decode: Callable[[bytes], BlockRun] = BLOCK_RUN.decode
+    ) -> bool:
         """Return whether a range proves that a different block was certified at the last verified
         height.
         """
         try:
-            block_range = BLOCK_RUN.decode(data)
+            block_range = decode(data)
             header = block_range.blocks[0].header
             links = self._verify_chain(header.parent_link, self.height, block_range)
             self._check_certificate(block_range, links[-1])

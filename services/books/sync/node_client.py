@@ -13,16 +13,23 @@ import msgspec
 from msgspec import Struct
 
 from tallystick.network.proofs.block_range import BlockRangeResponse
+from tallystick.network.proofs.feed_pages import (
+    FEED_VERSION,
+    SIGNED_FEED_SUMMARY,
+    SignedFeedSummary,
+)
 from tallystick.network.proofs.incoming_findings import (
     INCOMING_HEAD,
     INCOMING_HEAD_KEY,
     IncomingHead,
 )
 from tallystick.network.proofs.state_records import ProvenRecord
-from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.proofs.trust import Trust
+from tallystick.network.wire.errors import OperationalError, Refused, require_present
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.config import BooksConfig
+from tallystick.services.books.database.shard import resolve_configured_shard
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import BadFile, WalletError
 from tallystick.wallet.reads.node_reader import Reader
@@ -30,12 +37,15 @@ from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent, Timeouts
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tallystick.wallet.transport.tls import Credentials
+from tallystick.wallet.verification.epoch_download import download_epoch_steps
 from tallystick.wallet.verification.response_checks import Checker
 
 RESPONSE_TIMEOUT_S: Final = 15.0
 """Response timeout, added to the long-poll time. Allows for the largest response over a slow
 link.
 """
+COSIGNER_WAIT_MS: Final = 2_000
+"""How long a co-signer may wait for a block that another validator already has."""
 TOKEN_BYTES_MAX: Final = 16 * 1024
 
 _TIMEOUTS: Final = Timeouts(answer_s=RESPONSE_TIMEOUT_S)
@@ -102,11 +112,22 @@ class NodeConnections:
         """
         self._token_path = config.token
         self._genesis = network.genesis
-        self._entries = select_nodes(network, config.follow)
         self._validators = network.endpoints
+        sources = select_nodes(network, config.follow)
+        self._entries: tuple[EndpointEntry, ...] = sources
+        self.feed_bank = None
+        """The bank whose feed `nodes` serve, or None if they serve whole blocks."""
+        if config.source == "feed":
+            shard = resolve_configured_shard(config.banks, network.genesis)
+            self.feed_bank = min(require_present(shard, "a feed has no bank"))
+            # Each bank starts at another validator, which spreads the load.
+            start = self.feed_bank % len(network.endpoints)
+            self._entries = network.endpoints[start:] + network.endpoints[:start]
+            followed = [entry for entry in sources if entry in self._entries]
+            sources = tuple(followed) if config.follow and followed else self._entries
         self._token = read_token(config.token)
         self._endpoints = self._open_endpoints()
-        self.nodes: Sequence[Node] = [HttpNode(entry.name, self) for entry in self._entries]
+        self.nodes: Sequence[Node] = [HttpNode(entry.name, self) for entry in sources]
 
     def _open_endpoints(self) -> Endpoints:
         endpoints = Endpoints(
@@ -162,8 +183,32 @@ class NodeConnections:
 
     async def blocks(self, name: str, first: int, wait_ms: int) -> BlockRangeResponse:
         """Fetch blocks from the named node. See `Node.blocks`."""
+        path = "/v1/blocks?" if self.feed_bank is None else self._feed_path
+        return await self._fetch_range(name, f"{path}from={first}", wait_ms)
+
+    async def fetch_feed_summary(self, name: str, first: int, last: int) -> SignedFeedSummary:
+        """See `FeedValidators.fetch_feed_summary`."""
+        path = f"{self._feed_path}from={first}&to={last}"
+        response = await self._fetch_range(name, path, COSIGNER_WAIT_MS)
+        try:
+            return SIGNED_FEED_SUMMARY.decode(bytes(response.run))
+        except Refused:
+            raise NoAnswer(f"{name} signed nothing, and is at block {response.height}") from None
+
+    async def update_trust(self, trust: Trust, epoch: int | None) -> None:
+        """See `FeedValidators.update_trust`."""
+        try:
+            await download_epoch_steps(self._endpoints, trust, epoch)
+        except WalletError as error:
+            raise NoAnswer(error.message) from None
+
+    @property
+    def _feed_path(self) -> str:
+        return f"/v1/feed?version={FEED_VERSION}&bank={self.feed_bank}&"
+
+    async def _fetch_range(self, name: str, path: str, wait_ms: int) -> BlockRangeResponse:
         endpoint = self._find_endpoint(name)
-        path = f"/v1/blocks?from={first}&wait_ms={wait_ms}"
+        path += f"&wait_ms={wait_ms}"
         timeout_s = wait_ms / 1_000 + RESPONSE_TIMEOUT_S
         try:
             response = await self._endpoints.call(endpoint, "GET", path, timeout_s=timeout_s)

@@ -1,4 +1,4 @@
-"""Fetches whole blocks again from the nodes, for work that needs more than a shard has stored."""
+"""Fetches blocks again from the nodes, for work that needs more than a shard has stored."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -11,8 +11,9 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.index.certified_block import VerifiedRange
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
-from tallystick.services.books.sync.node_client import NodeConnections, load_network_file
+from tallystick.services.books.sync.node_client import NoAnswer, NodeConnections, load_network_file
 from tallystick.services.books.sync.node_selection import NodeSelector
+from tallystick.services.books.sync.range_source import RangeSource, WholeBlocks
 
 FETCH_S: Final = 120.0
 """Time after which a range that no node has delivered counts as unavailable."""
@@ -23,8 +24,10 @@ WAIT_MS: Final = 1_000
 class NodeHistory:
     """Reads consecutive verified block ranges."""
 
-    def __init__(self, genesis: Genesis, nodes: NodeSelector) -> None:
-        self._genesis, self._nodes = genesis, nodes
+    def __init__(
+        self, genesis: Genesis, nodes: NodeSelector, source: RangeSource | None = None
+    ) -> None:
+        self._genesis, self._nodes, self._source = genesis, nodes, source or WholeBlocks()
 
     async def iter_ranges(
         self, height: int, link: bytes, steps: Sequence[EpochStep] = ()
@@ -53,14 +56,21 @@ class NodeHistory:
             response = await self._nodes.ask(verifier.height + 1, WAIT_MS)
             try:
                 if response.run is not None:
-                    return await asyncio.to_thread(verifier.verify_next_range, response.run)
+                    return await self._source.verify_range(verifier, response.run, response.by.name)
+            except NoAnswer as error:
+                self._nodes.report_unconfirmed(response.by, str(error))
             except Refused as error:
                 self._nodes.report_invalid(response.by, error.detail)
 
 
 @asynccontextmanager
 async def open_history(config: BooksConfig) -> AsyncIterator[NodeHistory]:
-    """Connect to the nodes that the configuration follows."""
+    """Connect to the nodes that the configuration follows. Raises `OperationalError` for a feed."""
+    if config.source == "feed":
+        raise OperationalError(
+            "this needs whole blocks, but the books service follows one bank's feed. To index "
+            "another bank, configure a new, empty database"
+        )
     network = load_network_file(config)
     connections = NodeConnections(config, network)
     try:

@@ -25,6 +25,8 @@ BACKOFF_S: Final = 0.5
 BACKOFF_S_MAX: Final = 30.0
 INVALID_BLOCKS_BACKOFF_S: Final = 600.0
 """Backoff after a node returns invalid blocks. Such a node needs an operator's attention."""
+UNCONFIRMED_BACKOFF_S: Final = 1.0
+"""Backoff after a feed page that too few validators signed. Any of them may be the cause."""
 LAGGING_PENALTY_S: Final = 30.0
 """How long a lagging node is ranked below the other nodes."""
 HEDGE_S: Final = 2.0
@@ -154,6 +156,12 @@ class NodeSelector:
         """Log that a node returned invalid blocks, and skip it for `INVALID_BLOCKS_BACKOFF_S`."""
         log.error("a node returned invalid blocks", node=node.name, why=reason)
         self._back_off(node, INVALID_BLOCKS_BACKOFF_S)
+
+    def report_unconfirmed(self, node: Candidate, reason: str) -> None:
+        """Log that too few validators signed a node's feed page, and prefer another node."""
+        log.warning("a feed page lacks signatures", node=node.name, why=reason)
+        self.behind(node, reason)
+        self._back_off(node, UNCONFIRMED_BACKOFF_S)
 
     def behind(self, node: Candidate, reason: str) -> None:
         """Mark a node as lagging, so that other nodes are preferred for a while."""

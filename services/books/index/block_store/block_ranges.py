@@ -18,8 +18,10 @@ from tallystick.services.books.database.tables import EPOCHS, RECORDS
 from tallystick.services.books.index.block_store.stored_range import (
     StoredRange,
     decode_range,
+    encode_feed_page,
     encode_full_range,
     encode_pruned_range,
+    is_feed_page,
 )
 from tallystick.services.books.index.certified_block import Block, VerifiedRange
 
@@ -44,9 +46,7 @@ def store_ranges(
         {
             "last": block_range.blocks[-1].header.height,
             "first": block_range.blocks[0].header.height,
-            "data": _encode_pruned_range(block_range, pruned_blocks)
-            if pruned_blocks
-            else encode_full_range(block_range.data),
+            "data": _encode_range(block_range, pruned_blocks),
         }
         for block_range in ranges
     ]
@@ -57,10 +57,12 @@ def store_ranges(
         connection.execute(insert(EPOCHS), rows)
 
 
-def _encode_pruned_range(
-    block_range: VerifiedRange, blocks_by_height: Mapping[int, Block]
-) -> bytes:
-    blocks = [blocks_by_height[block.header.height] for block in block_range.blocks]
+def _encode_range(block_range: VerifiedRange, pruned_blocks: Mapping[int, Block]) -> bytes:
+    if block_range.blocks[0].feed is not None:
+        return encode_feed_page(block_range.data)
+    if not pruned_blocks:
+        return encode_full_range(block_range.data)
+    blocks = [pruned_blocks[block.header.height] for block in block_range.blocks]
     return encode_pruned_range(StoredRange(BLOCK_RUN.decode_trusted(block_range.data)), blocks)
 
 
@@ -73,6 +75,12 @@ def store_conflicting_range(connection: Connection, block_range: BlockRun) -> No
     last_height = block_range.blocks[-1].header.height
     data = encode_full_range(BLOCK_RUN.encode(block_range))
     connection.execute(insert(RECORDS).values(last=-last_height, first=-first_height, data=data))
+
+
+def is_following_feed(connection: Connection) -> bool:
+    """Return whether the newest stored blocks came from a bank's feed."""
+    data = connection.scalar(select(RECORDS.c.data).order_by(RECORDS.c.last.desc()).limit(1))
+    return data is not None and is_feed_page(data)
 
 
 def load_full_range(connection: Connection, height: int) -> BlockRun:

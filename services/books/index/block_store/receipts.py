@@ -114,6 +114,7 @@ class _ProvableBlock:
     def __init__(self, stored_range: StoredRange, offset: int, proof: BlockProof) -> None:
         self.proof = proof
         self._block = block = stored_range.run.blocks[offset]
+        self._feed_block = None if stored_range.page is None else stored_range.page.blocks[offset]
         paths: list[Callable[[int], tuple[bytes, ...]]]
         if stored_range.gaps is None:
             paths = [Tree(leaf_hashes(leaves)).path for leaves in (block.bodies, block.outcomes)]
@@ -128,7 +129,7 @@ class _ProvableBlock:
         """Return the signed transaction at this index of the block.
 
         Return None if the index holds only the final outcome of a transaction from an earlier
-        block, such as a held payment.
+        block, such as a held payment. A feed has the transaction of every outcome.
         """
         if not 0 <= index < len(self._block.outcomes):
             height = self.proof.header.height
@@ -137,6 +138,8 @@ class _ProvableBlock:
             )
         if not self._block.outcomes[index]:
             raise Refused(RejectReason.WRONG_SHARD)
+        if self._feed_block is not None:
+            return self._feed_block.find_transaction(index)
         return self._block.bodies[index] if index < len(self._block.bodies) else None
 
     def get_digest(self, index: int) -> bytes:

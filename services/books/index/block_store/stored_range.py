@@ -1,8 +1,8 @@
-"""The two encodings of a stored block range: whole, or pruned to a shard's transactions.
+"""The encodings of a stored block range: whole, pruned to a shard's transactions, or a feed page.
 
 A whole range is a zlib stream of the `BlockRun` as a node sent it. A pruned range keeps the headers
 and the certificate. Once decoded, it has empty bytes in place of each omitted transaction, outcome
-and finding.
+and finding. A page is stored with its signatures, and decodes like a pruned range.
 """
 
 import zlib
@@ -13,12 +13,17 @@ from typing import Final
 import msgspec
 
 from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun, RunBlock
+from tallystick.network.proofs.feed_pages import FEED_PAGE, FeedPage
+from tallystick.network.proofs.pruned_tree import PrunedTree, gap_roots
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.blocks import Header, Result
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.membership import EpochMembers
-from tallystick.services.books.index.block_store.pruned_tree import PrunedTree, gap_roots
-from tallystick.services.books.index.certified_block import Block, blocks_from_range
+from tallystick.services.books.index.certified_block import (
+    Block,
+    blocks_from_page,
+    blocks_from_range,
+)
 
 try:
     from isal.isal_zlib import compress  # zlib format, six times as fast
@@ -31,6 +36,8 @@ long.
 """
 _PRUNED_MARKER: Final = b"\x00"
 """The first byte of a pruned range. No zlib stream starts with it."""
+_PAGE_MARKER: Final = b"\x01"
+"""The first byte of a feed page."""
 
 
 class StoredRange(msgspec.Struct, frozen=True):
@@ -39,6 +46,8 @@ class StoredRange(msgspec.Struct, frozen=True):
     run: BlockRun
     gaps: tuple[tuple[bytes, bytes], ...] | None = None
     """For each block, the `gap_roots` of its transactions and outcomes. None for a whole range."""
+    page: FeedPage | None = None
+    """The feed page that the range was decoded from, if any."""
 
     @property
     def first(self) -> int:
@@ -47,6 +56,8 @@ class StoredRange(msgspec.Struct, frozen=True):
 
     def blocks(self) -> tuple[Block, ...]:
         """Return the blocks. Those of a pruned range have `kept` set."""
+        if self.page is not None:
+            return blocks_from_page(self.page)
         blocks = blocks_from_range(self.run)
         if self.gaps is None:
             return blocks
@@ -97,6 +108,9 @@ _decode_pruned: Final = msgspec.msgpack.Decoder(_PrunedRange).decode
 
 def decode_range(data: bytes) -> StoredRange:
     """Decode a row of `RECORDS`."""
+    if is_feed_page(data):
+        page = FEED_PAGE.decode_trusted(zlib.decompress(data[1:]))
+        return StoredRange(page.to_padded_range(), tuple(block.gaps for block in page.blocks), page)
     if data.startswith(_PRUNED_MARKER):
         pruned_range = _decode_pruned(zlib.decompress(data[1:]))
         blocks = tuple(block.to_padded_block() for block in pruned_range.blocks)
@@ -108,6 +122,16 @@ def decode_range(data: bytes) -> StoredRange:
 def encode_full_range(encoded_range: bytes) -> bytes:
     """Return the stored form of an encoded `BlockRun`."""
     return compress(encoded_range, _COMPRESSION_LEVEL)
+
+
+def is_feed_page(data: bytes) -> bool:
+    """Return whether a row of `RECORDS` holds a feed page."""
+    return data.startswith(_PAGE_MARKER)
+
+
+def encode_feed_page(encoded_page: bytes) -> bytes:
+    """Return the stored form of an encoded `FeedPage`."""
+    return _PAGE_MARKER + compress(encoded_page, _COMPRESSION_LEVEL)
 
 
 def encode_pruned_range(source: StoredRange, blocks: Sequence[Block]) -> bytes:

@@ -10,6 +10,7 @@ much cheaper than writing them one at a time.
 import gc
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from itertools import groupby
 
 from sqlalchemy import Connection, select, update
 
@@ -28,6 +29,7 @@ from tallystick.services.books.index.projection.address_index import (
     assign_addresses,
     replace_spenders,
 )
+from tallystick.services.books.index.projection.announced_accounts import write_announced_accounts
 from tallystick.services.books.index.projection.bank_changes import write_bank_changes
 from tallystick.services.books.index.projection.bank_flows import add_flows
 from tallystick.services.books.index.projection.bank_holdings import add_holdings
@@ -100,9 +102,7 @@ class BlockWriter:
             cache = WriterCache(define_generation_tables(state.number))
             cache.begin(connection)
         with _gc_disabled():
-            if cache.shard is not None:
-                blocks = select_transactions(connection, cache, cache.shard, blocks)
-            _write_blocks(connection, cache, blocks)
+            blocks = _select_and_write_blocks(connection, cache, blocks)
         connection.execute(
             update(GENERATIONS)
             .where(GENERATIONS.c.number == state.number)
@@ -125,6 +125,24 @@ def _gc_disabled() -> Iterator[None]:
     finally:
         if was_enabled:
             gc.enable()
+
+
+def _select_and_write_blocks(
+    connection: Connection, cache: WriterCache, blocks: Sequence[Block]
+) -> list[Block]:
+    """Write the blocks, and return them as written. A rebuild may have both kinds of block, if the
+    database switched to a feed.
+    """
+    written: list[Block] = []
+    for is_feed, group in groupby(blocks, key=lambda block: block.feed is not None):
+        selected = list(group)
+        if is_feed:
+            write_announced_accounts(connection, cache, selected)
+        elif cache.shard is not None:
+            selected = select_transactions(connection, cache, cache.shard, selected)
+        _write_blocks(connection, cache, selected)
+        written += selected
+    return written
 
 
 def _write_blocks(connection: Connection, cache: WriterCache, blocks: Sequence[Block]) -> None:
@@ -188,6 +206,8 @@ def _write_tiers_and_assets(connection: Connection, tables: Tables, batch: RowBa
         number, previous_tier = connection.execute(
             select(accounts.c.number, accounts.c.tier).where(condition)
         ).one()
+        if previous_tier is None:  # another bank's account in a feed
+            continue
         insert_rows(connection, tables.tiers, [(number, position, previous_tier)])
         connection.execute(update(accounts).where(condition).values(tier=tier))
     for code, asset in batch.new_assets.items():

@@ -23,7 +23,7 @@ from tallystick.network.wire.transactions import (
     Restrict,
 )
 from tallystick.network.wire.transactions.banks import BankAction
-from tallystick.network.wire.transactions.codec import encode
+from tallystick.network.wire.transactions.codec import decode_canonical, encode
 from tallystick.services.books.database.cursor import INDEX_BITS
 from tallystick.services.books.database.tables import CHUNK_ENTRIES, id_suffixes
 from tallystick.services.books.index.certified_block import Block
@@ -103,6 +103,11 @@ def build_row_batch(
     sides = set[tuple[bytes, str]]().union(*(decoded.sides for decoded in decoded_blocks))
     ended_digests = [outcome.digest for decoded in decoded_blocks for outcome in decoded.later]
     batch.pending.transactions = load_pending_payments(connection, cache.tables, ended_digests)
+    for block, decoded in zip(blocks, decoded_blocks, strict=True):
+        if block.feed is not None:  # a payee's bank has not seen a held or queued payment begin
+            for outcome in decoded.later:
+                body = block.feed.find_transaction(outcome.index)
+                batch.pending.transactions[outcome.digest] = decode_canonical(body)
     batch.pending.began_ms = load_start_times(connection, cache.tables, ended_digests)
     sides.update(
         side
@@ -237,7 +242,7 @@ def _add_bank_change_rows(
     number, _ = cache.accounts[root]
     if change.action == BankAction.ADMIT:
         cache.accounts[root] = number, change.bank
-        cache.serials[change.bank] = ROOT_SERIAL
+        cache.serials.setdefault(change.bank, ROOT_SERIAL)
         row = (number, root, change.bank, ROOT_SERIAL, ROOT_TIER, position)
         (batch.accounts if root in batch.accounts else batch.opened)[root] = row
         batch.addresses[root] = get_preferred_address(root, change.keys)

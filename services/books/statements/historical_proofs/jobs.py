@@ -23,9 +23,15 @@ from sqlalchemy import (
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.tables import PERMANENT_METADATA, Number
+from tallystick.services.books.index.block_store.block_ranges import is_following_feed
 
 OPEN_MAX: Final = 100
 """Maximum number of pending jobs. A single replay completes all of them."""
+
+NOT_ON_FEED_MESSAGE: Final = (
+    "these books follow one bank's feed, so they cannot replay the ledger to prove a past period. "
+    "Enable statement proofs for the account to prove later periods"
+)
 
 PROOF_JOBS: Final = Table(
     "proof_wishes",
@@ -66,6 +72,8 @@ def add_proof_job(connection: Connection, account: bytes, first: int, last: int)
     `Refused(QUOTA_SPENT)` if too many jobs are pending.
     """
     existing = find_proof_job(connection, account, first, last)
+    if existing is None and is_following_feed(connection):
+        return ProofJob(account, first, last, why=NOT_ON_FEED_MESSAGE)
     if existing is not None and (existing.is_open or not existing.why):
         return existing
     if existing is not None:

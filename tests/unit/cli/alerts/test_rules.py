@@ -75,6 +75,7 @@ HEALTHY_SERIES = {
     'tallystick_books_open_alarms{kind="balance"}': "0",
     'tallystick_books_open_alarms{kind="two-blocks"}': "0",
     'tallystick_books_open_alarms{kind="history-gone"}': "0",
+    'tallystick_books_open_alarms{kind="false-feed"}': "0",
     'tallystick_books_open_alarms{kind="people-keys"}': "0",
     'tallystick_expires_seconds{kind="token",name="books"}': "300000000",
 }
@@ -123,6 +124,7 @@ TRIGGERS = {
     "BooksDiffer": ('tallystick_books_open_alarms{kind="balance"}', "2"),
     "TwoBlocks": ('tallystick_books_open_alarms{kind="two-blocks"}', "1"),
     "HistoryGone": ('tallystick_books_open_alarms{kind="history-gone"}', "1"),
+    "FalseFeed": ('tallystick_books_open_alarms{kind="false-feed"}', "1"),
     "PeopleKeysMismatch": ('tallystick_books_open_alarms{kind="people-keys"}', "1"),
     "Web3DoorDown": ('up{tallystick="web3"}', "0"),
     "RelayDown": ('up{tallystick="relay"}', "0"),

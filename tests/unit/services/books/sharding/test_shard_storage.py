@@ -10,6 +10,7 @@ import pytest
 from sqlalchemy import Connection, select
 
 from tallystick.network.proofs.merkle import Tree
+from tallystick.network.proofs.pruned_tree import PrunedTree, gap_roots
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.services.books.database.connections import Database, open_database
@@ -20,7 +21,6 @@ from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index import rebuild
 from tallystick.services.books.index.block_store.block_ranges import load_full_range, store_ranges
-from tallystick.services.books.index.block_store.pruned_tree import PrunedTree, gap_roots
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.index.projection.table_generations import initialize_books

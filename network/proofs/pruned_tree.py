@@ -7,7 +7,7 @@ stored indexes.
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from tallystick.network.proofs.merkle import MerkleProver, leaf_hash, merkle_root, node_hash
+from tallystick.network.proofs.merkle import MerkleProver, Tree, leaf_hash, merkle_root, node_hash
 from tallystick.network.wire.errors import invariant
 from tallystick.network.wire.hashing import leaf_hashes
 
@@ -50,6 +50,22 @@ def gap_roots(leaves: Sequence[bytes], kept_indexes: Sequence[int]) -> bytes:
         else hashes[position]
         for depth, position in _iter_gaps(len(leaves), kept_indexes)
     )
+
+
+def select_gap_roots(tree: Tree, kept_indexes: Sequence[int]) -> bytes:
+    """Like `gap_roots`, from a tree that has already been built."""
+    levels = tree.levels
+    return b"".join(
+        [
+            levels[depth][32 * position : 32 * position + 32]
+            for depth, position in _iter_gaps(tree.size, kept_indexes)
+        ]
+    )
+
+
+def count_gaps(size: int, kept_indexes: Sequence[int]) -> int:
+    """Return the number of hashes in the `gap_roots` of a tree."""
+    return sum(1 for _ in _iter_gaps(size, kept_indexes))
 
 
 def _iter_gaps(size: int, kept_indexes: Sequence[int]) -> Iterator[tuple[int, int]]:

@@ -1,0 +1,123 @@
+"""Serves each bank its feed on a confidential network: its own outcomes, with this validator's
+signature that none is missing (`network.proofs.feed_pages`).
+"""
+
+import msgspec
+from aiohttp import web
+from msgspec.structs import replace
+
+from tallystick.network.proofs.feed_pages import FEED_VERSION, PAGE_BLOCKS_MAX, SignedFeedSummary
+from tallystick.network.wire.errors import Refused, require_present
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.api.block_feed import wait_for_height
+from tallystick.node.api.checkpoints import parse_height
+from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS
+from tallystick.node.api.route_terms import NEEDED, READERS
+from tallystick.node.api.visibility import check_bank_access
+from tallystick.server import bounds
+from tallystick.server.http.middleware import PRINCIPAL
+from tallystick.server.http.route import Route
+
+FEED_ROUTE = Route(
+    "feed",
+    "GET",
+    "/v1/feed",
+    READERS,
+    "On a confidential network, get a range of certified blocks with only one bank's outcomes, and "
+    "this validator's signature that none is missing. A bank's books service follows this route.",
+    None,
+    query=(
+        ("from", f"The height of the first block. {NEEDED}"),
+        (
+            "to",
+            (
+                "Return only the signed summary of the blocks up to this height, to co-sign another "
+                f"validator's page. The range has at most {PAGE_BLOCKS_MAX} blocks."
+            ),
+        ),
+        ("bank", "The bank's number. The default is the token's bank."),
+        ("version", f"The version of the feed. The default is {FEED_VERSION}."),
+        (
+            "wait_ms",
+            (
+                "How long to wait if the block `from`, or `to`, does not exist yet, up to "
+                f"{bounds.BLOCK_WAIT_MS_MAX} ms. The default is 0."
+            ),
+        ),
+    ),
+    kinds=("application/octet-stream",),
+    refusals=(
+        RejectReason.BAD_REQUEST,
+        RejectReason.FOREIGN_ACCOUNT,
+        RejectReason.BELOW_SNAPSHOT,
+        RejectReason.NOT_READY,
+    ),
+    served_by_observer=False,
+)
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+async def get_feed(request: web.Request) -> web.Response:
+    """Respond with a `BlockRangeResponse` that holds a `FeedPage`, or with `to` a
+    `SignedFeedSummary`.
+    """
+    parts = request.app[PARTS]
+    if not parts.confidential:
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            "This validator serves no feeds. Its operator must set confidential = true.",
+        )
+    bank = _parse_bank(request)
+    first_height, last_height = _parse_range(request)
+    wait_ms = parse_height("wait_ms", request.query.get("wait_ms", "0"))
+    needed_height = last_height or first_height
+    await wait_for_height(request.app, needed_height, min(wait_ms, bounds.BLOCK_WAIT_MS_MAX))
+    reader = parts.node.reader
+    if needed_height > reader.height:
+        return _build_response(reader.height, None)
+    builder = reader.start_feed_page(bank, first_height, last_height)
+    while not builder.add_cached_blocks():
+        async with request.app[CPU_THROTTLE].acquire():
+            builder.add_stored_blocks()
+    summary = builder.summarize()
+    statement = summary.build_statement(parts.network.chain, parts.network.genesis.lane)
+    signer = require_present(parts.read_signer, "a validator has no read signer")
+    cosignature = signer.sign_statement(statement)
+    if last_height is not None:
+        return _build_response(reader.height, SignedFeedSummary(summary, cosignature))
+    return _build_response(
+        reader.height, replace(builder.build_page(), cosignatures=(cosignature,))
+    )
+
+
+def _parse_bank(request: web.Request) -> int:
+    principal, text = request[PRINCIPAL], request.query.get("bank")
+    bank = principal.participant if text is None else parse_height("bank", text)
+    if bank is None or bank >= 2**32:
+        raise Refused(RejectReason.BAD_REQUEST, "The parameter `bank` must be a bank's number.")
+    check_bank_access(principal, bank)
+    return bank
+
+
+def _parse_range(request: web.Request) -> tuple[int, int | None]:
+    query = request.query
+    if query.get("version", str(FEED_VERSION)) != str(FEED_VERSION):
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            f"This release serves only version {FEED_VERSION} of the feed.",
+        )
+    first_height = parse_height("from", query.get("from", ""))
+    last_height = parse_height("to", query["to"]) if "to" in query else None
+    block_count = 1 if last_height is None else last_height - first_height + 1
+    if first_height == 0 or not 1 <= block_count <= PAGE_BLOCKS_MAX:
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            "The parameter `from` must be at least 1, and `to` must end a range of 1 to "
+            f"{PAGE_BLOCKS_MAX} blocks.",
+        )
+    return first_height, last_height
+
+
+def _build_response(height: int, content: object) -> web.Response:
+    return web.Response(body=_encode((height, content)), content_type="application/octet-stream")

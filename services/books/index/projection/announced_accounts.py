@@ -1,0 +1,67 @@
+"""Derives other banks' account ids in a database that follows a feed.
+
+A feed omits other banks' account openings. An id is a hash of the bank and a serial number, so the
+feed announces only how far each bank's serial numbers may go. Such an account has no tier or keys
+here, and may not have been opened yet.
+"""
+
+from collections.abc import Sequence
+
+from sqlalchemy import Connection, bindparam, update
+
+from tallystick.network.proofs.feed_pages import ANNOUNCED_SERIALS
+from tallystick.network.wire.genesis import account_id
+from tallystick.network.wire.ids import ParticipantId
+from tallystick.services.books.database.cursor import first_position_in
+from tallystick.services.books.index.certified_block import Block
+from tallystick.services.books.index.projection.bulk_insert import insert_rows
+from tallystick.services.books.index.projection.writer_cache import WriterCache
+
+
+def write_announced_accounts(
+    connection: Connection, cache: WriterCache, blocks: Sequence[Block]
+) -> None:
+    """Add the other banks' accounts that these feed blocks may mention. Call it before their rows.
+
+    The step that a bank's newest known account is in needs no announcement. That covers the
+    founders, and a shard that switches to its feed.
+    """
+    first_header = blocks[0].header
+    steps = [
+        (bank, serial - serial % ANNOUNCED_SERIALS + ANNOUNCED_SERIALS, first_header.height)
+        for bank, serial in cache.serials.items()
+        if bank is not None
+    ]
+    steps += [
+        (announcement.bank, announcement.serial_end, block.header.height)
+        for block in blocks
+        if block.feed is not None
+        for announcement in block.feed.announced
+    ]
+    for bank, serial_end, height in steps:
+        serials = range(cache.serials.get(bank, 0) + 1, serial_end)
+        if serials and bank not in (cache.shard or ()):
+            _write_accounts(connection, cache, first_header.chain, bank, serials, height)
+            cache.serials[bank] = serials[-1]
+
+
+def _write_accounts(
+    connection: Connection, cache: WriterCache, chain: int, bank: int, serials: range, height: int
+) -> None:
+    accounts = {account_id(chain, ParticipantId(bank), serial): serial for serial in serials}
+    cache.load_accounts(connection, accounts)
+    position = first_position_in(height)
+    new_rows, mentioned_rows = [], []
+    for account, serial in accounts.items():
+        if account in cache.accounts:  # a rejected payment named it before it was announced
+            number, _ = cache.accounts[account]
+            mentioned_rows.append({"its_number": number, "serial": serial})
+        else:
+            number = cache.assign_account_number(account)
+            new_rows.append((number, account, bank, serial, None, position, None))
+        cache.accounts[account] = number, bank
+    table = cache.tables.accounts
+    insert_rows(connection, table, new_rows)
+    if mentioned_rows:
+        statement = update(table).where(table.c.number == bindparam("its_number"))
+        connection.execute(statement.values(participant=bank, opened=position), mentioned_rows)

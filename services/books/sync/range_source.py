@@ -1,0 +1,68 @@
+"""What the follower does differently for whole blocks and for a bank's feed (`feed_source`)."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Protocol
+
+from sqlalchemy import Connection
+
+from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.database.connections import Database
+from tallystick.services.books.index.block_store.block_ranges import is_following_feed
+from tallystick.services.books.index.certified_block import VerifiedRange
+from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
+
+
+class RangeSource(Protocol):
+    """Verifies and completes the block ranges that nodes serve in one format."""
+
+    @property
+    def poll_interval_s(self) -> float:
+        """The minimum time between two requests once the follower has caught up."""
+        ...
+
+    async def prepare(self, database: Database) -> None:
+        """Make the database ready for the block after its last one, or raise `OperationalError`."""
+        ...
+
+    async def verify_range(
+        self, verifier: BlockRangeVerifier, data: bytes, node: str
+    ) -> VerifiedRange:
+        """Verify what the named node served, and advance `verifier` to its end.
+
+        Raises `Refused` if the node is faulty, and `NoAnswer` if the range must be requested again.
+        """
+        ...
+
+    def decode_range(self, data: bytes) -> BlockRun:
+        """Decode an unverified range, or raise `Refused`."""
+        ...
+
+    def store_extras(self, connection: Connection, ranges: Sequence[VerifiedRange]) -> None:
+        """Store what these ranges carry besides their blocks."""
+        ...
+
+
+class WholeBlocks:
+    """The `RangeSource` for whole blocks, which prove their own completeness."""
+
+    poll_interval_s = 0.0
+
+    async def prepare(self, database: Database) -> None:
+        if await database.write(is_following_feed):
+            raise OperationalError(
+                'this database was filled from a feed. Set source = "feed", or configure a new, '
+                "empty database"
+            )
+
+    async def verify_range(
+        self, verifier: BlockRangeVerifier, data: bytes, node: str
+    ) -> VerifiedRange:
+        return await asyncio.to_thread(verifier.verify_next_range, data)
+
+    def decode_range(self, data: bytes) -> BlockRun:
+        return BLOCK_RUN.decode(data)
+
+    def store_extras(self, connection: Connection, ranges: Sequence[VerifiedRange]) -> None:
+        """Do nothing, because `IncomingCollector` fetches the findings on incoming payments."""

@@ -1,0 +1,53 @@
+"""Validators derive the same feed from recent and stored blocks, and never sign what they lack."""
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from tallystick.network.proofs.feed_pages import check_feed_block
+from tallystick.network.wire.errors import Refused
+from tallystick.node.core.ledger import schema
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.sync import feed_index
+from tallystick.node.core.sync.ledger_reader import LedgerReader
+from tests.books.feeds import build_page, iter_pages
+from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL
+from tests.books.shards import shared_mixed_scenario
+from tests.unit.services.books.test_incoming_findings import ledger_with_reports
+
+
+def test_recent_blocks_give_same_feed_as_stored_blocks(monkeypatch):
+    readers, recent_pages, apply = {}, [], Ledger.apply
+
+    def apply_and_serve(ledger, link, certificate):
+        layer = apply(ledger, link, certificate)
+        reader = readers.setdefault(ledger, LedgerReader(ledger))
+        reader.cache_block(layer)
+        if ledger.height > 1:  # the first request turns the cache on
+            assert reader.start_feed_page(ALDER, ledger.height, None).add_cached_blocks()
+        banks = ALDER, BIRCH, CEDAR, CENTRAL
+        recent_pages.extend(build_page(reader, bank, ledger.height) for bank in banks)
+        return layer
+
+    monkeypatch.setattr(Ledger, "apply", apply_and_serve)
+    ledger = shared_mixed_scenario.__wrapped__().town.ledger
+    for bank in (ALDER, BIRCH, CEDAR, CENTRAL):
+        stored_blocks = [block for page in iter_pages(ledger, bank) for block in page.blocks]
+        assert [page.blocks[0] for page in recent_pages if page.bank == bank] == stored_blocks
+        for block in stored_blocks:
+            check_feed_block(block)
+    assert not readers[ledger].start_feed_page(ALDER, 2, None).add_cached_blocks()
+
+
+@pytest.mark.parametrize("lost", [{"incoming": b""}, {"findings": ()}])
+def test_repaired_validator_refuses_instead_of_omitting_findings(monkeypatch, lost):
+    monkeypatch.setattr(feed_index, "LOG_BATCHES_PER_STEP", 1)
+    town = ledger_with_reports.__wrapped__().town
+    ledger, height = town.ledger, town.ledger.height - 3
+    damaged_row = msgspec.msgpack.encode(replace(ledger.block(height), **lost))
+    ledger.rows.unsaved[schema.height_key(schema.BLOCK, height)] = damaged_row
+    reader = LedgerReader(ledger)
+    with pytest.raises(Refused) as refusal:
+        build_page(reader, ALDER, 1)
+    assert refusal.value.facts["whole_from"] > height
+    assert len(build_page(reader, ALDER, height + 1).blocks) == 3
