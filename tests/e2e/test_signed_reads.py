@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from localnet.network import tallystick_command
 from localnet.releases import find_release_unavailable_reason, unpack_previous_release
 from tallystick import Expired, Settled, Wallet, verify_absence
+from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.json_format import absence_from_bytes, absence_to_bytes
 from tallystick.network.proofs.signed_reads import SIGNED_STATEMENTS
 from tallystick.network.proofs.state_records import (
@@ -23,8 +24,14 @@ from tallystick.network.proofs.state_records import (
     record_to_bytes,
     verify_record,
 )
+from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.network.wire.genesis import Parameters
 from tallystick.node.api import signed_reads
+from tallystick.services.books.app.processes import open_books
+from tallystick.services.books.config import load_config
+from tallystick.services.books.index.account_proofs import PROOF_INTERVAL_MS
+from tallystick.services.books.sync.node_client import NodeConnections
+from tallystick.services.books.sync.proof_collector import ProofCollector
 from tallystick.services.iso.interbank.root_keys import LedgerRootKeys
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core import tx_builder
@@ -276,6 +283,34 @@ async def test_one_validator_cannot_answer_alone(net):
     async with Wallet.connect(network, net.signer("bank-a"), None, net.token("bank-a")) as wallet:
         with pytest.raises(Unreachable, match="Only 1 of the 2 required validators"):
             await wallet.balance()
+
+
+@pytest.mark.slow
+async def test_feed_books_prove_a_statement_with_signed_records(net):
+    await asyncio.to_thread(net.start_books, "bank-a")
+    config = load_config(net.books_configs["bank-a"])
+    database, nodes = (
+        open_books(config, net.books_configs["bank-a"]),
+        NodeConnections(config, net.file),
+    )
+    collector = ProofCollector(database, nodes, lambda: unix_ms() + PROOF_INTERVAL_MS)
+    try:
+        async with net.wallet("bank-a") as wallet:
+            await wallet.enable_statement_proofs()
+            await collector.collect_due_proofs()
+            height = (await wallet.pay(net.account("bank-b"), "7.00", "USD")).receipt.outcome.height
+            await asyncio.to_thread(net.fund, wallet.account, "1.00")  # all nodes have the payment
+            await collector.collect_due_proofs()
+            await asyncio.to_thread(net.fund, wallet.account, "1.00")  # the books have both records
+            heights = {"first_height": height, "last_height": height}
+            statement = await wallet.books.proven(wallet.account, heights)
+    finally:
+        await nodes.close()
+        await database.close()
+        await asyncio.to_thread(net.stop_books)
+    assert [len(record.signatures) for record in statement.records] == [3, 3]
+    assert height in [block.block.header.height for block in statement.blocks]
+    assert verify_statement(statement, net.file.genesis).ok
 
 
 async def test_lost_payment_gets_a_signed_absence_with_one_validator_down(net):
