@@ -343,7 +343,9 @@ def _group_independent_files(
             keys = set(map(derive_message_key, valid))
             related_keys = keys.union(*map(_list_referenced_ids, valid))
         except Exception as error:  # noqa: BLE001  # returned to the file's sender
-            yield from [group, error] if group else [error]
+            if group:
+                yield group
+            yield error
             group, group_keys = [], set()
             continue
         if len(group_keys) >= MESSAGES_PER_TRANSACTION or not group_keys.isdisjoint(related_keys):
