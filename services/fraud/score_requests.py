@@ -47,6 +47,11 @@ WAIT_SHARE: Final = 0.8
 SLICE_SIZE_MIN: Final = 20
 SLICE_SIZE_MAX: Final = 100
 """Bounds on the number of payments between two deadline checks. They share their database reads."""
+NEW_PAYER_WAIT_S: Final = 2.0
+"""How long a batch waits for the books to index a payer's account, which was just opened."""
+NEW_PAYER_POLL_S: Final = 0.05
+BOOKS_LAG_MS_MAX: Final = 30_000
+"""Books that are further behind count as down, and no batch waits for them."""
 PAYERS_MAX: Final = 500_000
 """Maximum number of payers whose bank and tier are cached."""
 
@@ -135,6 +140,9 @@ class ScoreRequestHandler:
         }
         if unknown := {account_id for account_id in accounts if account_id not in account_info}:
             account_info |= await self._books.ask(fetch_payers, unknown)
+        if budget_s == math.inf:
+            payers = {bytes(payment.account) for _, payment in payments}
+            await self._wait_for_new_payers(payers, accounts, account_info, now_ms)
         attestations: list[bytes] = []
         required_raws = {
             raw_transactions[index] for index in required if 0 <= index < len(raw_transactions)
@@ -173,6 +181,27 @@ class ScoreRequestHandler:
             if time.monotonic() > deadline_s:
                 break
         return attestations
+
+    async def _wait_for_new_payers(
+        self,
+        payers: set[bytes],
+        accounts: set[bytes],
+        account_info: dict[bytes, Payer],
+        now_ms: int,
+    ) -> None:
+        """Add `accounts` to `account_info` until it has all `payers`, or the books take too long.
+
+        The node has checked that the payers exist. A payer without a record would get no result,
+        and could be declined only because the books are a block behind.
+        """
+        deadline_s = time.monotonic() + NEW_PAYER_WAIT_S
+        while any(payer not in account_info for payer in payers) and time.monotonic() < deadline_s:
+            indexed_ms = await self._books.ask(lambda snapshot: snapshot.as_of.time_ms)
+            unknown = {account for account in accounts if account not in account_info}
+            account_info |= await self._books.ask(fetch_payers, unknown)
+            if not 0 < now_ms - indexed_ms < BOOKS_LAG_MS_MAX:
+                return
+            await asyncio.sleep(NEW_PAYER_POLL_S)
 
     def _ledger_time_ms(self, now_ms: int) -> int:
         return max(now_ms, self._time_ms, self._scorer.memory.time_ms)

@@ -96,10 +96,13 @@ class LoadedLists:
             unique.setdefault(match.key, match)
         return tuple(unique.values())
 
-    async def prefetch_matches(self, party: ScreenedParty) -> None:
-        """Cache the result for a party's name without blocking the event loop."""
-        if (key := self._cache_key(party)) not in self._results:
-            self._results.put(key, await asyncio.to_thread(self._search_name, party))
+    async def prefetch_matches(self, *parties: ScreenedParty) -> None:
+        """Cache the results for these parties' names without blocking the event loop."""
+        by_key = {self._cache_key(party): party for party in parties}
+        if missing := {key: party for key, party in by_key.items() if key not in self._results}:
+            results = await asyncio.to_thread(list, map(self._search_name, missing.values()))
+            for key, matches in zip(missing, results, strict=True):
+                self._results.put(key, matches)
 
     def match_document(self, number: str) -> tuple[ListMatch, ...]:
         """Return the entries that have this passport, registration or other number."""

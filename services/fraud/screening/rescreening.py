@@ -216,8 +216,9 @@ async def _match_parties(
     bank: int, lists: LoadedLists, parties: Iterable[ScreenedParty]
 ) -> list[Finding]:
     findings = []
-    for party in lists.expand_text(parties):
-        await lists.prefetch_matches(party)
+    expanded = lists.expand_text(parties)
+    await lists.prefetch_matches(*expanded)
+    for party in expanded:
         if matches := lists.matches(party):
             account = party.account if party.role == bank_parties.CUSTOMER else None
             findings.append(Finding(bank, party, matches, account))

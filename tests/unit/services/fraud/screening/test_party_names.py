@@ -1,5 +1,6 @@
 """A payment is clear only if its parties have names, and one without a result is screened later."""
 
+import asyncio
 import math
 from os import urandom
 from types import SimpleNamespace
@@ -11,7 +12,7 @@ from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.network.wire.transactions.controls import POSSIBLE_MATCH, Assessment
 from tallystick.services.books.compliance.alerts.store import AlertSide
 from tallystick.services.books.compliance.screening.hits import confirm_hit
-from tallystick.services.fraud import validator_polling
+from tallystick.services.fraud import score_requests, validator_polling
 from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.payment_source import BEFORE_ALL, fetch_payments_after
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
@@ -107,6 +108,26 @@ async def test_batch_waits_for_new_list_and_returns_unprocessed_rest(env, monkey
     values = [TRANSACTION.decode(raw).value for raw in reply.attestations]
     assert (reply.batch, reply.processed) == (7, 20)
     assert [Assessment.of(value).screening_hit for value in values] == [False] * 20
+
+
+async def test_batch_waits_until_books_have_new_payer(env, monkeypatch):
+    monkeypatch.setattr(score_requests, "NEW_PAYER_WAIT_S", 60)
+    lookups, fetch_payers = asyncio.Queue(), score_requests.fetch_payers
+    loop = asyncio.get_running_loop()
+
+    def report_lookup(*arguments):
+        loop.call_soon_threadsafe(lookups.put_nowait, None)
+        return fetch_payers(*arguments)
+
+    monkeypatch.setattr(score_requests, "fetch_payers", report_lookup)
+    await env.bank.index_new_blocks()
+    payment = env.town.make_transfer(env.town.open(ALDER), env.other, 1)
+    request = env.handler.scores([payment], env.town.now_ms + 1, True, budget_s=math.inf)
+    task = asyncio.create_task(request)
+    await lookups.get()
+    await env.bank.index_new_blocks()
+    (attestation,) = await task
+    assert Assessment.of(TRANSACTION.decode(attestation).value).screening_hit is False
 
 
 async def read_payment_alerts(env) -> list[int]:
