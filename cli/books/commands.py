@@ -324,7 +324,8 @@ def init(
         Path,
         typer.Option(
             "--token-file",
-            help="File with a token that has the read:all scope, used to fetch blocks.",
+            help="File with the token for reading from the nodes: read:all, or with --feed the "
+            "bank's read:own.",
         ),
     ],
     jwks: Annotated[
@@ -341,6 +342,10 @@ def init(
         list[str] | None,
         typer.Option("--bank", help="Store only this bank's data (name or number). Repeatable."),
     ] = None,
+    feed: Annotated[
+        bool,
+        typer.Option("--feed", help="On a confidential network, follow the feed of one --bank."),
+    ] = False,
 ) -> None:
     """Set up a books service for an existing network. Creates a TLS key and books.toml, and prints
     the entry to add to network.json.
@@ -360,8 +365,10 @@ def init(
         shard = sorted(
             resolve_configured_shard(banks or (), NetworkFile.load(network).genesis) or ()
         )
+        if feed and len(shard) != 1:
+            fail(as_json, "--feed requires exactly one --bank")
         name = "-".join([NAME, *map(str, shard[:4])])
-        plan = BooksPlan(folder, network, token, jwks, port, host, name, tuple(shard))
+        plan = BooksPlan(folder, network, token, jwks, port, host, name, tuple(shard), feed)
         entry = create_books_folder(plan)
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))

@@ -16,7 +16,13 @@ from typing import Final
 
 from coincurve import PrivateKey
 
-from tallystick.cli.bootstrap.tokens import create_issuer, issue_token, write_private
+from tallystick.cli.bootstrap.tokens import (
+    SUPERVISOR_ISSUERS,
+    create_issuer,
+    issue_token,
+    write_private,
+    write_supervisor_issuers,
+)
 from tallystick.cli.bootstrap.validator_keys import MemberKeys, create_member_keys
 from tallystick.network.handshake import OBSERVER_ID_MIN
 from tallystick.network.transport.tls import create_identity
@@ -227,8 +233,13 @@ def _create_books_folders(plan: NetworkPlan) -> dict[str, object]:
         plan.books_port,
         plan.host,
     )
-    fields: dict[str, object] = {"books": [create_books_folder(full_books)]}
+    # Full books would give a bank state proofs, and figures that depend on other banks' queues.
+    issuers = tokens / SUPERVISOR_ISSUERS if plan.confidential else None
+    fields: dict[str, object] = {
+        "books": [create_books_folder(replace(full_books, issuers=issuers))]
+    }
     if plan.confidential:
+        fields["confidential"] = True
         fields["book_shards"] = [
             create_books_folder(
                 replace(
@@ -455,6 +466,8 @@ def _create_tokens(plan: NetworkPlan, network: CreatedNetwork, now_ms: int) -> N
     folder = plan.folder / "tokens"
     folder.mkdir(mode=0o700)
     key = create_issuer(folder)
+    if plan.confidential:
+        write_supervisor_issuers(folder, key)
     expires_s = now_ms // 1000 + TOKEN_DAYS * 86_400
     for entry in network.genesis.participants:
         token = issue_token(key, network.chain, entry.name, BANK_SCOPES, entry.id, expires_s)

@@ -66,9 +66,8 @@ class NetworkRunner:
 
     @property
     def is_confidential(self) -> bool:
-        """Whether the validators have `confidential = true`."""
-        configs = self.folder.glob("nodes/*/node.toml")
-        return any(load_config(path, files=False).confidential for path in configs)
+        """Whether each bank sees only its own payments."""
+        return self.file.confidential
 
     @property
     def books_configs(self) -> dict[str, Path]:

@@ -19,6 +19,7 @@ from tallystick.server.auth.tokens import Scope, parse_readable_accounts
 
 DAYS_MAX = 3_650
 """Maximum validity of a test network token: ten years."""
+SUPERVISOR_ISSUERS = "supervisors.toml"
 
 
 def create_issuer(folder: Path) -> ECKey:
@@ -48,6 +49,22 @@ def load_issuer(folder: Path) -> ECKey:
         raise OperationalError(f"{path} is not a PEM-encoded EC key: {error}") from None
     key.ensure_kid()
     return key
+
+
+def write_supervisor_issuers(folder: Path, key: ECKey) -> None:
+    """Write `SUPERVISOR_ISSUERS`, with which a server accepts the key's tokens but ignores a bank's
+    read scopes.
+    """
+    scopes = [Scope.READ_ALL.value, Scope.COMPLIANCE.value, Scope.READ_METRICS.value]
+    fields = {
+        "name": "supervisors",
+        "url": issuer_url(str(key.kid)),
+        "participant": "any",
+        "scopes": scopes,
+        "keys": (folder / "jwks.json").read_text(),
+    }
+    lines = (f"{name} = {json.dumps(value)}\n" for name, value in fields.items())
+    (folder / SUPERVISOR_ISSUERS).write_text("[[issuer]]\n" + "".join(lines))
 
 
 def validate_token_accounts(accounts: list[str], scopes: frozenset[Scope]) -> list[str]:

@@ -36,7 +36,8 @@ def doctor(
         typer.Option(
             "--as",
             help="Also check this bank's status, its root account's seed and any pending recovery "
-            "of its root keys, using its token from the network directory.",
+            "of its root keys, using its token from the network directory. On a confidential "
+            "network, also check that no server shows it other banks' data.",
         ),
     ] = "",
     token_file: Annotated[
@@ -60,8 +61,10 @@ def doctor(
         findings.append(diagnose_shards(network, token_file))
     if token_file is not None:
         from tallystick.cli.doctor.account_seeds import diagnose_seeds
+        from tallystick.cli.doctor.confidentiality import diagnose_bank_access
 
         findings += diagnose_seeds(network_path, token_file)
+        findings += diagnose_bank_access(network_path, token_file)
     elif network is not None or config is not None:
         typer.echo(
             "Pass --as or --token-file to also check your root account's seed and keys.", err=True
@@ -87,6 +90,7 @@ def doctor(
 
 def _collect_findings(config: Path | None, as_json: bool) -> Iterator[Finding]:
     from tallystick.cli.doctor.clock import diagnose_clock
+    from tallystick.cli.doctor.confidentiality import diagnose_node_access
     from tallystick.cli.doctor.disk import diagnose_disk
     from tallystick.cli.doctor.node_files import diagnose_node, read_max_clock_skew_ms
     from tallystick.cli.doctor.system_resources import diagnose_machine
@@ -102,6 +106,7 @@ def _collect_findings(config: Path | None, as_json: bool) -> Iterator[Finding]:
     yield diagnose_clock(precision_ms=read_max_clock_skew_ms(settings))
     yield from diagnose_disk(settings.data.resolve())
     yield from diagnose_node(settings)
+    yield from diagnose_node_access(settings)
 
 
 def _format_finding(finding: Finding) -> str:

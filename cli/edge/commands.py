@@ -19,6 +19,9 @@ edge_app = typer.Typer(
 Network = Annotated[
     Path, typer.Option("--network", metavar="DIR", help="Path to network.json, or its directory.")
 ]
+Bank = Annotated[
+    str, typer.Option(help="Use this bank's books (`book_shards`) instead of the full books.")
+]
 Out = Annotated[
     Path | None,
     typer.Option("--out", metavar="FILE", help="Output file (default: standard output)."),
@@ -64,13 +67,14 @@ def haproxy(
         ),
     ] = "haproxy",
     as_json: Json = False,
+    bank: Bank = "",
 ) -> None:
     """Generate an HAProxy configuration that passes TLS through to backends that are ready."""
     from tallystick.cli.edge.proxy_plan import build_haproxy_plan
     from tallystick.wallet.errors import BadFile
 
     try:
-        plan = build_haproxy_plan(network, listen, web3 or [], user, socket)
+        plan = build_haproxy_plan(network, listen, web3 or [], user, socket, bank)
         if wallets is not None:
             write_output(wallets, plan.render_wallet_network_file(wallets.parent).encode())
         if out is None:
@@ -115,6 +119,7 @@ def nginx(
         "/var/log/nginx/tallystick.log"
     ),
     as_json: Json = False,
+    bank: Bank = "",
 ) -> None:
     """Generate an nginx configuration for the web pages of the books service, with TLS termination
     and static file caching.
@@ -128,7 +133,7 @@ def nginx(
     try:
         files = (path.absolute() for path in (certificate, key, cache, log))
         plan = build_nginx_plan(
-            network, Site(parse_address(listen), validate_host(name), *files), ca_bundle
+            network, Site(parse_address(listen), validate_host(name), *files), ca_bundle, bank
         )
         write_output(ca_bundle, plan.certificates)
         write_output(out, plan.text.encode())

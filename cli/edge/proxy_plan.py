@@ -19,7 +19,11 @@ from tallystick.cli.edge.backends import (
 from tallystick.cli.edge.nginx import Site
 from tallystick.network.transport.tls import extract_certificates
 from tallystick.network.wire.errors import OperationalError
-from tallystick.wallet.transport.network_file import NetworkFile
+from tallystick.wallet.transport.network_file import (
+    EndpointEntry,
+    NetworkFile,
+    resolve_bank_numbers,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +50,7 @@ class HaproxyPlan:
 
 
 def build_haproxy_plan(
-    network: Path, listen: str, web3: Sequence[str], user: str, socket: Path | None
+    network: Path, listen: str, web3: Sequence[str], user: str, socket: Path | None, bank: str = ""
 ) -> HaproxyPlan:
     """Build the output of `tallystick network edge haproxy`. Raise `OperationalError` or `BadFile`
     for unusable input.
@@ -60,12 +64,13 @@ def build_haproxy_plan(
         )
     ]
     balancers = {"endpoints": [f"https://{base_address}"]}
-    if network_file.books:
-        books_backends = build_backends(network_file.books, file.parent)
+    if books := _select_books(network_file, bank):
+        books_backends = build_backends(books, file.parent)
         services.append(
             haproxy.build_books_service(base_address.with_port_offset(1), books_backends)
         )
-        balancers["books"] = [f"https://{base_address.with_port_offset(1)}"]
+        if books == network_file.books:  # wallets fail over between a shard's servers by themselves
+            balancers["books"] = [f"https://{base_address.with_port_offset(1)}"]
         if web3:
             services.append(
                 haproxy.build_web3_service(
@@ -97,14 +102,14 @@ class SitePlan:
     """The books service certificates, to be written to `trusted`."""
 
 
-def build_nginx_plan(network: Path, site: Site, ca_bundle: Path) -> SitePlan:
+def build_nginx_plan(network: Path, site: Site, ca_bundle: Path, bank: str = "") -> SitePlan:
     """Build the nginx configuration and the bundle of upstream certificates for
     `tallystick network edge nginx`.
 
     `ca_bundle` is the path where the books service certificates will be stored.
     """
     file = _resolve_network_path(network)
-    books = NetworkFile.load(file).books
+    books = _select_books(NetworkFile.load(file), bank)
     if not books:
         raise OperationalError(
             f"{file} lists no books service, so the proxy has no web pages to serve"
@@ -119,6 +124,20 @@ def build_nginx_plan(network: Path, site: Site, ca_bundle: Path) -> SitePlan:
         site, [backend.address for backend in backends], ca_bundle, upstream_name
     )
     return SitePlan(text, ca_bundle, b"".join(certificates))
+
+
+def _select_books(network: NetworkFile, bank: str) -> Sequence[EndpointEntry]:
+    """Return a bank's shard. Without a bank, return the full books, or else the only shard."""
+    if not bank:
+        has_one_shard = len({shard.banks for shard in network.book_shards}) == 1
+        return network.books or (network.book_shards if has_one_shard else ())
+    try:
+        (number,) = resolve_bank_numbers([bank], network.genesis)
+    except ValueError as error:
+        raise OperationalError(str(error)) from None
+    if not (servers := [shard for shard in network.book_shards if number in shard.banks]):
+        raise OperationalError(f"the network file lists no books for {bank} under `book_shards`")
+    return servers
 
 
 def _read_certificates(path: Path) -> bytes:

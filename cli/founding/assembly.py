@@ -113,6 +113,7 @@ class Founding(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
         return Invitation(
             genesis=msgspec.Raw(genesis_to_json(self.build_genesis())),
             peers=tuple(msgspec.structs.replace(card, joining="") for card in cards),
+            confidential=self.charter.confidential,
         )
 
     def _iter_participants(self) -> Iterator[ParticipantEntry]:

@@ -44,7 +44,9 @@ class Party(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     node: MemberId | None
     """The id of its validator or observer."""
     hosted_by: Name | None
-    """For a bank without a validator, the party whose validator accepts its tokens."""
+    """For a bank without a validator, the party whose validator accepts its tokens. None on a
+    confidential network, where every validator accepts them.
+    """
     holds_governor_key: bool
     """Whether it holds one of the keys of a joint governor."""
 
@@ -71,6 +73,8 @@ class Charter(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     parameters: Parameters
     assets: Annotated[tuple[AssetEntry, ...], Meta(max_length=bounds.ASSETS_MAX)]
     rules: Annotated[tuple[RuleEntry, ...], Meta(max_length=1_000)]
+    confidential: bool
+    """Whether the validators belong to neutral operators, and each bank follows its own feed."""
 
     @property
     def digest(self) -> bytes:
@@ -87,6 +91,12 @@ class Charter(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
         if self.governor_threshold:
             return next(party for party in self.key_holders if party.has_validator)
         return next(party for party in self.parties if party.participant == GOVERNOR)
+
+    def list_hosts(self, party: Party) -> list[Party]:
+        """Return the other parties whose validators accept the tokens of `party`."""
+        if self.confidential and party.participant and not party.has_validator:
+            return [host for host in self.parties if host.has_validator]
+        return [host for host in self.parties if host.name == party.hosted_by]
 
     def get_party(self, name: str) -> Party:
         """Return the party with this name. Raise `OperationalError` for an unknown name."""
@@ -105,13 +115,15 @@ class CharterOptions:
     parameters: Parameters
     validators: Sequence[str]
     banks: Sequence[str]
-    """Each is NAME:HOST."""
+    """Each is NAME:HOST, or only a name on a confidential network."""
     observers: Sequence[str]
     governors: Sequence[str]
     threshold: int
     """0 means a majority of `governors`."""
     assets: Sequence[str]
     """Each is CODE[:ISSUER[:DECIMALS[:CAP]]]."""
+    confidential: bool = False
+    """Whether `validators` are neutral operators."""
 
 
 def build_charter(options: CharterOptions, now_ms: int) -> Charter:
@@ -139,13 +151,14 @@ def build_charter(options: CharterOptions, now_ms: int) -> Charter:
         parameters=options.parameters,
         assets=assets,
         rules=build_default_rules(assets),
+        confidential=options.confidential,
     )
     check_charter(charter, now_ms)
     return charter
 
 
 def _assign_ids(options: CharterOptions) -> Iterator[Party]:
-    hosted_banks = [_parse_hosted_bank(text) for text in options.banks]
+    hosted_banks = [_parse_hosted_bank(text, options.confidential) for text in options.banks]
     sole_governor = options.governors[0] if len(options.governors) == 1 else None
     key_holders = () if sole_governor else options.governors
     observers = list(enumerate(options.observers, start=OBSERVER_ID_MIN))
@@ -166,8 +179,12 @@ def _assign_ids(options: CharterOptions) -> Iterator[Party]:
         yield Party(name, ParticipantId(0), NodeId(node), None, name in key_holders)
 
 
-def _parse_hosted_bank(text: str) -> tuple[str, str]:
+def _parse_hosted_bank(text: str, is_confidential: bool) -> tuple[str, str | None]:
     name, _, host = text.partition(":")
+    if is_confidential:
+        if host:
+            raise OperationalError(f"every operator serves every bank; write --bank {name}")
+        return name, None
     if not host:
         raise OperationalError(
             f"--bank {text} must have the form NAME:HOST, where HOST is the validator through "
@@ -236,7 +253,7 @@ def check_charter(charter: Charter, now_ms: int) -> None:
     """Raise `OperationalError` with the first reason why no network can be founded on a charter."""
     for party in charter.parties:
         check_party_name(party.name)
-    for find_errors in (_find_name_errors, _find_governor_errors, _find_role_errors):
+    for find_errors in (_find_name_errors, _find_governor_errors, _find_role_errors, _find_leaks):
         if message := next(find_errors(charter), None):
             raise OperationalError(message)
     try:
@@ -283,6 +300,20 @@ def _find_governor_errors(charter: Charter) -> Iterator[str]:
         yield "at least one party that holds a key of the governor must run a validator"
 
 
+def _find_leaks(charter: Charter) -> Iterator[str]:
+    """Yield the roles through which a bank on a confidential network would see other banks."""
+    for party in charter.parties:
+        if not charter.confidential or not party.participant or party.has_validator:
+            continue
+        if party.node is not None:
+            yield f"{party.name} is a bank, so it cannot run an observer, which sees every payment"
+        if party.participant == GOVERNOR:
+            yield (
+                f"{party.name} is a bank, and the governor sees other banks' accounts; name an "
+                "operator as the governor, or repeat --governor for a joint governor"
+            )
+
+
 def _find_role_errors(charter: Charter) -> Iterator[str]:
     validators = [party.name for party in charter.parties if party.has_validator]
     if not 1 <= len(validators) <= bounds.MEMBERS_MAX:
@@ -294,7 +325,9 @@ def _find_role_errors(charter: Charter) -> Iterator[str]:
         if not party.participant and (party.node is None or party.has_validator):
             yield f"{party.name} is not a bank, so it must run an observer"
         needs_host = bool(party.participant) and not party.has_validator
-        if party.hosted_by not in (validators if needs_host else [None]):
+        if party.hosted_by not in (
+            validators if needs_host and not charter.confidential else [None]
+        ):
             yield f"the host of {party.name}, {party.hosted_by!r}, is not one of the validators"
     banks = {GOVERNOR, *(party.participant for party in charter.parties if party.participant)}
     for asset in charter.assets:

@@ -21,8 +21,17 @@ if TYPE_CHECKING:
     from tallystick.cli.founding.party_folder import PartyFolder
 
 Validators = Annotated[
-    list[str],
+    list[str] | None,
     typer.Option("--validator", metavar="NAME", help="A bank that runs a validator. Repeat it."),
+]
+Operators = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--operator",
+        metavar="NAME",
+        help="Instead of --validator, a neutral party that runs a validator. This makes the network "
+        "confidential: each --bank sees only its own payments. Repeat it.",
+    ),
 ]
 Governors = Annotated[
     list[str],
@@ -46,7 +55,8 @@ HostedBanks = Annotated[
     typer.Option(
         "--bank",
         metavar="NAME:HOST",
-        help="A bank without a validator, and the bank whose validator it uses. May be repeated.",
+        help="A bank without a validator, and the bank whose validator it uses. With "
+        "--operator, only its name. May be repeated.",
     ),
 ]
 Observers = Annotated[
@@ -77,9 +87,10 @@ FromSnapshot = Annotated[
 def write_charter(
     exchange: Exchange,
     name: Annotated[str, typer.Option(help="Display name of the network.")],
-    validators: Validators,
     governors: Governors,
     assets: Assets,
+    validators: Validators = None,
+    operators: Operators = None,
     banks: HostedBanks = None,
     observers: Observers = None,
     threshold: Annotated[
@@ -102,8 +113,10 @@ def write_charter(
     from tallystick.cli.founding.summary import describe_charter
 
     parameters = Parameters(max_validity_ms=validity * 1_000, window_ms=window * 1_000)
-    parties = validators, banks or (), observers or (), governors
-    options = CharterOptions(name, engine, parameters, *parties, threshold, assets)
+    if bool(validators) == bool(operators):
+        fail(as_json, "specify either --validator or, for a confidential network, --operator")
+    parties = validators or operators or (), banks or (), observers or (), governors
+    options = CharterOptions(name, engine, parameters, *parties, threshold, assets, bool(operators))
     file = exchange / "charter.json"
     with exit_on_error(as_json):
         charter = build_charter(options, unix_ms())
@@ -309,6 +322,7 @@ def _print_launch_result(
         )
     if paths["node"] is not None:
         lines.append(f"  node              {paths['node']}")
+    if paths["books"] is not None:
         lines.append(
             f"  books service     tallystick books run --config {quote(str(paths['books']))}"
         )

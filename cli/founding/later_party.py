@@ -7,8 +7,9 @@ import msgspec
 
 from tallystick.cli.founding.charter import Party, check_party_name, fold_name
 from tallystick.cli.founding.exchange import FILE_BYTES_MAX
-from tallystick.cli.founding.party_config import Endpoint
+from tallystick.cli.founding.party_config import OPERATORS_FILE, Endpoint
 from tallystick.cli.onboarding.node_descriptors import Invitation, read_invitation
+from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, genesis_to_json
@@ -35,7 +36,8 @@ def read_running_network(source: Path, via: Path | None) -> RunningNetwork:
     )
     if is_network_file:
         network = NetworkFile.load(source)
-        invitation = Invitation(genesis=msgspec.Raw(genesis_to_json(network.genesis)), peers=())
+        genesis_json = msgspec.Raw(genesis_to_json(network.genesis))
+        invitation = Invitation(genesis=genesis_json, peers=(), confidential=network.confidential)
         return RunningNetwork(network.genesis, invitation, _list_endpoints(network))
     invitation = read_invitation(source)
     genesis = invitation.parse_genesis()
@@ -86,6 +88,21 @@ def build_later_party(
             "specify --node-id for the bank's validator, or --via with the network file of the "
             "bank whose validator it will use"
         )
+    if network.invitation.confidential and bank_id and not party.has_validator:
+        _check_confidential_bank(network, party)
     if network.hosts and (party.has_validator or not bank_id):
         raise OperationalError("--via is only for a bank without a validator")
     return party
+
+
+def _check_confidential_bank(network: RunningNetwork, party: Party) -> None:
+    if party.node is not None:
+        raise OperationalError(
+            "a bank on a confidential network runs no observer, which would see every payment; "
+            "omit --node-id"
+        )
+    if len(network.hosts) <= MemberSet.from_genesis(network.genesis).faults:
+        raise OperationalError(
+            "a bank on a confidential network reads from several validators; use an operator's "
+            f"{OPERATORS_FILE}, which lists all of them"
+        )

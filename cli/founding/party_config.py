@@ -11,7 +11,7 @@ from typing import Final
 from tallystick.cli.bootstrap.network_init import OPERATOR, PROMETHEUS, TOKEN_DAYS
 from tallystick.cli.bootstrap.tokens import issue_token, load_issuer
 from tallystick.cli.founding.assembly import Founding
-from tallystick.cli.founding.charter import JOINT_GOVERNOR_NAME
+from tallystick.cli.founding.charter import JOINT_GOVERNOR_NAME, Party
 from tallystick.cli.founding.exchange import read_document, write_document
 from tallystick.cli.founding.node_process import has_node_data
 from tallystick.cli.founding.party_folder import LOOPBACK, PartyFolder
@@ -26,7 +26,7 @@ from tallystick.common.address import format_url_host
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import OperationalError, require_present
-from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
+from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.party_descriptor import PartyDescriptor
 from tallystick.server.auth.tokens import BANK_SCOPES, Scope
@@ -35,6 +35,8 @@ from tallystick.services.books.app.bootstrap import BooksPlan, create_books_fold
 
 NETWORK_FILE: Final = "network.json"
 """Written last, so that an interrupted configuration is repeated."""
+OPERATORS_FILE: Final = "operators.json"
+"""On a confidential network, the network file that a founding operator gives to later banks."""
 _FOUNDING_FILE: Final = "founding.json"
 
 Endpoint = Mapping[str, object]
@@ -50,6 +52,7 @@ def read_own_founding(folder: PartyFolder) -> Founding | None:
 def configure_founder(folder: PartyFolder, founding: Founding, now_ms: int) -> None:
     """Write a founder's files. `founding` must have every party's countersignature."""
     charter = founding.charter
+    own_party = charter.get_party(folder.name)
     if has_node_data(folder.node_config.with_name("data")):
         raise OperationalError(
             f"{folder.path / NETWORK_FILE} is missing, but the node has already run; restore that "
@@ -58,15 +61,25 @@ def configure_founder(folder: PartyFolder, founding: Founding, now_ms: int) -> N
     guests = [
         founding.get_descriptor(party.name)
         for party in charter.parties
-        if party.hosted_by == folder.name
+        if own_party in charter.list_hosts(party)
     ]
-    hosts = []
-    if (host_name := charter.get_party(folder.name).hosted_by) is not None:
-        host = founding.get_descriptor(host_name)
-        node = require_present(host.node, "a host has no node")
-        hosts = [_build_endpoint(host, node.host, node.api_port)]
+    hosts = _list_endpoints(founding, charter.list_hosts(own_party))
+    if charter.confidential and own_party.has_validator:
+        operators = [party for party in charter.parties if party.has_validator]
+        document = {"name": charter.name, "genesis": "genesis.json", "confidential": True}
+        endpoints = _list_endpoints(founding, operators)
+        _write_json(folder.path / OPERATORS_FILE, document | {"endpoints": endpoints})
     write_document(folder.path / _FOUNDING_FILE, founding)
     configure_party(folder, founding.build_invitation(), hosts, guests, now_ms)
+
+
+def _list_endpoints(founding: Founding, validators: Sequence[Party]) -> list[Endpoint]:
+    endpoints = []
+    for party in validators:
+        descriptor = founding.get_descriptor(party.name)
+        node = require_present(descriptor.node, "a validator has no node")
+        endpoints.append(_build_endpoint(descriptor, node.host, node.api_port))
+    return endpoints
 
 
 def configure_party(
@@ -84,7 +97,7 @@ def configure_party(
     genesis, descriptor = invitation.parse_genesis(), folder.read_descriptor()
     chain = chain_of(genesis_hash(genesis))
     write_output(folder.path / "genesis.json", bytes(invitation.genesis))
-    _write_tokens(folder, descriptor, genesis, now_ms)
+    _write_tokens(folder, descriptor, invitation, now_ms)
     own_nodes, books = [], []
     if (node := descriptor.node) is not None:
         settings = folder.build_node_settings(node.id, descriptor.participant, node.host)
@@ -94,11 +107,11 @@ def configure_party(
         write_node_files(invitation, settings, genesis, build_card(descriptor))
         endpoint = _build_endpoint(descriptor, folder.settings.host or LOOPBACK, settings.api_port)
         own_nodes = [endpoint if hosts else {**endpoint, "certificate": "node/tls.crt"}]
-        books = [_create_books(folder, descriptor, is_hosted=bool(hosts))]
+        books = [_create_books(folder, descriptor, is_observing=bool(hosts))]
     banks = {entry.id: entry.name for entry in Banks.of(genesis)}
     if descriptor.participant:
         banks[descriptor.participant] = descriptor.name
-    document = {
+    document: dict[str, object] = {
         "name": genesis.name,
         "genesis": "genesis.json",
         "chain": chain,
@@ -109,6 +122,10 @@ def configure_party(
             for number, name in banks.items()
         ],
     }
+    if invitation.confidential:
+        document["confidential"] = True
+        if descriptor.node is None:
+            document["book_shards"] = [_create_books(folder, descriptor, is_observing=False)]
     if hosts and own_nodes:  # only the books service has a token that an observer accepts
         observed = document | {"genesis": "../genesis.json", "observers": own_nodes}
         _write_json(folder.path / "books" / NETWORK_FILE, observed)
@@ -126,49 +143,60 @@ def _build_endpoint(descriptor: PartyDescriptor, host: str, port: int) -> Endpoi
 
 
 def _write_tokens(
-    folder: PartyFolder, descriptor: PartyDescriptor, genesis: Genesis, now_ms: int
+    folder: PartyFolder, descriptor: PartyDescriptor, invitation: Invitation, now_ms: int
 ) -> None:
+    genesis, scopes = invitation.parse_genesis(), BANK_SCOPES
+    if invitation.confidential and descriptor.validator is not None:
+        scopes |= {Scope.READ_ALL}  # an operator uses only its own validator, so it needs proofs
     grants: dict[str, tuple[frozenset[Scope], ParticipantId | None]] = {
-        descriptor.name: (BANK_SCOPES, descriptor.participant)
+        descriptor.name: (scopes, descriptor.participant)
         if descriptor.participant
         else (SUPERVISOR_SCOPES, None)
     }
     if descriptor.node is not None:
         grants[OPERATOR] = frozenset({Scope.OPERATE}), None
         grants[BOOKS] = frozenset({Scope.READ_ALL}), None
+    elif invitation.confidential:
+        grants[BOOKS] = frozenset({Scope.READ_OWN}), descriptor.participant
+    if BOOKS in grants:
         grants[PROMETHEUS] = frozenset({Scope.READ_METRICS}), None
     if descriptor.validator is not None and descriptor.governor_key is not None:
-        grants[JOINT_GOVERNOR_NAME] = BANK_SCOPES, genesis.governor
+        grants[JOINT_GOVERNOR_NAME] = scopes, genesis.governor
     tokens = folder.path / "tokens"
     key, chain = load_issuer(tokens), chain_of(genesis_hash(genesis))
     expires_s = now_ms // 1000 + TOKEN_DAYS * 86_400
-    for name, (scopes, bank) in grants.items():
-        token = issue_token(key, chain, name, scopes, bank, expires_s)
+    for name, (granted_scopes, bank) in grants.items():
+        token = issue_token(key, chain, name, granted_scopes, bank, expires_s)
         write_output(tokens / f"{name}.jwt", token.encode(), private=True)
 
 
-def _create_books(folder: PartyFolder, descriptor: PartyDescriptor, *, is_hosted: bool) -> Endpoint:
-    """Create the folder of a books service that follows the party's own node."""
+def _create_books(
+    folder: PartyFolder, descriptor: PartyDescriptor, *, is_observing: bool
+) -> Endpoint:
+    """Create the folder of a books service that follows the party's own node, or else its feed."""
+    follows_feed = descriptor.node is None
     books, tokens = folder.path / "books", folder.path / "tokens"
     shutil.rmtree(books / "keys", ignore_errors=True)  # left by an interrupted run
     host = folder.settings.host or LOOPBACK
     plan = BooksPlan(
         books,
-        (books if is_hosted else folder.path) / NETWORK_FILE,
+        (books if is_observing else folder.path) / NETWORK_FILE,
         tokens / f"{BOOKS}.jwt",
         tokens / "jwks.json",
         folder.settings.books_port,
         host,
+        banks=(descriptor.participant,) if follows_feed else (),
+        follows_feed=follows_feed,
     )
     endpoint = create_books_folder(plan)
     write_output(books / ISSUERS_FILE, render_issuer_tables(descriptor, is_own=True).encode())
-    _extend_books_config(books / "books.toml", descriptor.name, host)
+    _extend_books_config(books / "books.toml", [] if follows_feed else [descriptor.name], host)
     return {**endpoint, "certificate": "books/keys/tls.crt"}
 
 
-def _extend_books_config(path: Path, node_name: str, host: str) -> None:
+def _extend_books_config(path: Path, node_names: Sequence[str], host: str) -> None:
     text = path.read_text("utf-8").replace(
         f"api_host = {toml(host)}", f"api_host = {toml(select_listen_address(host))}"
     )
-    text += f"issuers = {toml(ISSUERS_FILE)}\nfollow = [{toml(node_name)}]\n"
+    text += f"issuers = {toml(ISSUERS_FILE)}\nfollow = [{', '.join(map(toml, node_names))}]\n"
     write_output(path, text.encode())

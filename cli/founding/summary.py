@@ -24,11 +24,13 @@ def describe_charter(charter: Charter) -> Iterator[str]:
         f"created {format_timestamp(charter.created_ms)}"
     )
     yield f"  tolerates: {_describe_fault_tolerance(charter)}"
+    if charter.confidential:
+        yield "  confidential: operators and observers see every payment, and a bank only its own"
     holders = ", ".join(party.name for party in charter.key_holders)
     governor = f"any {charter.governor_threshold} of {holders}" if holders else names[GOVERNOR]
     yield f"  governor: {governor}"
     for party in charter.parties:
-        yield f"  {party.name}: {_describe_roles(party)}"
+        yield f"  {party.name}: {_describe_roles(party, charter.confidential)}"
     for asset in charter.assets:
         cap = format_amount(asset.supply_cap_minor, asset.exponent)
         yield f"  {asset.code}: issued by {names[asset.issuer]}, up to {cap}"
@@ -56,8 +58,9 @@ def _describe_fault_tolerance(charter: Charter) -> str:
     )
 
 
-def _describe_roles(party: Party) -> str:
-    roles = [f"bank {party.participant}"] if party.participant else []
+def _describe_roles(party: Party, is_confidential: bool) -> str:
+    kind = "operator" if is_confidential and party.has_validator else "bank"
+    roles = [f"{kind} {party.participant}"] if party.participant else []
     if party.node is not None:
         roles.append(f"{'validator' if party.has_validator else 'observer'} {party.node}")
     if party.hosted_by is not None:

@@ -69,7 +69,9 @@ def invite(
         if settings.jwks is not None:
             load_jwks(bytes(jwks))  # rejects private keys
         genesis = msgspec.Raw(settings.genesis.read_bytes())
-        invitation = Invitation(genesis=genesis, peers=tuple(cards), jwks=jwks)
+        invitation = Invitation(
+            genesis=genesis, peers=tuple(cards), jwks=jwks, confidential=settings.confidential
+        )
         invitation.parse_genesis()
         write_output(out, encode_json_file(invitation))
     except (OSError, ValueError, OperationalError) as error:
@@ -221,7 +223,7 @@ def add_peer(
 
 
 def host_bank(
-    descriptor: Annotated[Path, typer.Argument(help="The descriptor of a bank that joins later.")],
+    descriptor: Annotated[Path, typer.Argument(help="The bank's descriptor.")],
     bank_id: Annotated[
         int, typer.Option(help="The bank's number, as confirmed by the governor or `bank list`.")
     ],
@@ -232,7 +234,7 @@ def host_bank(
     that bank's accounts.
     """
     from tallystick.cli.onboarding.token_issuers import add_hosted_bank
-    from tallystick.wallet.transport.descriptor_file import read_bank_descriptor
+    from tallystick.wallet.transport.descriptor_file import read_bank_descriptor, read_descriptor
     from tallystick.wallet.transport.network_file import load_genesis
 
     settings = load_node_settings(config, as_json)
@@ -240,11 +242,13 @@ def host_bank(
         fail(as_json, f"{settings.name} is an observer, and only a validator accepts transactions")
     try:
         genesis = load_genesis(settings.genesis)
-        bank = read_bank_descriptor(descriptor, genesis)
+        bank = read_descriptor(descriptor)
+        if bank.entry not in genesis.participants:  # otherwise the founder's root keys signed it
+            bank = read_bank_descriptor(descriptor, genesis)
+            if (founder := Banks.of(genesis).get(bank.participant)) is not None:
+                fail(as_json, f"{descriptor} claims the number of {founder.name}")
         if bank.participant != bank_id:
             fail(as_json, f"{descriptor} is for bank number {bank.participant}, not {bank_id}")
-        if (founder := Banks.of(genesis).get(bank.participant)) is not None:
-            fail(as_json, f"{descriptor} claims the number of {founder.name}")
         is_new = add_hosted_bank(settings, bank)
     except (OSError, ValueError, OperationalError, BadFile) as error:
         fail(as_json, format_error(error))

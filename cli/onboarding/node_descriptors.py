@@ -74,6 +74,8 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     peers: Annotated[tuple[Card, ...], msgspec.Meta(max_length=PEERS_MAX)]
     jwks: msgspec.Raw = NO_JWKS
     """The identity provider's public keys."""
+    confidential: bool = False
+    """Whether the network is confidential, which the new node's configuration must then say."""
 
     @property
     def fingerprint(self) -> str:

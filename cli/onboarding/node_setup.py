@@ -61,6 +61,10 @@ _JOINING_TOML: Final = """\
 # This id is not in the genesis document.
 joining = true
 """
+_CONFIDENTIAL_TOML: Final = """\
+# Only read:all gets state proofs. Each bank follows its own feed.
+confidential = true
+"""
 _VALIDATOR_TOML: Final = """\
 vote_key = {vote_key}
 checkpoint_key = {checkpoint_key}
@@ -172,7 +176,7 @@ def write_node_files(
     card_file = settings.configuration / "card.json"
     write_output(card_file, encode_json_file(card))
     is_joining = all(member.id != card.id for member in genesis.members)
-    text = _render_node_toml(settings, invitation.jwks != NO_JWKS, is_joining)
+    text = _render_node_toml(settings, invitation, is_joining)
     for peer in invitation.peers:
         if peer.id != card.id:
             text += render_peer_table(peer, write_certificate(peer, settings.configuration))
@@ -259,7 +263,7 @@ def select_listen_address(host: str) -> str:
     return host if is_ip_address(host) else "::"
 
 
-def _render_node_toml(settings: NewNodeSettings, has_jwks: bool, is_joining: bool) -> str:
+def _render_node_toml(settings: NewNodeSettings, invitation: Invitation, is_joining: bool) -> str:
     data_dir = Path() if settings.data == settings.configuration else settings.data
     keys_dir = data_dir / "keys"
     is_member = settings.id < OBSERVER_ID_MIN
@@ -272,7 +276,8 @@ def _render_node_toml(settings: NewNodeSettings, has_jwks: bool, is_joining: boo
         api_host=toml(settings.api_host),
         api_port=settings.api_port,
     )
-    text += _JWKS_TOML if has_jwks else ""
+    text += _JWKS_TOML if invitation.jwks != NO_JWKS else ""
+    text += _CONFIDENTIAL_TOML if invitation.confidential else ""
     text += _ISSUERS_TOML if settings.has_issuers else ""
     if is_member:
         text += _JOINING_TOML if is_joining else ""

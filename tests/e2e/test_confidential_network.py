@@ -3,15 +3,21 @@
 import base64
 import json
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from typer.testing import CliRunner
 
+from tallystick.cli.alerts.config_folder import MonitoringOptions, write_monitoring_config
+from tallystick.cli.doctor.confidentiality import diagnose_bank_access, diagnose_node_access
+from tallystick.cli.doctor.findings import Verdict
 from tallystick.cli.operator_commands import network_app
+from tallystick.cli.systemd.service_requirements import build_books_service
 from tallystick.node.config import load_config
 from tallystick.services.books.config import load_config as load_books_config
 from tallystick.testing import RunningNetwork, running_network
+from tallystick.wallet.errors import NotSent
 from tallystick.wallet.transport.network_file import NetworkFile
 
 pytestmark = pytest.mark.slow
@@ -65,3 +71,80 @@ def test_bank_pays_without_a_validator(network: RunningNetwork) -> None:
     network.fund(network.account("bank-b"), "20.00")
     with network.blocking_wallet("bank-b") as bank:
         assert bank.pay(network.account("bank-c"), "12.50", "USD")
+
+
+def test_tiers_cannot_share_a_change_with_public_limits(network: RunningNetwork) -> None:
+    tiers = {"account": [{"account": "bank-d", "tier": 2}]}
+    limits = {"limit": [{"asset": "USD", "tier": 0, "one_payment": "5.00"}]}
+    rule = {"asset": "USD", "tier": 0, "measure": "amount sent", "per": "payment"}
+    rules = {"rule": [rule | {"threshold": "5.00", "action": "hold"}]}
+    with network.blocking_wallet("central-bank") as governor:
+        for public_part in (limits, rules):
+            with pytest.raises(NotSent, match="separate file"):
+                governor.plan_change(tiers | public_part)
+        assert governor.apply_change(tiers)
+
+
+def list_errors(network: RunningNetwork, token_file: Path) -> dict[str, str]:
+    findings = diagnose_bank_access(network.folder, token_file)
+    assert findings
+    return {finding.about: finding.says for finding in findings if finding.verdict != Verdict.OK}
+
+
+def test_doctor_reports_each_server_that_leaks(network: RunningNetwork, tmp_path: Path) -> None:
+    network.start_observer()
+    network.start_books("regulator")
+    token_file = network.folder / "tokens" / "bank-b.jwt"
+    assert list_errors(network, token_file) == {}
+
+    options = "--subject", "old", "--participant", "bank-b", "--scope", "read:all"
+    issued = CliRunner().invoke(network_app, ["token", str(network.folder), *options])
+    (tmp_path / "old.jwt").write_text(issued.stdout)
+    errors = list_errors(network, tmp_path / "old.jwt")
+    assert "read:all" in errors["confidentiality of operator-a"]
+    assert "full books accept" in errors["confidentiality of books"]
+
+    config = network.folder / "nodes" / "operator-b" / "node.toml"
+    original = config.read_text()
+    for text in (original.replace("confidential = true", ""), original):
+        network.stop_node("operator-b")
+        config.write_text(text)
+        network.start_node("operator-b")
+        network.fund(network.account("bank-a"), "1.00")
+        errors = list_errors(network, token_file)
+        assert list(errors) == ([] if text == original else ["confidentiality of operator-b"])
+        assert all("state paths" in message for message in errors.values())
+
+
+def test_doctor_reports_a_bank_issuer_with_read_all(
+    network: RunningNetwork, tmp_path: Path
+) -> None:
+    issuers = tmp_path / "issuers.toml"
+    table = (network.folder / "tokens" / "supervisors.toml").read_text()
+    config = replace(load_config(network.folder / "nodes/operator-a/node.toml"), issuers=issuers)
+    for participant, verdict in (('"any"', Verdict.OK), ("3", Verdict.ERROR)):
+        issuers.write_text(table.replace('"any"', participant))
+        assert max(finding.verdict for finding in diagnose_node_access(config)) == verdict
+
+
+def test_generators_use_a_banks_own_books(network: RunningNetwork, tmp_path: Path) -> None:
+    addresses = {
+        shard.name: shard.url.removeprefix("https://") for shard in network.file.book_shards
+    }
+    folder, keys = str(network.folder), network.folder / "books" / "keys"
+    site = "--certificate", keys / "tls.crt", "--key", keys / "tls.key"
+    for proxy, options in (("haproxy", ("--web3", "127.0.0.1:7695")), ("nginx", site)):
+        out = tmp_path / proxy
+        arguments = "edge", proxy, "--network", folder, "--bank", "bank-b", "--out", out, *options
+        result = CliRunner().invoke(network_app, list(map(str, arguments)))
+        assert result.exit_code == 0, result.output
+        assert [name for name, url in addresses.items() if url in out.read_text()] == [
+            "bank-b-books"
+        ]
+    options = MonitoringOptions(only=("bank-b-books",), hubs=("127.0.0.1:7700",))
+    books, gateway = write_monitoring_config(network.folder, tmp_path / "alerts", options)
+    assert (books.address, gateway.certificate) == (addresses["bank-b-books"], books.certificate)
+    configs = network.books_configs.values()
+    services = [build_books_service(load_books_config(path), path, "") for path in configs]
+    assert len({service.unit for service in services}) == len(services) == 6
+    assert network.folder / "tokens" / "bank-d-books.jwt" in services[-2].private

@@ -48,6 +48,7 @@ from tallystick.wallet.core.change_plan import (
     LEVEL_4_ROLES,
     SCORE_FIELDS,
     ChangePlanner,
+    check_tiers_stay_private,
     find_required_signer,
     needs_level_4,
 )
@@ -133,6 +134,8 @@ class GovernanceMixin(WalletBase):
         state = await self._fetch_governance_state(accounts)
         with convert_refusals():
             parts = ChangePlanner(self.banks, self.terms, entries).parts(state)
+            if self.network.confidential:
+                check_tiers_stay_private(parts)
             sender = find_required_signer(parts, genesis, state, self.own_account)
             transaction = tx_builder.build_change(
                 self.terms,
@@ -389,6 +392,8 @@ class GovernanceMixin(WalletBase):
                 parts = replace(parts, roles=planner.build_bank_roles(state))
                 sender = self.account
             else:
+                if self.network.confidential:
+                    check_tiers_stay_private(parts, limit_sets)
                 sender = find_required_signer(parts, genesis, state, self.own_account, limit_sets)
             transaction = control_builder.build_change_policy(
                 self.terms,

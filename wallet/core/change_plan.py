@@ -391,6 +391,16 @@ def needs_level_4(entry: Entry) -> bool:
     return entry.table in ("rule", "bank_rule", "bank_role")
 
 
+def check_tiers_stay_private(parts: ChangeParts, limit_sets: Sequence[LimitSet] = ()) -> None:
+    """Raise `Refused` if a change of tiers also has a part that every bank's feed receives."""
+    if parts.tiers and (parts.limits or parts.assets or parts.roles or limit_sets):
+        raise_line_error(
+            0,
+            "on a confidential network, every bank receives changes to limits, rules, assets and "
+            "roles: move the [[account]] tables to a separate file",
+        )
+
+
 def find_required_signer(
     parts: ChangeParts,
     genesis: Genesis,

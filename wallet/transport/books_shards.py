@@ -114,7 +114,7 @@ class ShardedEndpoints(Endpoints):
         except OperationalError:
             return  # the request itself reports this
         self._has_read_token = True
-        if (bank := _parse_token_bank(token)) is not None:
+        if (bank := parse_token_bank(token)) is not None:
             self._select_shard(bank)
 
     def _select_shard(self, bank: int | None) -> bool:
@@ -143,7 +143,7 @@ def _parse_shard_refusal(response: HttpAnswer) -> _Refusal | None:
     return None
 
 
-def _parse_token_bank(token: str) -> int | None:
+def parse_token_bank(token: str) -> int | None:
     """Return the bank that a JSON Web Token claims, without verifying it."""
     with suppress(IndexError, ValueError, msgspec.DecodeError):
         claims = base64.urlsafe_b64decode(token.split(".")[1] + "==")

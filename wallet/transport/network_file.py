@@ -108,6 +108,7 @@ class _Document(Struct, frozen=True):
     balancers: Any = None
     book_shards: Any = ()
     """Separate from `books`, because earlier releases assume that those have every bank."""
+    confidential: Any = False
 
 
 class NetworkFile(Struct, frozen=True):
@@ -126,6 +127,8 @@ class NetworkFile(Struct, frozen=True):
     """Load balancers for the books service. If empty, the wallet connects directly to `books`."""
     book_shards: tuple[ShardEntry, ...] = ()
     """The instances of the books service that are limited to some banks."""
+    confidential: bool = False
+    """Whether the file declares that each bank may see only its own payments."""
 
     @property
     def books_instances(self) -> tuple[EndpointEntry, ...]:
@@ -175,6 +178,7 @@ class NetworkFile(Struct, frozen=True):
             _build_balancers(balancer_urls.endpoints, document.endpoints),
             _build_balancers(balancer_urls.books, books),
             shards,
+            document.confidential is True,
         )
 
 

@@ -17,7 +17,7 @@ _CONFIG_TEMPLATE = """\
 name = "{name}"
 network = "{network}"
 token = "{token}"               # used to read from the nodes; needs scope {scope}
-jwks = "{jwks}"
+{trust}
 tls_key = "keys/tls.key"
 tls_certificate = "keys/tls.crt"
 api_host = "{host}"
@@ -42,6 +42,8 @@ class BooksPlan:
     """The numbers of the banks that a shard is limited to."""
     follows_feed: bool = False
     """Whether the service reads the feed of the one bank in `banks`, instead of whole blocks."""
+    issuers: Path | None = None
+    """An issuers file that the service trusts instead of `jwks`."""
 
 
 def create_books_folder(plan: BooksPlan) -> dict[str, object]:
@@ -58,11 +60,12 @@ def create_books_folder(plan: BooksPlan) -> dict[str, object]:
     key_hash = create_identity(
         plan.name, keys_folder / "tls.key", keys_folder / "tls.crt", _certificate_hosts(plan.host)
     )
+    setting, trusted = ("jwks", plan.jwks) if plan.issuers is None else ("issuers", plan.issuers)
     text = _CONFIG_TEMPLATE.format(
         name=plan.name,
         network=_relative_path(plan.folder, plan.network),
         token=_relative_path(plan.folder, plan.token),
-        jwks=_relative_path(plan.folder, plan.jwks),
+        trust=f'{setting} = "{_relative_path(plan.folder, trusted)}"',
         host=plan.host,
         port=plan.port,
         scope="read:own" if plan.follows_feed else "read:all",
