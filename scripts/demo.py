@@ -14,6 +14,7 @@ from pathlib import Path
 from demos import (
     audit,
     compliance,
+    confidential,
     consortium,
     controls,
     custody,
@@ -52,6 +53,10 @@ DEMOS: dict[str, tuple[str, Callable[[DemoConsole, argparse.Namespace], int]]] =
     "consortium": (
         "separate banks found a network, admit a bank, suspend one and rotate keys",
         consortium.run,
+    ),
+    "confidential": (
+        "neutral operators run the validators, and each bank sees only its own payments",
+        confidential.run,
     ),
     "waiting": (
         "hold payments for manual review; release, deny or let them expire",

@@ -67,7 +67,7 @@ def _list_banks_with_read_all(settings: NodeConfig) -> Iterator[str]:
 
 
 def diagnose_bank_access(network_path: Path, token_file: Path) -> list[Finding]:
-    """Try a bank's token on every server of a confidential network file, and return the findings."""
+    """Try a bank's token on every server of a confidential network file. Return the findings."""
 
     async def connect_and_check(network: NetworkFile) -> list[Finding]:
         async with Wallet(network, token=load_token_file(token_file)) as wallet:

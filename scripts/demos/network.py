@@ -55,6 +55,7 @@ class DemoSetup:
     """Creates the network in a directory that does not exist yet. If None, the current release
     creates it.
     """
+    validator_owners: str = "four banks"
 
 
 def run_demo(
@@ -108,7 +109,7 @@ def clear_folder(folder: Path) -> None:
 def start_network(
     console: DemoConsole, folder: Path, options: argparse.Namespace, setup: DemoSetup
 ) -> LocalNetwork:
-    nodes_text = "one validator for each of four banks" + (
+    nodes_text = f"one validator for each of {setup.validator_owners}" + (
         ", plus a regulator's observer" if setup.observer else ""
     )
     console.begin_chapter(
@@ -202,7 +203,7 @@ def print_next_steps(console: DemoConsole, network: LocalNetwork) -> None:
     command = Path(sys.executable).with_name("tallystick")
     roots = {entry["name"]: entry["root_account"] for entry in network.document["participants"]}
     console.console.print("\n[bold]The network is still running[/]")
-    for name in sorted(network.running):
+    for name in sorted(network.running.keys() & {*network.members, OBSERVER, BOOKS}):
         console.print_line(f"{name:10} {network.get_endpoint(name)[0]}")
     console.console.print("\n[bold]Try next[/]")
     for line in (
@@ -218,7 +219,8 @@ def print_next_steps(console: DemoConsole, network: LocalNetwork) -> None:
         console.print_line(
             f"{network.get_endpoint(BOOKS)[0]}/   (your browser will warn about the demo's certificate)"
         )
-        console.print_line(f"sign in with the token in {folder}/tokens/bank-a.jwt or regulator.jwt")
+        bank_token = "" if network.document.get("confidential") else "bank-a.jwt or "
+        console.print_line(f"sign in with the token in {folder}/tokens/{bank_token}regulator.jwt")
     console.console.print("\n[bold]Stop the network[/]")
     console.print_command(f"kill $(cat {folder}/pids)")
 

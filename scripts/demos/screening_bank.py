@@ -1,14 +1,14 @@
-"""One bank of the `compliance` demo, with its own directory, books shard and fraud service."""
+"""One bank of a demo, with its own directory, books shard and fraud service."""
 
 import json
 import shutil
 import subprocess
-import tomllib
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from demos.display import DemoConsole
+from demos import iso_day
 from demos.network import Terminal
 from localnet.network import (
     BOOKS,
@@ -20,6 +20,7 @@ from localnet.network import (
     wait_until,
 )
 
+BICS: Final = dict(zip(("bank-a", "bank-b", "bank-c", "bank-d"), iso_day.BICS, strict=True))
 PAUSE_EVENT: Final = "pending payments updated for hits"
 OFFICER: Final = "anna"
 PASSWORD: Final = ("--password-file", "password")
@@ -30,13 +31,16 @@ class ScreeningBank:
     """Runs commands in a directory that has no other bank's key or token."""
 
     def __init__(self, console: DemoConsole, network: LocalNetwork, name: str, port: int) -> None:
-        """`port` is where the search for the services' two ports starts."""
+        """`port` is where the search for the services' three ports starts."""
         self.name, self.folder = name, network.folder / "banks" / name
-        self._network, self._port = network, find_free_ports(2, port)
+        self._network, self._port = network, find_free_ports(3, port)
         self._terminal = Terminal(console, self.folder)
 
-    def start_books(self) -> None:
-        """Create the bank's directory, and start a books service that stores only its data."""
+    def start_books(self) -> dict[str, Any]:
+        """Create the bank's directory, and start a books service that stores only its data. On a
+        confidential network, it follows the bank's feed. Return its entry for network.json.
+        """
+        follows_feed = self._network.document.get("confidential")
         source, name = self._network.folder, self.name
         secrets = *source.glob(f"wallets/{name}.*"), source / "tokens" / f"{name}.jwt"
         for path in (source / "genesis.json", source / "network.json", *secrets):
@@ -44,23 +48,25 @@ class ScreeningBank:
             target.parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(path, target)
         self.write_file("password", f"{name}'s own words")
-        self._issue_token(f"{name}-books", "books.jwt", "--scope", "read:all")
+        grant = ("read:own", "--participant", name) if follows_feed else ("read:all",)
+        self._issue_token(f"{name}-books", "books.jwt", "--scope", *grant)
         scopes = "--scope", "compliance", "--scope", "read:own", "--scope", "submit"
         self._issue_token(OFFICER, f"{OFFICER}.jwt", "--participant", name, *scopes)
-        settings = tomllib.loads((source / BOOKS / "books.toml").read_text())
         shard = self.query(
             *("books", "init", BOOKS, "--network", "network.json", "--token-file", "books.jwt"),
-            *("--jwks", str(source / BOOKS / settings["jwks"]), "--bank", name),
+            *("--jwks", str(source / "tokens" / "jwks.json"), "--bank", name),
             *("--host", "127.0.0.1", "--port", str(self._port)),
+            *(["--feed"] if follows_feed else []),
         )
         document = self._network.document | {"books": [], "book_shards": shard["book_shards"]}
         self.write_file("network.json", json.dumps(document))
         self._launch("books", self.folder / BOOKS / "books.toml")
+        return dict(shard["book_shards"][0])
 
-    def set_up(self, names: Mapping[bytes, str], listed: Sequence[str]) -> None:
-        """Import the directory, run `compliance init` and start the fraud service."""
-        rows = (f"{name},{account.hex()}\n" for account, name in names.items())
-        self.write_file("payees.csv", "name,account\n" + "".join(rows))
+    def import_payees(self, names: Mapping[bytes, str]) -> None:
+        """Fill the payee directory. A bank's entry also gets its BIC."""
+        rows = (f"{name},{account.hex()},{BICS.get(name, '')}\n" for account, name in names.items())
+        self.write_file("payees.csv", "name,account,bic\n" + "".join(rows))
         import_payees = "payees", "import", "payees.csv", "--as", self.name
         wait_until(
             lambda: self._execute(*import_payees, "--dry-run").returncode == 0,
@@ -68,6 +74,32 @@ class ScreeningBank:
             BUSY_S,
         )
         self.run(*import_payees)
+
+    def configure_gateway(self) -> Path:
+        """Write the configuration and descriptor of an ISO 20022 gateway. Return the descriptor."""
+        address = f"127.0.0.1:{self._port + 2}"
+        settings = {
+            "books": f"{BOOKS}/books.toml",
+            "keystore": f"wallets/{self.name}.keystore.json",
+            "password": f"wallets/{self.name}.password",
+            "token": f"tokens/{self.name}.jwt",
+            "bic": BICS[self.name],
+            "listen": address,
+        }
+        self.write_file("iso.toml", "".join(f'{key} = "{text}"\n' for key, text in settings.items()))
+        self.query("iso", "descriptor", "--config", "iso.toml", "--url", f"https://{address}")
+        return self.folder / "hub-card.json"
+
+    def start_gateway(self, partner: Path) -> None:
+        """Trust another gateway's descriptor, and start the gateway."""
+        self.query("iso", "trust", str(partner), "--config", "iso.toml")
+        self._launch("iso", self.folder / "iso.toml")
+        inbox, log = self.folder / "messages" / "in", self.folder / "iso.log"
+        wait_until(inbox.is_dir, f"see {log}", BUSY_S)
+
+    def set_up(self, names: Mapping[bytes, str], listed: Sequence[str]) -> None:
+        """Import the directory, run `compliance init` and start the fraud service."""
+        self.import_payees(names)
         key = self.query("keys", "new", f"{OFFICER}.json", "--fast", *PASSWORD)["public_key"]
         self._write_list(listed)
         self.run(

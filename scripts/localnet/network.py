@@ -149,9 +149,10 @@ class LocalNetwork:
         window_s: int = 60,
         validity_s: int = 86_400,
         vote_key: str = "",
+        options: Sequence[str] = (),
     ) -> "LocalNetwork":
         """Create a network in `folder`, which must not exist yet. See `network init` for the other
-        arguments.
+        arguments, and for further `options`.
         """
         port = base_port or find_free_ports(2 * members + 4)
         command = (
@@ -169,6 +170,7 @@ class LocalNetwork:
             "--validity",
             str(validity_s),
             *(("--vote-key", vote_key) if vote_key else ()),
+            *options,
         )
         result = subprocess.run(
             tallystick_command(*command),

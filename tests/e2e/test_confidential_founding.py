@@ -13,7 +13,7 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from localnet.network import BUSY_S, wait_until
-from tallystick import BlockingWallet, Denied, WalletError
+from tallystick import BlockingWallet
 from tallystick.__main__ import app
 from tallystick.cli.bootstrap.network_runner import NetworkRunner
 from tallystick.cli.doctor.confidentiality import diagnose_bank_access
@@ -22,6 +22,7 @@ from tallystick.node.composition import compose_node
 from tallystick.node.config import load_config
 from tallystick.services.books.sync import resharding
 from tallystick.testing import free_base_port
+from tallystick.wallet.errors import Denied, WalletError
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

@@ -51,6 +51,12 @@ def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path:
         assert summary["separate lists"] == "DECLINED, settled, settled, DECLINED"
         assert summary["wages paid once"] == 400
         assert (summary["pending payments ended"], summary["listed party got"]) == (4, "0.00")
+    if name == "confidential":
+        summary = json.loads(facts.read_text())
+        assert (summary["ISO 20022"], summary["netted together"]) == ("ACSC, RJCT", 3)
+        views = summary["views"]
+        assert views["deal, bank-b to bank-c"] == ["bank-b", "bank-c", "regulator"]
+        assert views["netted, bank-c to bank-a"] == ["bank-a", "bank-c", "regulator"]
     if name == "consortium":
         summary = json.loads(facts.read_text())
         assert (summary["validators"], summary["vote key replaced"]) == (5, True)
