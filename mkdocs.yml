@@ -95,6 +95,7 @@ nav:
       - operations/containers.md
       - operations/found-a-network.md
       - operations/join-a-network.md
+      - operations/confidential-networks.md
       - operations/admit-and-suspend-banks.md
       - operations/validators.md
       - operations/authentication.md

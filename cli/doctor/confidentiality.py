@@ -63,7 +63,7 @@ def _list_banks_with_read_all(settings: NodeConfig) -> Iterator[str]:
             yield f"the issuer {issuer.name!r} in {settings.issuers}"
     for client in () if settings.principals is None else load_principals(settings.principals):
         if client.principal.participant is not None and Scope.READ_ALL in client.principal.scopes:
-            yield f"the client {client.principal.subject!r} in {settings.principals}"
+            yield f"the client {client.principal.name!r} in {settings.principals}"
 
 
 def diagnose_bank_access(network_path: Path, token_file: Path) -> list[Finding]:

@@ -217,7 +217,12 @@ def test_existing_network_becomes_confidential(
     new_config.write_text("confidential = true\n" + new_config.read_text())
     edit_network_file("north", confidential=True)
     parties.start("north")
-    parties.launch(("north",))
+    scopes = "--scope", "submit", "--scope", "read:own", "--scope", "read:all"
+    token = run("network", "token", "north", "--subject", "north", "--participant", "north", *scopes)
+    Path("north/tokens/north.jwt").write_text(token)
+    run("issue", get_account("bank-b"), "5.00", "USD", *act_as("bank-a"))
+    Path("tiers.toml").write_text(f'[[account]]\naccount = "{get_account("bank-b")}"\ntier = 2\n')
+    run("change", "tiers.toml", "--yes", *act_as("north"))
 
     # Switch the books to the feed, and replace the seeds that the former validator knows.
     options = "--subject", "books", "--scope", "read:own", "--participant", "bank-a"
