@@ -14,7 +14,7 @@ from typer.testing import CliRunner, Result
 
 from localnet.network import BUSY_S, wait_until
 from tallystick import BlockingWallet
-from tallystick.__main__ import app
+from tallystick.__main__ import _select_app
 from tallystick.cli.bootstrap.network_runner import NetworkRunner
 from tallystick.cli.doctor.confidentiality import diagnose_bank_access
 from tallystick.cli.doctor.findings import Verdict
@@ -30,7 +30,8 @@ OPERATORS = ("north", "east", "south", "west")
 
 
 def invoke(*args: object) -> Result:
-    return CliRunner().invoke(app, list(map(str, args)), catch_exceptions=False)
+    arguments = list(map(str, args))
+    return CliRunner().invoke(_select_app(arguments), arguments, catch_exceptions=False)
 
 
 def run(*args: object) -> str:

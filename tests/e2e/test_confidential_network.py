@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 from tallystick.cli.alerts.config_folder import MonitoringOptions, write_monitoring_config
 from tallystick.cli.doctor.confidentiality import diagnose_bank_access, diagnose_node_access
 from tallystick.cli.doctor.findings import Verdict
-from tallystick.cli.operator_commands import network_app
+from tallystick.cli.operator_commands import edge_app, network_app
 from tallystick.cli.systemd.service_requirements import build_books_service
 from tallystick.node.config import load_config
 from tallystick.services.books.config import load_config as load_books_config
@@ -135,8 +135,8 @@ def test_generators_use_a_banks_own_books(network: RunningNetwork, tmp_path: Pat
     site = "--certificate", keys / "tls.crt", "--key", keys / "tls.key"
     for proxy, options in (("haproxy", ("--web3", "127.0.0.1:7695")), ("nginx", site)):
         out = tmp_path / proxy
-        arguments = "edge", proxy, "--network", folder, "--bank", "bank-b", "--out", out, *options
-        result = CliRunner().invoke(network_app, list(map(str, arguments)))
+        arguments = proxy, "--network", folder, "--bank", "bank-b", "--out", out, *options
+        result = CliRunner().invoke(edge_app, list(map(str, arguments)))
         assert result.exit_code == 0, result.output
         assert [name for name, url in addresses.items() if url in out.read_text()] == [
             "bank-b-books"
