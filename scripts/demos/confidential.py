@@ -155,7 +155,9 @@ class ConfidentialDemo:
         )
         statuses = []
         for order in orders:
-            statuses.append(await asyncio.to_thread(send_order, payer, order.uetr, day.file([order])))
+            statuses.append(
+                await asyncio.to_thread(send_order, payer, order.uetr, day.file([order]))
+            )
             self.console.print_line(f"{order.payer.name} pays {order.payee.name}: {statuses[-1]}")
         self.summary["ISO 20022"] = ", ".join(statuses)
         if statuses != ["ACSC", "RJCT"]:
@@ -182,17 +184,22 @@ class ConfidentialDemo:
 
     async def net_cycle(self) -> bool:
         self.console.begin_chapter(
-            "Net a gridlock", "Each bank owes the next more than it has, and sees only its own queue."
+            "Net a gridlock",
+            "Each bank owes the next more than it has, and sees only its own queue.",
         )
         outcomes = []
         for payment in CYCLE:
             creditor = self.wallets[payment.payee].account
             outcomes.append(await self.wallets[payment.payer].queue_payment(creditor, *payment[3:]))
-            self.console.print_line(f"{payment.payer} queues {payment.amount} USD for {payment.payee}")
+            self.console.print_line(
+                f"{payment.payer} queues {payment.amount} USD for {payment.payee}"
+            )
         heights = []
         for payment, outcome in zip(CYCLE, outcomes, strict=True):
             if isinstance(outcome, Interim):
-                final = await self.wallets[payment.payer].wait_for_outcome(outcome, timeout_s=BUSY_S)
+                final = await self.wallets[payment.payer].wait_for_outcome(
+                    outcome, timeout_s=BUSY_S
+                )
             else:
                 final = outcome
             heights += [final.height] if isinstance(final, Settled) else []

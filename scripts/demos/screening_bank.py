@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from demos.display import DemoConsole
 from demos import iso_day
+from demos.display import DemoConsole
 from demos.network import Terminal
 from localnet.network import (
     BOOKS,
@@ -86,7 +86,9 @@ class ScreeningBank:
             "bic": BICS[self.name],
             "listen": address,
         }
-        self.write_file("iso.toml", "".join(f'{key} = "{text}"\n' for key, text in settings.items()))
+        self.write_file(
+            "iso.toml", "".join(f'{key} = "{text}"\n' for key, text in settings.items())
+        )
         self.query("iso", "descriptor", "--config", "iso.toml", "--url", f"https://{address}")
         return self.folder / "hub-card.json"
 

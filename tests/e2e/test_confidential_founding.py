@@ -18,6 +18,7 @@ from tallystick.__main__ import _select_app
 from tallystick.cli.bootstrap.network_runner import NetworkRunner
 from tallystick.cli.doctor.confidentiality import diagnose_bank_access
 from tallystick.cli.doctor.findings import Verdict
+from tallystick.cli.operator_commands import books_app, network_app, node_app
 from tallystick.node.composition import compose_node
 from tallystick.node.config import load_config
 from tallystick.services.books.sync import resharding
@@ -27,10 +28,13 @@ from tallystick.wallet.errors import Denied, WalletError
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 OPERATORS = ("north", "east", "south", "west")
+OPERATOR_GROUPS = {"books": books_app, "network": network_app, "node": node_app}
 
 
 def invoke(*args: object) -> Result:
     arguments = list(map(str, args))
+    if group := OPERATOR_GROUPS.get(arguments[0]):
+        return CliRunner().invoke(group, arguments[1:], catch_exceptions=False)
     return CliRunner().invoke(_select_app(arguments), arguments, catch_exceptions=False)
 
 
@@ -219,7 +223,9 @@ def test_existing_network_becomes_confidential(
     edit_network_file("north", confidential=True)
     parties.start("north")
     scopes = "--scope", "submit", "--scope", "read:own", "--scope", "read:all"
-    token = run("network", "token", "north", "--subject", "north", "--participant", "north", *scopes)
+    token = run(
+        "network", "token", "north", "--subject", "north", "--participant", "north", *scopes
+    )
     Path("north/tokens/north.jwt").write_text(token)
     run("issue", get_account("bank-b"), "5.00", "USD", *act_as("bank-a"))
     Path("tiers.toml").write_text(f'[[account]]\naccount = "{get_account("bank-b")}"\ntier = 2\n')
