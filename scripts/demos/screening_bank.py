@@ -89,7 +89,7 @@ class ScreeningBank:
         self.write_file(
             "iso.toml", "".join(f'{key} = "{text}"\n' for key, text in settings.items())
         )
-        self.query("iso", "descriptor", "--config", "iso.toml", "--url", f"https://{address}")
+        self.query("iso", "descriptor", "--config", "iso.toml", "--address", f"https://{address}")
         return self.folder / "hub-card.json"
 
     def start_gateway(self, partner: Path) -> None:

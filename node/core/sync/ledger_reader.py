@@ -63,13 +63,13 @@ from tallystick.node.core.ledger.speculative_state import Layer
 from tallystick.node.core.sync.block_outlines import get_body_ids
 from tallystick.node.core.sync.block_ranges import encode_incoming_batches, run_from
 from tallystick.node.core.sync.evidence_store import load_evidence
+from tallystick.node.core.sync.feed_builder import FeedBuilder
+from tallystick.node.core.sync.feed_index import FeedIndex
 from tallystick.node.core.sync.recent_writes import (
     RecentState,
     RecentWrites,
     build_old_height_error,
 )
-from tallystick.node.core.sync.feed_builder import FeedBuilder
-from tallystick.node.core.sync.feed_index import FeedIndex
 
 BLOCKS_CACHED = 16
 """Number of recent blocks whose Merkle trees are cached. Most receipt requests are for recent
