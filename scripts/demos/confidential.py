@@ -197,12 +197,9 @@ class ConfidentialDemo:
         heights = []
         for payment, outcome in zip(CYCLE, outcomes, strict=True):
             if isinstance(outcome, Interim):
-                final = await self.wallets[payment.payer].wait_for_outcome(
-                    outcome, timeout_s=BUSY_S
-                )
-            else:
-                final = outcome
-            heights += [final.height] if isinstance(final, Settled) else []
+                payer = self.wallets[payment.payer]
+                outcome = await payer.wait_for_outcome(outcome, timeout_s=BUSY_S)
+            heights += [outcome.receipt.outcome.height] if isinstance(outcome, Settled) else []
         self.summary["netted together"] = count = heights.count(max(heights, default=0))
         return self.console.check(count == len(CYCLE), f"{count} payments settled in one block")
 

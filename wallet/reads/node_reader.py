@@ -32,10 +32,10 @@ from tallystick.wallet.errors import (
 )
 from tallystick.wallet.transport.endpoints import READ, Endpoint, Endpoints, HttpAnswer, Silent
 from tallystick.wallet.transport.responses import (
-    AccountAnswer,
     StatusAnswer,
     TransactionResponse,
     error_from_http_response,
+    read_account_response,
     read_json,
 )
 from tallystick.wallet.verification.cosigners import Superseded, confirm_records
@@ -298,7 +298,7 @@ class Reader:
         path = f"/v1/accounts/{account.hex()}{'?read=quorum' if confirmed else ''}"
 
         async def parse_response(endpoint: Endpoint, response: HttpAnswer) -> Balance:
-            account_response = read_json(response, AccountAnswer)
+            account_response = read_account_response(response)
             verified = await self._checker.run(
                 self._checker.account, endpoint.name, account_response, account
             )

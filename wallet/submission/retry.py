@@ -49,9 +49,9 @@ from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, HttpAnswe
 from tallystick.wallet.transport.request_ids import request_id, with_request_id
 from tallystick.wallet.transport.responses import (
     STATE_RANK,
-    AccountAnswer,
     SubmitAnswer,
     SubmitResult,
+    read_account_response,
     read_json,
 )
 from tallystick.wallet.verification.quorum import ResponseQuorum
@@ -460,7 +460,7 @@ async def prove_expired(
                 response = await endpoints.call(
                     pinned_endpoint, "GET", f"/v1/accounts/{signed.reference.account.hex()}"
                 )
-                proof, account = read_json(response, AccountAnswer), signed.reference.account
+                proof, account = read_account_response(response), signed.reference.account
                 header = (await checker.run(checker.account, response.node, proof, account)).header
                 if header.time_ms <= signed.valid_until_ms:
                     continue

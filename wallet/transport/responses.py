@@ -103,10 +103,15 @@ class AccountAnswer(Struct, frozen=True):
     amounts that it may still send under its AML limits.
     """
 
-    proof: AccountProof | None = None
+    proof: AccountProof
     headroom: tuple[Headroom, ...] = ()
+
+
+class SignedAccountResponse(Struct, frozen=True):
+    """Like `AccountAnswer` on a confidential network, where a signed record replaces the proof."""
+
     record: msgspec.Raw = msgspec.field(default_factory=msgspec.Raw)
-    """The signed record, which replaces `proof` on a confidential network."""
+    headroom: tuple[Headroom, ...] = ()
 
 
 class TransactionResponse(Struct, frozen=True):
@@ -232,3 +237,9 @@ def _parse_quota(detail: str) -> int | None:
 
 def _has_too_many_brackets(response: HttpAnswer) -> bool:
     return response.body.count(b"[") + response.body.count(b"{") > BRACKETS_MAX
+
+
+def read_account_response(response: HttpAnswer) -> AccountAnswer | SignedAccountResponse:
+    """Like `read_json`, for either form of the response to an account query."""
+    signed = read_json(response, SignedAccountResponse)
+    return signed if bytes(signed.record).startswith(b"{") else read_json(response, AccountAnswer)

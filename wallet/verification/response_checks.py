@@ -96,7 +96,7 @@ from tallystick.wallet.core.outcomes import (
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import Denied, NotAccepted, Untrusted, from_problem
 from tallystick.wallet.transport.endpoints import Endpoints
-from tallystick.wallet.transport.responses import AccountAnswer, SubmitResult
+from tallystick.wallet.transport.responses import AccountAnswer, SignedAccountResponse, SubmitResult
 from tallystick.wallet.verification.epoch_download import EpochFetcher
 
 T = TypeVar("T")
@@ -259,11 +259,14 @@ class Checker:
         return proof
 
     def absence(
-        self, node: str, proof: AbsenceProof, transaction: Transaction, ours: Reference
+        self, node: str, document: object, transaction: Transaction, ours: Reference
     ) -> Expired:
         """Verify a non-inclusion proof for the transaction and return `Expired`, or raise
-        `Untrusted`.
+        `Untrusted`. `document` is the node's JSON, or the result of `parse_absence`.
         """
+        proof = (
+            document if isinstance(document, AbsenceProof) else self.parse_absence(node, document)
+        )
         unsigned = encode(replace(transaction, witnesses=()))
         absence = (
             SignedNonInclusionProof(2, unsigned, ours.digest, proof)
@@ -303,15 +306,17 @@ class Checker:
             )
         return Accepted(signed.reference, tuple(sorted(holders)))
 
-    def account(self, node: str, answer: AccountAnswer, account: AccountId) -> CheckedAccount:
+    def account(
+        self, node: str, answer: AccountAnswer | SignedAccountResponse, account: AccountId
+    ) -> CheckedAccount:
         """Verify an account proof and return the account's record, or raise `Untrusted`."""
-        proof = answer.proof
         key = account_key(account)
-        if proof is None:
+        if isinstance(answer, SignedAccountResponse):
             signed = self.record(node, bytes(answer.record), key)
             read = partial(account_record.read, signed.value or b"")
             contents = _parse_or_raise(node, "account record", read)
             return CheckedAccount(contents, signed.block.header, (signed,))
+        proof = answer.proof
         if proof.key != key.hex() or proof.value is None:
             raise Untrusted(f"{node} did not return a proof of the requested account's record")
         value = bytes.fromhex(proof.value)

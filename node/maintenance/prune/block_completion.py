@@ -241,9 +241,7 @@ class BlockSources(Protocol):
 
     async def list_validators(self) -> list[NodeId]: ...
 
-    async def request_blocks(
-        self, peer: NodeId, request: CatchUpMessage
-    ) -> CatchUpMessage | None: ...
+    async def ask(self, peer: NodeId, request: CatchUpMessage) -> CatchUpMessage | None: ...
 
 
 async def fill_from_validators(
@@ -318,7 +316,7 @@ async def _fill_from_any_validator(
     # requests.
     rotation = start_height % len(validators) if validators else 0
     for peer in (validators[rotation:] + validators[:rotation]) * ATTEMPTS_PER_VALIDATOR:
-        response = await sources.request_blocks(peer, BlocksRequest(Height(start_height)))
+        response = await sources.ask(peer, BlocksRequest(Height(start_height)))
         if not isinstance(response, Blocks):
             continue
         pairs: Pairs = {}
