@@ -23,6 +23,8 @@ ALLOWED = (
     "cli/bootstrap/local_network.py",
     "cli/bootstrap/network_init.py",
     "cli/founding/",
+    # Recognizes a founder's descriptor, and handles admitted banks separately.
+    "cli/onboarding/commands.py",
     # Reads the list in network.json, which has an admitted bank's own entry.
     "js/src/node.js",
 )
