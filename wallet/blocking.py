@@ -136,7 +136,7 @@ class BlockingWallet:
         )
         blocking = cls(wallet)
         try:
-            blocking._run(wallet._check_network())
+            blocking._run(wallet._greet())
         except BaseException:
             blocking.close()
             raise

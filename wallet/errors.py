@@ -53,7 +53,7 @@ class WalletError(Exception):
     def sentence(self, message: str) -> None:
         self.message = message
 
-    def with_reference(self, reference: Reference) -> Self:
+    def about(self, reference: Reference) -> Self:
         """Return a copy of this error that refers to a transaction.
 
         Args:
@@ -65,9 +65,6 @@ class WalletError(Exception):
         clone = type(self).__new__(type(self), *self.args)
         clone.__dict__.update(self.__dict__, reference=reference)
         return clone
-
-    # Earlier names, kept for compatibility.
-    about = with_reference
 
 
 class BadFile(WalletError):
@@ -199,14 +196,14 @@ class NotAccepted(WalletError):
     """The maximum number of transactions per request, if the node refused a larger request."""
 
     def __init__(self, reason: RejectReason, detail: str = "", *, hint: str = "") -> None:
-        message = f"{reason.code}: {detail or reason.sentence}"
-        super().__init__(message, hint=hint or HINTS.get(reason, ""))
+        sentence = f"{reason.code}: {detail or reason.sentence}"
+        super().__init__(sentence, hint=hint or HINTS.get(reason, ""))
         self.reason = reason
         self.detail = detail or reason.sentence
         self.code = reason.code
         self.retryable = reason.retryable
 
-    def scoped_to_request(self) -> "NotAccepted":
+    def of_this_request(self) -> "NotAccepted":
         """Return a copy of this error whose message says "This request was not accepted" instead of
         "Nothing was accepted".
 
@@ -220,9 +217,6 @@ class NotAccepted(WalletError):
         clone = clone_type(self.reason, detail, hint=self.hint)
         clone.reference, clone.transactions_max = self.reference, self.transactions_max
         return clone
-
-    # Earlier names, kept for compatibility.
-    of_this_request = scoped_to_request
 
 
 NotTaken = NotAccepted

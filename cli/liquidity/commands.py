@@ -46,7 +46,7 @@ liquidity_app = typer.Typer(
 
 
 @liquidity_app.callback()
-def _liquidity_group() -> None:
+def _liquidity() -> None:
     """Do nothing. This callback makes Typer keep `simulate` as a subcommand."""
 
 

@@ -161,7 +161,7 @@ def make_keys(
 
 
 @observer_app.callback()
-def _observer_group() -> None:
+def _observers() -> None:
     """Run an observer: a read-only node that verifies every block."""
 
 

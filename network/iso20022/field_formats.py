@@ -1,8 +1,7 @@
 """Validation rules for the text fields of ISO 20022 messages.
 
-Each format has a schema-level check (`misfit`) and a semantic one (`find_error`). `plain`
-normalizes a value for the canonical form. Amounts depend on their currency, so `amounts` validates
-them.
+Each format has a schema-level check (`misfit`) and a semantic one (`fault`). `plain` normalizes a
+value for the canonical form. Amounts depend on their currency, so `amounts` validates them.
 """
 
 import re
@@ -34,7 +33,7 @@ class FieldFormat:
     """The validation rules for one type of text field. Each returns an error text or None."""
 
     misfit: Rule
-    find_error: Rule | None = None
+    fault: Rule | None = None
     plain: Callable[[str], str] | None = None
     is_amount: bool = False
     past_currencies: bool = False

@@ -52,7 +52,7 @@ def parse_priority(value: object) -> Priority:
 
 
 @own_errors
-def build_queue_change(
+def manage_queue(
     terms: Terms,
     pending: PendingKey,
     action: QueueAction,
@@ -116,7 +116,7 @@ def find_calendar_conflict(
 
 
 @own_errors
-def build_day_extension(
+def extend_day(
     terms: Terms,
     asset: str,
     current: CalendarRecord,

@@ -124,7 +124,7 @@ class BooksQueries:
         self.known_ms = 0
         """The timestamp of the latest indexed block, as of the last response."""
 
-    async def fetch_history(
+    async def history(
         self,
         account: "AccountId",
         limit: int,
@@ -401,7 +401,7 @@ class BooksQueries:
             return
         raise error
 
-    async def fetch_outcome(
+    async def outcome(
         self, account: "AccountId", id_: "PaymentId", min_height: int
     ) -> "ReceiptOutcome | None":
         """Return the verified outcome of the transaction that used a payment id, or None if the id

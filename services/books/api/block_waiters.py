@@ -59,7 +59,7 @@ class BlockWatcher:
         self._waiters: set[Waiter] = set()
         self._poll_task: asyncio.Task[None] | None = None
 
-    async def run_query_at_height(
+    async def ask(
         self,
         least: int,
         work: Callable[Concatenate[ReadSnapshot, P], T],

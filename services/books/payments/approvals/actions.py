@@ -43,7 +43,7 @@ from tallystick.services.books.payments.approvals.queries import (
     ApprovalView,
     build_view,
     get_approval,
-    visibility_condition,
+    visible_to,
 )
 from tallystick.services.books.queries.name_lookup import (
     lookup_participant,
@@ -313,7 +313,7 @@ def _normalize_credential(text: str) -> str:
 
 def _require_own_account(snapshot: ReadSnapshot, viewer: Viewer, account: bytes) -> int:
     """Return the bank of an account for which the viewer may prepare approvals."""
-    visibility_condition(viewer)
+    visible_to(viewer)
     require_readable_account(snapshot, viewer, account)
     return lookup_participant(snapshot, account) or 0
 
