@@ -145,16 +145,18 @@ def _build_endpoint(descriptor: PartyDescriptor, host: str, port: int) -> Endpoi
 def _write_tokens(
     folder: PartyFolder, descriptor: PartyDescriptor, invitation: Invitation, now_ms: int
 ) -> None:
-    genesis, scopes = invitation.parse_genesis(), BANK_SCOPES
-    if invitation.confidential and descriptor.validator is not None:
-        scopes |= {Scope.READ_ALL}  # an operator uses only its own validator, so it needs proofs
+    genesis = invitation.parse_genesis()
+    # An operator uses only its own validator, so it needs proofs instead of f+1 signatures.
+    is_operator = invitation.confidential and descriptor.validator is not None
+    proof_scopes = frozenset({Scope.READ_ALL} if is_operator else ())
+    scopes = BANK_SCOPES | proof_scopes
     grants: dict[str, tuple[frozenset[Scope], ParticipantId | None]] = {
         descriptor.name: (scopes, descriptor.participant)
         if descriptor.participant
         else (SUPERVISOR_SCOPES, None)
     }
     if descriptor.node is not None:
-        grants[OPERATOR] = frozenset({Scope.OPERATE}), None
+        grants[OPERATOR] = proof_scopes | {Scope.OPERATE}, None
         grants[BOOKS] = frozenset({Scope.READ_ALL}), None
     elif invitation.confidential:
         grants[BOOKS] = frozenset({Scope.READ_OWN}), descriptor.participant
