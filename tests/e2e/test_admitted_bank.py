@@ -180,8 +180,8 @@ async def test_concurrent_misses_share_searches(
     network: RunningNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with network.wallet("bank-a") as wallet:
-        query = AsyncMock(wraps=wallet.reader.first)
-        monkeypatch.setattr(wallet.reader, "first", query)
+        query = AsyncMock(wraps=wallet.reader.query_nodes)
+        monkeypatch.setattr(wallet.reader, "query_nodes", query)
         assert (await wallet.find_bank("BANK-A")).name == "bank-a"
         assert query.call_count == 0
         results = await asyncio.gather(*(wallet.find_bank(f"typo-{index}") for index in range(50)))
