@@ -119,6 +119,7 @@ def silence_logs() -> None:
     Logging tests capture or configure logs themselves. This is not a fixture, because module-scoped
     fixtures would start their nodes before it ran.
     """
+    logging.getLogger().setLevel(logging.WARNING)  # `caplog` sees nothing below the root's level
     structlog.configure(
         processors=[*DEFAULT_PROCESSORS],
         wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
