@@ -16,6 +16,7 @@ from benches import (
     cache,
     controls,
     disk,
+    end_to_end,
     endurance,
     export,
     finality,
@@ -32,6 +33,7 @@ from benches import (
     queues,
     replay,
     requests,
+    screened,
     screening,
     sdk,
     settlement,
@@ -96,6 +98,11 @@ BENCHES: dict[str, tuple[str, Callable[[list[str]], int]]] = {
         "ISO 20022 throughput from input file to last response, and the gateway's memory",
         iso.main,
     ),
+    "end-to-end": (
+        "single ISO 20022 payments between two banks, with limits and screening",
+        end_to_end.main,
+    ),
+    "screened": ("throughput of concurrent payers, with and without screening", screened.main),
     "signers": ("cost of keys in SoftHSM, compared with keys in files", signers.main),
     "iso20022": (
         "time and memory to validate a file of payment orders, by file size",

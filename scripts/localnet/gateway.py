@@ -57,6 +57,12 @@ class LocalGateway:
     process: ChildProcess | None = None
     following: ChildProcess | None = None
     port: int = 0
+    books_template: Path | None = None
+    """The folder of the books service whose settings are copied, if not the network's own."""
+
+    @property
+    def certificate(self) -> Path:
+        return (self.books_template or self.network.folder / BOOKS) / "keys" / "tls.crt"
 
     @property
     def folder(self) -> Path:
@@ -81,9 +87,10 @@ class LocalGateway:
         self.folder.mkdir(parents=True)
         self.port = self.port or find_free_ports(1, first=12_000 + 10 * list(BICS).index(self.bank))
         network_folder = self.network.folder
-        books = tomllib.loads((network_folder / BOOKS / "books.toml").read_text())
+        template = self.books_template or network_folder / BOOKS
+        books = tomllib.loads((template / "books.toml").read_text())
         for name in books.keys() & BOOKS_PATH_SETTINGS:
-            books[name] = str(network_folder / BOOKS / books[name])
+            books[name] = str(template / books[name])
         self.books.write_text(_format_toml(books))
         settings = {
             "books": "books.toml",
@@ -171,7 +178,7 @@ class LocalGateway:
 
     def call(self, method: str, path: str, body: bytes | None = None) -> tuple[int, bytes]:
         """Send one HTTP request with the bank's token, and return the status and body."""
-        context = pinned_tls_context(self.network.folder / BOOKS / "keys" / "tls.crt")
+        context = pinned_tls_context(self.certificate)
         client = HttpsClient("127.0.0.1", self.port, context, 30, self.network.token(self.bank))
         return client.request(method, path, body)
 

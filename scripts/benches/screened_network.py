@@ -1,0 +1,159 @@
+"""Sets up a network whose banks run their own books service, gateway and sanctions screening."""
+
+import json
+import random
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from urllib.request import urlopen
+
+from benches.screening import generate_names
+from localnet.gateway import LocalGateway
+from localnet.network import (
+    BUSY_S,
+    LocalNetwork,
+    ScriptError,
+    find_free_ports,
+    tallystick_command,
+    wait_until,
+)
+from tallystick.cli.bootstrap.network_init import BANK_BOOKS, NetworkPlan, create_network
+from tallystick.common.clock import unix_ms
+from tallystick.services.books.app.bootstrap import BooksPlan, create_books_folder
+from tallystick.services.fraud.screening.entries import ListEntry
+from tallystick.services.fraud.screening.name_index import NameIndex
+from tallystick.services.fraud.screening.similarity import DEFAULT_THRESHOLD
+from tallystick.wallet.keys.signers import LocalSigner
+
+BANKS = ("bank-a", "bank-b")
+LIST_FILE = "sanctions.csv"
+
+
+@contextmanager
+def run_validators(folder: Path, members: int, confidential: bool) -> Iterator[LocalNetwork]:
+    """Run a network at the latest protocol level. Each of `BANKS` gets settings for its own books:
+    feed books on a confidential network, and otherwise a shard.
+    """
+    base_port = find_free_ports(2 * members + 20)
+    plan = NetworkPlan(folder, members=members, base_port=base_port, confidential=confidential)
+    create_network(plan, unix_ms())
+    network = LocalNetwork(folder)
+    document = network.document | {"books": []}
+    if not confidential:
+        tokens = folder / "tokens"
+        document["book_shards"] = [
+            create_books_folder(
+                BooksPlan(
+                    folder / BANK_BOOKS / bank,
+                    folder / "network.json",
+                    tokens / "books.jwt",
+                    tokens / "jwks.json",
+                    plan.books_port + network.bank_ids[bank],
+                    name=f"{bank}-books",
+                    banks=(network.bank_ids[bank],),
+                )
+            )
+            for bank in BANKS
+        ]
+    (folder / "network.json").write_text(json.dumps(document))
+    try:
+        network.start_all(observer=False)
+        network.raise_to_latest_level()
+        yield network
+    finally:
+        network.stop()
+
+
+def write_sanctions_list(network: LocalNetwork, listed: int, unlisted: int) -> list[str]:
+    """Write a list of invented names, and return up to `unlisted` similar ones that are no hits."""
+    names = generate_names(listed + 2 * unlisted, random.Random(1))
+    entries = [ListEntry(str(id_), "person", name) for id_, name in enumerate(names[:listed])]
+    rows = (f"{entry.id},Person,{entry.name},\n" for entry in entries)
+    (network.folder / LIST_FILE).write_text("id,schema,name,aliases\n" + "".join(rows))
+    index = NameIndex({"invented": entries})
+    return [name for name in names[listed:] if not index.search(name, DEFAULT_THRESHOLD)][:unlisted]
+
+
+@dataclass(slots=True)
+class BenchBank:
+    """One bank's services. They stop with the network, under names such as `bank-a books`."""
+
+    gateway: LocalGateway
+    fraud_port: int = 0
+
+    @classmethod
+    def create(cls, network: LocalNetwork, name: str) -> "BenchBank":
+        """Write the bank's settings, and start its books service."""
+        gateway = LocalGateway(network, name, books_template=network.folder / BANK_BOOKS / name)
+        gateway.create_config()
+        bank = cls(gateway)
+        bank.launch("books", "books", gateway.books)
+        return bank
+
+    def launch(self, label: str, service: str, config: Path) -> None:
+        command = tallystick_command(service, "run", "--config", str(config))
+        log = self.gateway.folder / f"{label}.log"
+        self.gateway.network.launch(f"{self.gateway.bank} {label}", command, log)
+
+    def run_command(self, *args: str) -> None:
+        """Run a command as the bank, once its books service has indexed what the command needs."""
+        gateway = self.gateway
+        command = tallystick_command(*args, "--as", gateway.bank)
+        for _ in range(5):
+            result = subprocess.run(
+                command, cwd=gateway.network.folder, capture_output=True, text=True, check=False
+            )
+            if result.returncode == 0:
+                return
+        raise ScriptError(f"tallystick {' '.join(args)}: {result.stdout}{result.stderr}")
+
+    def start_screening(self) -> None:
+        """Run `compliance init` with the list, and start the fraud service."""
+        config = self.gateway.folder / "fraud.toml"
+        self.fraud_port = find_free_ports(1, self.gateway.port + 1)
+        self.run_command(
+            *("compliance", "init", "--config", str(config), "--list", f"invented={LIST_FILE}"),
+            *("--books", str(self.gateway.books)),
+            *("--officer", f"officer={LocalSigner.generate().key.hex()}"),
+            *("--listen", f"127.0.0.1:{self.fraud_port}", "--no-model", "--yes"),
+        )
+        self.launch("fraud", "fraud", config)
+
+    def wait_for_fraud_service(self) -> None:
+        """Wait until the service reaches every validator and has scored all payments so far."""
+        network = self.gateway.network
+        height = network.status(network.members[0], BUSY_S)["height"]
+
+        def is_ready() -> bool:
+            url = f"http://127.0.0.1:{self.fraud_port}"
+            with suppress(OSError), urlopen(f"{url}/readyz") as ready:  # noqa: S310
+                if json.load(ready)["validators"]["connected"] < len(network.members):
+                    return False
+                with urlopen(f"{url}/metrics") as metrics:  # noqa: S310
+                    _, _, rest = metrics.read().partition(b"\ntallystick_fraud_height ")
+                return bool(float(rest.split()[0]) >= height)
+            return False
+
+        wait_until(is_ready, f"the fraud service of {self.gateway.bank} is not ready", BUSY_S)
+
+
+def read_cpu_s(network: LocalNetwork) -> dict[str, float]:
+    """Return the CPU seconds of every process so far."""
+    return {name: network.cpu_s(name) for name in network.running}
+
+
+def compute_cpu_ms(
+    network: LocalNetwork, before_s: dict[str, float], payments: int
+) -> dict[str, float]:
+    """Return each process's CPU milliseconds per payment since `read_cpu_s`."""
+    return {
+        name: round(1_000 * (cpu_s - before_s[name]) / payments, 2)
+        for name, cpu_s in read_cpu_s(network).items()
+    }
+
+
+def format_cpu_rows(runs: Sequence[dict[str, float]]) -> list[list[str]]:
+    """Return a table row for each process, with a column for each run."""
+    return [[f"CPU ms: {name}", *(f"{run[name]:.2f}" for run in runs)] for name in runs[0]]
