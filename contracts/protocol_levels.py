@@ -105,6 +105,8 @@ class Level(Struct, array_like=True, frozen=True):
     """Whether a bank's status restricts it, and blocks check the accounts of leaving banks."""
     rotates_validator_keys: bool = False
     """Whether validator ids can get new keys (see `tallystick.contracts.validator_keys`)."""
+    checks_every_payee_bank: bool = False
+    """Whether each bank's rows see its part of a payment, even if another bank refuses first."""
 
 
 _FIRST_KINDS: Final = (
@@ -231,7 +233,7 @@ _LEVEL_7: Final = replace(
         ("retired-key", 1),
         ("signing-limits", 1),
     ),
-    golden="75f34371fabb6ee87311a7da6c08dc311adb5d127cd16f518cfae038b2df3625",
+    golden="32615cfd9bead19b118d49b90c99cc0d0b1209e1ba93b5d81d952c68588efa66",
     bank_roles=(*_LEVEL_6.bank_roles, "account-opener", "credential-signer", "issuer"),
     independent_approvals=True,
     binding_orders=True,
@@ -243,6 +245,7 @@ _LEVEL_7: Final = replace(
     pauses=True,
     changes_banks=True,
     rotates_validator_keys=True,
+    checks_every_payee_bank=True,
 )
 
 LEVELS: Final = {

@@ -560,6 +560,7 @@ class WorkingSet:
         """The pending payments that this block has ended so far."""
         self.controls = Controls(self, partial(assess, self), state.record, self.meter)
         """The limit rows, customers and restrictions. Use only if `level.controls` is set."""
+        self.controls.checks_every_payee_bank = self.level.checks_every_payee_bank
         if self.level.changes_banks:
             self.controls.load_bank_flags(state.record(BANKS_KEY))
         self.queues = QueueBook(self.state.read_queue_record, block.time_ms)

@@ -116,6 +116,8 @@ class Controls:
         """The findings of the payees' rows in this block, in order."""
         self.bank_flags: Mapping[int, int] = {}
         """The `BankFlag` values of each bank that is not active. See `load_bank_flags`."""
+        self.checks_every_payee_bank = False
+        """See `Level.checks_every_payee_bank`."""
         self._ledger = ledger
         self._assess = assess
         self._read = parent_record or ledger.record
@@ -223,19 +225,31 @@ class Controls:
         Call this only once the payment is known to be funded. Otherwise a stranger could use up a
         payee's limits for free. If it returns True, the credits are counted, and the caller must
         call `mark_delivered` for each of them when it changes the balance.
+
+        A bank's findings must not depend on another bank's credits. Otherwise it could add a credit
+        that it always refuses, and learn for free whether the payee before it would accept.
         """
         reports: list[tuple[Profile, Credit, IncomingFinding]] = []
-        for index, (credit, profile) in enumerate(self._load_payee_profiles(incoming_credits)):
+        counted: list[Credit] = []
+        refusing_banks: list[int] = []
+        for credit, profile in self._load_payee_profiles(incoming_credits):
             if profile is not None and (
-                profile.flags & STOPS_CREDITS
+                profile.bank in refusing_banks
+                or profile.flags & STOPS_CREDITS
                 or not self._check_incoming_rules(
                     profile, profile.rules.incoming, credit, digest, reports
                 )
             ):
-                for earlier in incoming_credits[:index]:
-                    self._count_credit(earlier, -1)
-                return False
-            self._count_credit(credit, 1)
+                refusing_banks.append(profile.bank)
+                if not self.checks_every_payee_bank:
+                    break
+            else:
+                self._count_credit(credit, 1)
+                counted.append(credit)
+        if refusing_banks:
+            for credit in counted:
+                self._count_credit(credit, -1)
+            return False
         for report in reports:
             self._record_incoming(*report)
         return True

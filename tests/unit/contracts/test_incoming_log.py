@@ -1,5 +1,7 @@
 """Every finding of a payee's rows is in the hash-linked log, and the payer learns of none."""
 
+import pytest
+
 from tallystick.contracts.aml.rule_outcome import REJECT, REPORT
 from tallystick.network.proofs.incoming_findings import (
     INCOMING_HEAD,
@@ -55,6 +57,21 @@ def test_incoming_log_has_findings_for_all_credit_types() -> None:
     second = read_latest_batch(s)
     assert (first.previous_height, second.previous_height) == (0, first.height)
     assert verify_batch(encoded, second.previous_hash) == first
+
+
+@pytest.mark.parametrize(("level", "expected"), [(6, [1, 0]), (7, [1, 1])])
+def test_bank_findings_do_not_reveal_whether_another_payee_accepts(level, expected) -> None:
+    s = Scenario(level)
+    s.expect(
+        s.set_limits(s.birch, *ROWS, for_bank=True),
+        s.set_limits(s.alder, limit_row("received_amount", 1), holder=s.savings),
+    )
+    own_finding_counts = []
+    for probe_minor in (500, 501):
+        s.expect((s.split(s.alice, (s.bob, probe_minor), (s.savings, 2)), "DECLINED"))
+        accounts = [credit.account for credit in read_latest_batch(s).credits]
+        own_finding_counts.append(accounts.count(s.savings))
+    assert own_finding_counts == expected
 
 
 def test_report_finding_is_invisible_to_payer_bank() -> None:

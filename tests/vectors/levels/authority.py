@@ -304,6 +304,19 @@ def reserved_funds(play: HistoryBuilder) -> None:
     assert run_cosigned(s, seizure) == "SETTLED"
 
 
+def refusals_by_two_banks(play: HistoryBuilder) -> None:
+    """Cover a split that two payees' banks refuse. Each gets one finding."""
+    s = Scenario(play)
+    s.expect(
+        s.set_limits(s.birch, limit_row("received_amount", 100), holder=s.bob),
+        s.set_limits(s.birch, limit_row("received_amount", 100), holder=s.carol),
+        s.set_limits(s.alder, limit_row("received_amount", 1), holder=s.savings),
+    )
+    s.expect((s.split(s.alice, (s.bob, 101), (s.carol, 101), (s.savings, 2)), "DECLINED"))
+    totals = [s.read_controls(payee).incoming_total for payee in (s.bob, s.carol, s.savings)]
+    assert totals == [1, 0, 1]
+
+
 NEW_SCENES = (
     reviewer_approvals,
     authority_approvals,
@@ -313,6 +326,7 @@ NEW_SCENES = (
     orders_per_asset,
     hits_per_asset,
     reserved_funds,
+    refusals_by_two_banks,
 )
 SCENES = (*(scene for scene in controls.SCENES if scene is not controls.assessments), *NEW_SCENES)
 """The scenes of level 4 whose outcomes are unchanged, followed by the new ones."""
