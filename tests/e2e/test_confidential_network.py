@@ -85,6 +85,15 @@ def test_tiers_cannot_share_a_change_with_public_limits(network: RunningNetwork)
         assert governor.apply_change(tiers)
 
 
+def test_one_change_cannot_set_tiers_at_two_banks(network: RunningNetwork) -> None:
+    tiers = {"account": [{"account": bank, "tier": 1} for bank in ("bank-c", "bank-d")]}
+    with (
+        network.blocking_wallet("central-bank") as governor,
+        pytest.raises(NotSent, match="each bank's accounts"),
+    ):
+        governor.plan_change(tiers)
+
+
 def list_errors(network: RunningNetwork, token_file: Path) -> dict[str, str]:
     findings = diagnose_bank_access(network.folder, token_file)
     assert findings

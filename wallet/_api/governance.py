@@ -135,7 +135,7 @@ class GovernanceMixin(WalletBase):
         with convert_refusals():
             parts = ChangePlanner(self.banks, self.terms, entries).parts(state)
             if self.network.confidential:
-                check_tiers_stay_private(parts)
+                check_tiers_stay_private(parts, state)
             sender = find_required_signer(parts, genesis, state, self.own_account)
             transaction = tx_builder.build_change(
                 self.terms,
@@ -393,7 +393,7 @@ class GovernanceMixin(WalletBase):
                 sender = self.account
             else:
                 if self.network.confidential:
-                    check_tiers_stay_private(parts, limit_sets)
+                    check_tiers_stay_private(parts, state, limit_sets)
                 sender = find_required_signer(parts, genesis, state, self.own_account, limit_sets)
             transaction = control_builder.build_change_policy(
                 self.terms,

@@ -391,8 +391,20 @@ def needs_level_4(entry: Entry) -> bool:
     return entry.table in ("rule", "bank_rule", "bank_role")
 
 
-def check_tiers_stay_private(parts: ChangeParts, limit_sets: Sequence[LimitSet] = ()) -> None:
-    """Raise `Refused` if a change of tiers also has a part that every bank's feed receives."""
+def check_tiers_stay_private(
+    parts: ChangeParts, state: GovernanceState, limit_sets: Sequence[LimitSet] = ()
+) -> None:
+    """Raise `Refused` if a bank's feed would receive a tier of another bank's account."""
+    # An account that the nodes did not disclose could belong to any bank.
+    records = {tier.holder: state.accounts.get(tier.holder) for tier in parts.tiers}
+    banks = {holder if record is None else record.participant for holder, record in records.items()}
+    if len(banks) > 1:
+        raise_line_error(
+            0,
+            "on a confidential network, each account's bank receives the whole change: use a "
+            "separate file for each bank's accounts, and for each account that your token may not "
+            "read",
+        )
     if parts.tiers and (parts.limits or parts.assets or parts.roles or limit_sets):
         raise_line_error(
             0,
