@@ -19,6 +19,7 @@ from benches import (
     end_to_end,
     endurance,
     export,
+    feeds,
     finality,
     fraud,
     growth,
@@ -132,6 +133,10 @@ BENCHES: dict[str, tuple[str, Callable[[list[str]], int]]] = {
     ),
     "export": ("Parquet export and verification: rate, memory and size", export.main),
     "shards": ("rows and bytes that a books shard writes, compared with full books", shards.main),
+    "feeds": (
+        "what 20 banks' feeds cost the validators, and their books' lag and size",
+        feeds.main,
+    ),
     "replay": ("parallel re-execution, compared with ledger verify", replay.main),
 }
 DEFAULT_BENCH = "settling"

@@ -422,11 +422,7 @@ def assign_banks_to_nodes(network: LocalNetwork) -> list[tuple[str, str]]:
     of a single-node network.
     """
     members = network.members
-    banks = [
-        f"bank-{letter}"
-        for letter in "abcd"
-        if (network.folder / "tokens" / f"bank-{letter}.jwt").is_file()
-    ]
+    banks = [name for name in network.bank_ids if name.startswith("bank-")]
     return [(bank, members[index % len(members)]) for index, bank in enumerate(banks)]
 
 

@@ -1,0 +1,200 @@
+"""Measure what the banks' feeds cost the validators, and the lag and size of feed books.
+
+Four operators' validators settle payments between all banks at a steady rate. Intervals with and
+without every bank polling its feed alternate. Then two of the banks run their books service
+instead, beside the regulator's full books.
+
+Twenty books services do not fit on one machine with the validators. The other banks therefore send
+the same requests from one process (`benches.feed_load`), which verifies and stores nothing.
+"""
+
+import argparse
+import sqlite3
+import time
+from contextlib import closing
+from pathlib import Path
+from statistics import fmean
+from typing import Any
+
+from rich.table import Table
+
+from benches.load import percentile
+from benches.measurement import BenchProcess, LoadProcess, describe_machine
+from benches.runner import run_and_report
+from localnet.network import (
+    BOOKS,
+    BUSY_S,
+    LocalNetwork,
+    ScriptError,
+    find_free_ports,
+    tallystick_command,
+    wait_until,
+)
+from tallystick.cli.bootstrap.network_init import BANK_BOOKS, NetworkPlan, create_network
+from tallystick.common.clock import unix_ms
+
+VALIDATORS = 4
+BATCH = 10
+WARM_UP_S = 2
+SCHEDULE = (False, True, True, False) * 2
+"""Whether the banks poll their feeds in each interval."""
+BANKS_WITH_BOOKS = ("bank-a", "bank-b")
+SAMPLE_INTERVAL_S = 0.05
+
+
+def start_load(loader: LoadProcess, options: argparse.Namespace) -> None:
+    """Start one interval's payments, and return after the warm-up."""
+    seconds = WARM_UP_S + options.seconds + 1
+    loader.ask("stock", count=options.rate * (seconds + 1))
+    loader.ask("steady", seconds=seconds, rate=options.rate, batch=BATCH, dead="")
+    time.sleep(WARM_UP_S)
+
+
+def finish_load(loader: LoadProcess) -> None:
+    tally = loader.read_reply()
+    if failures := {key: tally[key] for key in ("rejected", "refused", "lost_calls") if tally[key]}:
+        raise ScriptError(f"not every payment settled, so lower --rate: {failures}")
+
+
+def read_totals(network: LocalNetwork) -> tuple[float, float]:
+    """Return a validator's mean CPU seconds and settled payments so far."""
+    names = network.members
+    settled = fmean(network.fetch_metrics(name)["tallystick_settled_total"] for name in names)
+    return fmean(map(network.cpu_s, names)), settled
+
+
+def measure_cpu_us(
+    network: LocalNetwork, loader: LoadProcess, options: argparse.Namespace
+) -> float:
+    """Return a validator's mean CPU time per payment during one interval."""
+    start_load(loader, options)
+    start_cpu_s, start_settled = read_totals(network)
+    time.sleep(options.seconds)
+    end_cpu_s, end_settled = read_totals(network)
+    finish_load(loader)
+    return round(1e6 * (end_cpu_s - start_cpu_s) / (end_settled - start_settled), 1)
+
+
+def query_books(folder: Path, sql: str) -> list[Any]:
+    """Return the first column of a query, or nothing if the tables do not exist yet."""
+    try:
+        with closing(sqlite3.connect(f"file:{folder}/books.sqlite?mode=ro", uri=True)) as database:
+            return [row[0] for row in database.execute(sql)]
+    except sqlite3.OperationalError:
+        return []
+
+
+def read_lag_ms(folder: Path) -> float:
+    """Return the age of the newest indexed block."""
+    times_ms = query_books(folder, "SELECT time_ms FROM v1_blocks ORDER BY height DESC LIMIT 1")
+    return float(unix_ms() - max(times_ms, default=0))
+
+
+def count_rows(folder: Path) -> int:
+    tables = query_books(folder, "SELECT name FROM sqlite_master WHERE type = 'table'")
+    return sum(query_books(folder, f"SELECT count(*) FROM {table}")[0] for table in tables)  # noqa: S608
+
+
+def wait_for_books(folder: Path) -> None:
+    start_ms = unix_ms()
+    wait_until(
+        lambda: unix_ms() - read_lag_ms(folder) >= start_ms,
+        f"the books in {folder} did not catch up",
+        5 * BUSY_S,
+    )
+
+
+def sample_lags_ms(
+    folders: list[Path], loader: LoadProcess, options: argparse.Namespace
+) -> list[float]:
+    start_load(loader, options)
+    lags_ms: list[float] = []
+    deadline_s = time.monotonic() + options.seconds
+    while time.monotonic() < deadline_s:
+        lags_ms += map(read_lag_ms, folders)
+        time.sleep(SAMPLE_INTERVAL_S)
+    finish_load(loader)
+    return lags_ms
+
+
+def run_intervals(
+    network: LocalNetwork, loader: LoadProcess, pollers: BenchProcess, options: argparse.Namespace
+) -> dict[str, Any]:
+    banks = [name for name in network.bank_ids if name.startswith("bank-")]
+    cpu_us: dict[bool, list[float]] = {False: [], True: []}
+    for has_feeds in SCHEDULE:
+        pollers.ask("poll", banks=banks if has_feeds else [])
+        cpu_us[has_feeds].append(measure_cpu_us(network, loader, options))
+    folders = [network.folder / BANK_BOOKS / bank for bank in BANKS_WITH_BOOKS]
+    for folder in folders:
+        command = tallystick_command("books", "run", "--config", str(folder / "books.toml"))
+        network.launch(f"{folder.name} books", command, folder / "books.log")
+    for folder in folders:
+        wait_for_books(folder)
+    pollers.ask("poll", banks=[bank for bank in banks if bank not in BANKS_WITH_BOOKS])
+    lags_ms = sample_lags_ms(folders, loader, options)
+    pollers.ask("poll", banks=[])
+    network.start(BOOKS)
+    for folder in (network.node_folder(BOOKS), *folders):
+        wait_for_books(folder)
+    return {
+        "cpu_us": {"without": cpu_us[False], "with": cpu_us[True]},
+        "lag_ms": {"p50": percentile(lags_ms, 50), "p99": percentile(lags_ms, 99)},
+        "rows": {
+            "feed": max(map(count_rows, folders)),
+            "full": count_rows(network.node_folder(BOOKS)),
+        },
+        "payments": round(read_totals(network)[1]),
+    }
+
+
+def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
+    machine = describe_machine()
+    base_port = find_free_ports(2 * VALIDATORS + options.banks + 4)
+    plan = NetworkPlan(folder / "network", VALIDATORS, options.banks, base_port, confidential=True)
+    create_network(plan, unix_ms())
+    with closing(BenchProcess("benches.feed_load", plan.folder)) as pollers:
+        network = LocalNetwork(plan.folder)
+        try:
+            network.start_all(observer=False)
+            network.raise_to_latest_level()
+            with closing(LoadProcess(network)) as loader:
+                loader.ask("open")
+                result = run_intervals(network, loader, pollers, options)
+        finally:
+            network.stop()
+    return {"banks": options.banks, "rate": options.rate, **result, "machine": machine}
+
+
+def build_table(result: dict[str, Any]) -> Table:
+    title = f"{result['banks']} banks' feeds at {result['rate']:,} payments a second"
+    table = Table("figure", "value", "target", title=title, title_justify="left")
+    cpu_us, lag_ms, rows = result["cpu_us"], result["lag_ms"], result["rows"]
+    for name, values in cpu_us.items():
+        summary = f"{fmean(values):,.0f} µs ({min(values):,.0f} to {max(values):,.0f})"
+        table.add_row(f"a validator's CPU per payment, {name} feeds", summary, "")
+    table.add_row(
+        "with ÷ without", f"{fmean(cpu_us['with']) / fmean(cpu_us['without']):.2f}", "≤ 1.15"
+    )
+    lags = f"{lag_ms['p50']:,.0f} / {lag_ms['p99']:,.0f} ms"
+    table.add_row("lag of feed books, p50 / p99", lags, "< 1,000 ms")
+    table.add_row(
+        f"rows after {result['payments']:,} payments, feed ÷ full books",
+        f"{rows['feed'] / rows['full']:.2f} ({rows['feed']:,} / {rows['full']:,})",
+        "≤ 0.2",
+    )
+    return table
+
+
+def main(arguments: list[str]) -> int:
+    parser = argparse.ArgumentParser(
+        "bench feeds", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--banks", type=int, default=20, help="number of banks")
+    parser.add_argument("--rate", type=int, default=1_000, help="payments per second")
+    parser.add_argument("--seconds", type=int, default=8, help="length of each interval")
+    parser.add_argument("--json", type=Path, metavar="FILE")
+    options = parser.parse_args(arguments)
+    if options.banks < len(BANKS_WITH_BOOKS) or options.rate < BATCH or options.seconds < 1:
+        parser.error(f"use at least 2 banks, {BATCH} payments per second and 1 second")
+    return run_and_report(measure, build_table, options)
