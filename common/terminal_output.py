@@ -16,7 +16,7 @@ from typing import Any, TextIO, cast
 class SafeStream:
     """A text stream wrapper that suppresses write errors.
 
-    The first error is stored in `lost`, and later output is discarded.
+    The first error is stored in `write_error`, and later output is discarded.
     """
 
     buffer = None

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from tallystick.contracts import outcomes
 from tallystick.contracts.authorization import ROOT_SERIAL, may_replace_keys
 from tallystick.contracts.key_history import read_recovery, record_key_replacement, write_recovery
-from tallystick.contracts.limit_author import after_key_replacement
+from tallystick.contracts.limit_author import update_notice_for_new_keys
 from tallystick.contracts.outcomes import Decision, settled
 from tallystick.contracts.roles import get_role_holder, is_governor, may_act_for_bank
 from tallystick.contracts.signing_limits import has_signing_limits
@@ -26,16 +26,16 @@ from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import OpenAccount, ReplaceKeys
 
 
-def open_account(working: WorkingSet, transaction: OpenAccount, opener: Account) -> Decision:
+def open_account(working_set: WorkingSet, transaction: OpenAccount, opener: Account) -> Decision:
     """Open an empty account at the bank whose root account or account opener is the sender.
 
     Returns a settled decision with the new account id, or a rejection with NOT_PERMITTED.
     """
-    if not may_act_for_bank(working, transaction.account, opener, ACCOUNT_OPENER):
+    if not may_act_for_bank(working_set, transaction.account, opener, ACCOUNT_OPENER):
         return outcomes.NOT_PERMITTED
-    participant = working.get_participant(opener.participant)
+    participant = working_set.get_participant(opener.participant)
     serial = participant.next_serial
-    new_account_id = account_id(working.chain, ParticipantId(opener.participant), serial)
+    new_account_id = account_id(working_set.chain, ParticipantId(opener.participant), serial)
     account = Account(
         participant=opener.participant,
         serial=serial,
@@ -44,12 +44,12 @@ def open_account(working: WorkingSet, transaction: OpenAccount, opener: Account)
         keys=transaction.keys,
         seed=transaction.seed,
     )
-    working.add_account(new_account_id, account)
-    working.participants[opener.participant] = replace(participant, next_serial=serial + 1)
+    working_set.add_account(new_account_id, account)
+    working_set.participants[opener.participant] = replace(participant, next_serial=serial + 1)
     return settled(opened=new_account_id)
 
 
-def replace_keys(working: WorkingSet, transaction: ReplaceKeys, account: Account) -> Decision:
+def replace_keys(working_set: WorkingSet, transaction: ReplaceKeys, account: Account) -> Decision:
     """Replace an account's signing keys and signature threshold, effective from the next
     transaction.
 
@@ -57,46 +57,46 @@ def replace_keys(working: WorkingSet, transaction: ReplaceKeys, account: Account
     (`account`) may not change it. A root account needs two signatures to change an account with
     signing limits, or one key could give itself the account. A threshold of 1 removes the limits.
     """
-    holder = working.accounts[transaction.holder]
+    holder = working_set.accounts[transaction.holder]
     if holder is None or not may_replace_keys(account, holder):
         return outcomes.NOT_PERMITTED
-    if account is not holder and _takes_over_role(working, transaction):
+    if account is not holder and _takes_over_role(working_set, transaction):
         return outcomes.NOT_PERMITTED
-    if holder.threshold > 1 and has_signing_limits(working, transaction.holder):
+    if holder.threshold > 1 and has_signing_limits(working_set, transaction.holder):
         if len(transaction.witnesses) < 2:
             return outcomes.NOT_PERMITTED
         if transaction.threshold == 1:
-            working.delete(signing_limits_key(transaction.holder))
-    if working.level.changes_banks and holder.serial == ROOT_SERIAL:
-        recovery = read_recovery(working, holder.participant)
-        if (updated := recovery.after_key_replacement(working.time_ms)) != recovery:
-            write_recovery(working, holder.participant, updated)
-    install_keys(working, transaction, holder)
+            working_set.delete(signing_limits_key(transaction.holder))
+    if working_set.level.changes_banks and holder.serial == ROOT_SERIAL:
+        recovery = read_recovery(working_set, holder.participant)
+        if (updated := recovery.after_key_replacement(working_set.time_ms)) != recovery:
+            write_recovery(working_set, holder.participant, updated)
+    install_keys(working_set, transaction, holder)
     return outcomes.SETTLED
 
 
-def install_keys(working: WorkingSet, transaction: ReplaceKeys, holder: Account) -> None:
+def install_keys(working_set: WorkingSet, transaction: ReplaceKeys, holder: Account) -> None:
     """Apply an authorized key replacement to its account, `holder`."""
-    if working.level.independent_approvals:
-        record_key_replacement(working, transaction, holder)
+    if working_set.level.independent_approvals:
+        record_key_replacement(working_set, transaction, holder)
     holder.keys, holder.threshold = transaction.keys, transaction.threshold
-    working.changed_accounts[transaction.holder] = holder
-    working.rekeyed.append(transaction.holder)
-    if working.level.controls:
-        after_key_replacement(working, transaction, holder.participant)
+    working_set.changed_accounts[transaction.holder] = holder
+    working_set.rekeyed.append(transaction.holder)
+    if working_set.level.controls:
+        update_notice_for_new_keys(working_set, transaction, holder.participant)
 
 
-def _takes_over_role(working: WorkingSet, replacement: ReplaceKeys) -> bool:
+def _takes_over_role(working_set: WorkingSet, replacement: ReplaceKeys) -> bool:
     """Return whether a bank would gain a network role by replacing the keys of an account it hosts.
 
     If such an account loses its keys, the governor assigns the role to another account. A governor
     without a successor has no such remedy, so its bank can still replace its keys.
     """
-    level, holder = working.level, replacement.holder
-    if level.controls and holder == get_role_holder(working, FREEZE_AUTHORITY):
+    level, holder = working_set.level, replacement.holder
+    if level.controls and holder == get_role_holder(working_set, FREEZE_AUTHORITY):
         return True
-    if not level.independent_approvals or is_governor(working, replacement.account):
+    if not level.independent_approvals or is_governor(working_set, replacement.account):
         return False
-    if is_governor(working, holder):
-        return get_role_holder(working, SUCCESSOR) is not None
-    return any(holder == get_role_holder(working, role) for role in level.roles)
+    if is_governor(working_set, holder):
+        return get_role_holder(working_set, SUCCESSOR) is not None
+    return any(holder == get_role_holder(working_set, role) for role in level.roles)

@@ -28,56 +28,60 @@ from tallystick.network.wire.transactions import Attest, ExtendDay, Seize, Subje
 from tallystick.network.wire.transactions.controls import NOT_ASSESSED, POSSIBLE_MATCH, Assessment
 
 
-def attest(working: WorkingSet, transaction: Attest, sender: Account) -> Decision:
+def attest(working_set: WorkingSet, transaction: Attest, sender: Account) -> Decision:
     """Store a service's attestation about a payment, or reject it with NOT_APPROVED."""
-    if not _is_approved(working, transaction, sender):
+    if not _is_approved(working_set, transaction, sender):
         return outcomes.NOT_APPROVED
     basis = transaction.basis
-    if transaction.subject == Subject.ENDORSEMENT and working.level.independent_approvals:
+    if transaction.subject == Subject.ENDORSEMENT and working_set.level.independent_approvals:
         basis = keys_digest(sender)  # so that the endorsement does not outlive these keys
     record = AttestedRecord(
         1, transaction.subject, transaction.value, basis, transaction.valid_until_ms
     )
-    working.written_records[attested_key(transaction.account, transaction.id)] = (
+    working_set.written_records[attested_key(transaction.account, transaction.id)] = (
         ATTESTED_RECORD.encode(record)
     )
     return outcomes.ATTESTED
 
 
-def _is_approved(working: WorkingSet, transaction: Attest, sender: Account) -> bool:
+def _is_approved(working_set: WorkingSet, transaction: Attest, sender: Account) -> bool:
     bank = sender.participant
-    if working.level.controls and transaction.subject == Subject.ASSESSMENT:
+    if working_set.level.controls and transaction.subject == Subject.ASSESSMENT:
         network_services = (
-            get_role_holder(working, SERVICES[subject])
+            get_role_holder(working_set, SERVICES[subject])
             for subject in (Subject.SCORE, Subject.SCREENING)
         )
         return transaction.account in (
-            get_bank_role_holder(working, bank, ATTESTER),
+            get_bank_role_holder(working_set, bank, ATTESTER),
             *network_services,
         )
-    if working.level.controls and transaction.subject == Subject.ENDORSEMENT:
-        if working.level.independent_approvals and is_governor(working, transaction.account):
+    if working_set.level.controls and transaction.subject == Subject.ENDORSEMENT:
+        if working_set.level.independent_approvals and is_governor(
+            working_set, transaction.account
+        ):
             return True
-        authors = get_limit_author(working, None), get_limit_author(working, bank)
-        return transaction.account in authors or may_decide(working, transaction.account, sender)
+        authors = get_limit_author(working_set, None), get_limit_author(working_set, bank)
+        return transaction.account in authors or may_decide(
+            working_set, transaction.account, sender
+        )
     role = SERVICES.get(transaction.subject)  # type: ignore[call-overload]  # any number may be asked for
-    return role is not None and get_role_holder(working, role) == transaction.account
+    return role is not None and get_role_holder(working_set, role) == transaction.account
 
 
 def _find_valid_attestation(
-    working: WorkingSet, service: bytes | None, digest: bytes
+    working_set: WorkingSet, service: bytes | None, digest: bytes
 ) -> AttestedRecord | None:
     """Return what `service` has attested about a digest, or None if it is missing or expired."""
     if service is None:
         return None
-    record = decode_record(ATTESTED_RECORD, working.record(attested_key(service, digest)))
-    return record if record is not None and record.until_ms >= working.time_ms else None
+    record = decode_record(ATTESTED_RECORD, working_set.record(attested_key(service, digest)))
+    return record if record is not None and record.until_ms >= working_set.time_ms else None
 
 
 def _get_service_assessment(
-    working: WorkingSet, service: bytes | None, digest: bytes
+    working_set: WorkingSet, service: bytes | None, digest: bytes
 ) -> Assessment:
-    record = _find_valid_attestation(working, service, digest)
+    record = _find_valid_attestation(working_set, service, digest)
     return NOT_ASSESSED if record is None else decode_assessment(record.subject, record.value)
 
 
@@ -90,21 +94,25 @@ def decode_assessment(subject: int, value: int) -> Assessment:
     return Assessment.of(value) if subject == Subject.ASSESSMENT else NOT_ASSESSED
 
 
-def network_score(working: WorkingSet, digest: bytes) -> int | None:
+def network_score(working_set: WorkingSet, digest: bytes) -> int | None:
     """Return a payment's fraud score from the holder of the network's `score` role, if any."""
     return _get_service_assessment(
-        working, get_role_holder(working, SERVICES[Subject.SCORE]), digest
+        working_set, get_role_holder(working_set, SERVICES[Subject.SCORE]), digest
     ).score
 
 
-def get_assessment(working: WorkingSet, bank: int, digest: bytes, for_network: bool) -> Assessment:
+def get_assessment(
+    working_set: WorkingSet, bank: int, digest: bytes, for_network: bool
+) -> Assessment:
     """Return what the network's services and the attester of `bank` say about a payment."""
     return combine_assessments(
-        _get_service_assessment(working, get_bank_role_holder(working, bank, ATTESTER), digest),
-        lambda role: get_role_holder(working, role),
-        lambda service: _get_service_assessment(working, service, digest),
+        _get_service_assessment(
+            working_set, get_bank_role_holder(working_set, bank, ATTESTER), digest
+        ),
+        lambda role: get_role_holder(working_set, role),
+        lambda service: _get_service_assessment(working_set, service, digest),
         for_network,
-        working.level.binding_orders,
+        working_set.level.binding_orders,
     )
 
 
@@ -133,39 +141,41 @@ def combine_assessments(
     return Assessment(score, hit, bank_assessment.monitoring_hold)
 
 
-def is_possible_match(working: WorkingSet, bank: int, digest: bytes, for_network: bool) -> bool:
+def is_possible_match(working_set: WorkingSet, bank: int, digest: bytes, for_network: bool) -> bool:
     """Return whether a payment's screening hit is one that `bank` may still clear.
 
     The bank cannot clear a hit of the network's service, nor supply a result that it omitted.
     """
-    record = _find_valid_attestation(working, get_bank_role_holder(working, bank, ATTESTER), digest)
+    record = _find_valid_attestation(
+        working_set, get_bank_role_holder(working_set, bank, ATTESTER), digest
+    )
     if record is None or not record.value & POSSIBLE_MATCH:
         return False
-    screener = get_role_holder(working, SERVICES[Subject.SCREENING])
-    network_hit = _get_service_assessment(working, screener, digest).screening_hit
+    screener = get_role_holder(working_set, SERVICES[Subject.SCREENING])
+    network_hit = _get_service_assessment(working_set, screener, digest).screening_hit
     return not (for_network and screener) if network_hit is None else not network_hit
 
 
-def is_endorsed(working: WorkingSet, transaction: Transaction, endorser: bytes) -> bool:
+def is_endorsed(working_set: WorkingSet, transaction: Transaction, endorser: bytes) -> bool:
     """Return whether `endorser` has endorsed the transaction and is a second person.
 
     From level 7, replacing the endorser's keys voids its endorsements.
     """
     record = _find_valid_attestation(
-        working, endorser, working.used_ids[transaction.account + transaction.id]
+        working_set, endorser, working_set.used_ids[transaction.account + transaction.id]
     )
     if record is None or record.subject != Subject.ENDORSEMENT:
         return False
     account = require_present(
-        working.accounts[endorser], "the sender of an attestation does not exist"
+        working_set.accounts[endorser], "the sender of an attestation does not exist"
     )
-    if has_replaced_keys(working, endorser) and record.basis != keys_digest(account):
+    if has_replaced_keys(working_set, endorser) and record.basis != keys_digest(account):
         return False
-    return not is_same_person(working, Signer(endorser, account.keys), get_signer(transaction))
+    return not is_same_person(working_set, Signer(endorser, account.keys), get_signer(transaction))
 
 
 def has_two_approvals(
-    working: WorkingSet, transaction: Seize | ExtendDay, *, trusts_keys: bool, may_cosign: bool
+    working_set: WorkingSet, transaction: Seize | ExtendDay, *, trusts_keys: bool, may_cosign: bool
 ) -> bool:
     """Return whether two people approved a transaction: by two keys, or by its cosigner.
 
@@ -173,6 +183,8 @@ def has_two_approvals(
     `trusts_keys`: if the sender is the appointing account, or that account confirmed the keys.
     `may_cosign` is whether the cosigner's account is eligible.
     """
-    if len(transaction.witnesses) >= 2 and (trusts_keys or not working.level.independent_approvals):
+    if len(transaction.witnesses) >= 2 and (
+        trusts_keys or not working_set.level.independent_approvals
+    ):
         return True
-    return may_cosign and is_endorsed(working, transaction, transaction.cosigner)
+    return may_cosign and is_endorsed(working_set, transaction, transaction.cosigner)

@@ -30,18 +30,20 @@ except by the capture of an earlier authorization.
 """
 
 
-def get_bank_flags(working: WorkingSet, bank: int) -> int:
+def get_bank_flags(working_set: WorkingSet, bank: int) -> int:
     """Return a bank's `BankFlag` values, or 0 if it is active or does not exist."""
-    return working.controls.bank_flags.get(bank, 0)
+    return working_set.controls.bank_flags.get(bank, 0)
 
 
-def is_suspended(working: WorkingSet, bank: int) -> bool:
-    return bool(get_bank_flags(working, bank) & BankFlag.SUSPENDED)
+def is_suspended(working_set: WorkingSet, bank: int) -> bool:
+    return bool(get_bank_flags(working_set, bank) & BankFlag.SUSPENDED)
 
 
-def find_inactive_reason(working: WorkingSet, bank: int, ignored: int = 0) -> RejectReason | None:
+def find_inactive_reason(
+    working_set: WorkingSet, bank: int, ignored: int = 0
+) -> RejectReason | None:
     """Return the reason that names a bank's status, or None if it has only `ignored` flags."""
-    flags = get_bank_flags(working, bank) & ~int(ignored)
+    flags = get_bank_flags(working_set, bank) & ~int(ignored)
     if flags & BankFlag.LEFT:
         return RejectReason.BANK_LEFT
     if flags & BankFlag.SUSPENDED:
@@ -50,7 +52,7 @@ def find_inactive_reason(working: WorkingSet, bank: int, ignored: int = 0) -> Re
 
 
 def find_status_error(
-    working: WorkingSet, transaction: kinds.Transaction, sender: Account
+    working_set: WorkingSet, transaction: kinds.Transaction, sender: Account
 ) -> RejectReason | None:
     """Return why the status of the sender's bank, or of a bank that would gain a validator, a
     network role or an asset, prevents a transaction. Return None if it does not.
@@ -60,10 +62,10 @@ def find_status_error(
         ignored |= BankFlag.SUSPENDED
     if isinstance(transaction, kinds.Resolve):  # a capturer may be holding another bank's funds
         ignored |= BankFlag.LEFT
-    if reason := find_inactive_reason(working, sender.participant, ignored):
+    if reason := find_inactive_reason(working_set, sender.participant, ignored):
         return reason
-    for bank in _iter_appointed_banks(working, transaction):
-        if reason := find_inactive_reason(working, bank):
+    for bank in _iter_appointed_banks(working_set, transaction):
+        if reason := find_inactive_reason(working_set, bank):
             return reason
     return None
 
@@ -76,7 +78,7 @@ def _is_allowed_while_suspended(transaction: kinds.Transaction) -> bool:
     return isinstance(transaction, _ALLOWED_WHILE_SUSPENDED)
 
 
-def _iter_appointed_banks(working: WorkingSet, transaction: kinds.Transaction) -> Iterator[int]:
+def _iter_appointed_banks(working_set: WorkingSet, transaction: kinds.Transaction) -> Iterator[int]:
     """Yield the banks that a transaction would give a validator, a network role or an asset."""
     if isinstance(transaction, kinds.ChangeMembers):
         yield from (entry.participant for entry in transaction.joining)
@@ -88,7 +90,7 @@ def _iter_appointed_banks(working: WorkingSet, transaction: kinds.Transaction) -
         for role in transaction.roles:
             # Any other sender could find out which bank an account belongs to.
             may_know = role.holder == transaction.account or is_governor(
-                working, transaction.account
+                working_set, transaction.account
             )
-            if may_know and (holder := working.accounts[role.holder]) is not None:
+            if may_know and (holder := working_set.accounts[role.holder]) is not None:
                 yield holder.participant

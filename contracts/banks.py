@@ -14,7 +14,7 @@ from tallystick.contracts.bank_status import find_inactive_reason, get_bank_flag
 from tallystick.contracts.governance import read_added_assets
 from tallystick.contracts.key_history import read_recovery, write_recovery
 from tallystick.contracts.key_recovery import find_recovery_error, install_recovered_keys
-from tallystick.contracts.outcomes import Decision, rejected
+from tallystick.contracts.outcomes import Decision, rejected_decision
 from tallystick.contracts.roles import (
     get_governor_bank,
     get_limit_author,
@@ -61,68 +61,68 @@ WORK_BANK_ENTRY: Final = 4
 """The metered cost, per bank, of comparing names and of rewriting the `banks` record."""
 
 
-def change_bank(working: WorkingSet, change: ChangeBank, sender: Account) -> Decision:
+def change_bank(working_set: WorkingSet, change: ChangeBank, sender: Account) -> Decision:
     """Apply a `BankAction`, or reject it without changing anything."""
     if change.action == BankAction.ADMIT:
-        error = _find_admission_error(working, change)
-    elif not working.has_participant(change.bank):
+        error = _find_admission_error(working_set, change)
+    elif not working_set.has_participant(change.bank):
         error = RejectReason.UNKNOWN_PARTICIPANT
-    elif get_bank_flags(working, change.bank) & BankFlag.LEFT:
+    elif get_bank_flags(working_set, change.bank) & BankFlag.LEFT:
         error = RejectReason.BANK_LEFT
     elif change.action in STATUS_ACTIONS:
-        error = _find_transition_error(working, change)
+        error = _find_transition_error(working_set, change)
     else:
-        error = find_recovery_error(working, change, sender)
+        error = find_recovery_error(working_set, change, sender)
     if error is not None:
-        return rejected(error)
+        return rejected_decision(error)
     if change.action == BankAction.ADMIT:
-        _create_bank(working, change)
+        _create_bank(working_set, change)
     elif change.action == BankAction.COMPLETE_RECOVERY:
-        install_recovered_keys(working, change)
+        install_recovered_keys(working_set, change)
     elif change.action in (BankAction.CANCEL_LEAVING, BankAction.COMPLETE_LEAVING):
-        working.delete(departure_key(change.bank))
+        working_set.delete(departure_key(change.bank))
     if change.action == BankAction.ADMIT or change.action in STATUS_ACTIONS:
-        _write_entry(working, change)
-    recovery = read_recovery(working, change.bank)
-    if (updated := apply_recovery_change(recovery, change, working.time_ms)) != recovery:
-        write_recovery(working, change.bank, updated)
-    if is_governor(working, change.account):
-        record_governor_activity(working)
+        _write_entry(working_set, change)
+    recovery = read_recovery(working_set, change.bank)
+    if (updated := apply_recovery_change(recovery, change, working_set.time_ms)) != recovery:
+        write_recovery(working_set, change.bank, updated)
+    if is_governor(working_set, change.account):
+        record_governor_activity(working_set)
     return outcomes.SETTLED
 
 
-def _get_genesis(working: WorkingSet) -> Genesis:
-    return require_present(working.genesis, "a bank was changed without the genesis document")
+def _get_genesis(working_set: WorkingSet) -> Genesis:
+    return require_present(working_set.genesis, "a bank was changed without the genesis document")
 
 
-def _read_entries(working: WorkingSet) -> dict[int, BankEntry]:
-    return {entry.id: entry for entry in decode_banks(working.record(BANKS_KEY))}
+def _read_entries(working_set: WorkingSet) -> dict[int, BankEntry]:
+    return {entry.id: entry for entry in decode_banks(working_set.record(BANKS_KEY))}
 
 
-def _write_entry(working: WorkingSet, change: ChangeBank) -> None:
-    entries = _read_entries(working)
-    name = working.get_participant(change.bank).name
-    entry = apply_bank_change(entries.get(change.bank), name, change, working.height)
+def _write_entry(working_set: WorkingSet, change: ChangeBank) -> None:
+    entries = _read_entries(working_set)
+    name = working_set.get_participant(change.bank).name
+    entry = apply_bank_change(entries.get(change.bank), name, change, working_set.height)
     entries[change.bank] = require_present(entry, "a change of status left no entry")
-    working.meter.work += WORK_BANK_ENTRY * len(entries)
+    working_set.meter.work += WORK_BANK_ENTRY * len(entries)
     value = BANKS.encode(BanksRecord(1, tuple(entries[bank] for bank in sorted(entries))))
-    working.written_records[BANKS_KEY] = value
-    working.controls.load_bank_flags(value)
+    working_set.written_records[BANKS_KEY] = value
+    working_set.controls.load_bank_flags(value)
 
 
-def _find_admission_error(working: WorkingSet, change: ChangeBank) -> RejectReason | None:
-    if not is_governor(working, change.account):
+def _find_admission_error(working_set: WorkingSet, change: ChangeBank) -> RejectReason | None:
+    if not is_governor(working_set, change.account):
         return RejectReason.NOT_PERMITTED
-    if working.has_participant(change.bank):
+    if working_set.has_participant(change.bank):
         return RejectReason.BANK_EXISTS
-    banks = Banks.of(_get_genesis(working), _read_entries(working).values())
-    working.meter.work += WORK_BANK_ENTRY * len(banks)
+    banks = Banks.of(_get_genesis(working_set), _read_entries(working_set).values())
+    working_set.meter.work += WORK_BANK_ENTRY * len(banks)
     if fold_name(change.name) in {fold_name(bank.name) for bank in banks}:
         return RejectReason.BANK_NAME_USED
     return RejectReason.TOO_MANY_BANKS if len(banks) >= bounds.PARTICIPANTS_MAX else None
 
 
-def _create_bank(working: WorkingSet, change: ChangeBank) -> None:
+def _create_bank(working_set: WorkingSet, change: ChangeBank) -> None:
     """Create the participant and its root account.
 
     The outcome lists no opened account, or readers would assign it to the sender's bank.
@@ -135,82 +135,89 @@ def _create_bank(working: WorkingSet, change: ChangeBank) -> None:
         keys=change.keys,
         seed=change.seed,
     )
-    working.add_account(account_id(working.chain, ParticipantId(change.bank), ROOT_SERIAL), root)
-    working.participants[change.bank] = Participant(1, change.name, ROOT_SERIAL + 1)
+    working_set.add_account(
+        account_id(working_set.chain, ParticipantId(change.bank), ROOT_SERIAL), root
+    )
+    working_set.participants[change.bank] = Participant(1, change.name, ROOT_SERIAL + 1)
 
 
-def _find_transition_error(working: WorkingSet, change: ChangeBank) -> RejectReason | None:
+def _find_transition_error(working_set: WorkingSet, change: ChangeBank) -> RejectReason | None:
     bank, action = change.bank, change.action
-    if not is_governor(working, change.account):
+    if not is_governor(working_set, change.account):
         return RejectReason.NOT_PERMITTED
-    if change.replaces != bank_digest(_read_entries(working).get(bank)):
+    if change.replaces != bank_digest(_read_entries(working_set).get(bank)):
         return RejectReason.STALE
     if action in (BankAction.SUSPEND, BankAction.START_LEAVING):
-        if bank == get_governor_bank(working):
+        if bank == get_governor_bank(working_set):
             return RejectReason.GOVERNORS_BANK
         other_flag = BankFlag.LEAVING if action == BankAction.SUSPEND else BankFlag.SUSPENDED
-        return find_inactive_reason(working, bank, ignored=other_flag)
+        return find_inactive_reason(working_set, bank, ignored=other_flag)
     if action == BankAction.REINSTATE:
-        return None if is_suspended(working, bank) else RejectReason.BANK_NOT_SUSPENDED
-    if not get_bank_flags(working, bank) & BankFlag.LEAVING:
+        return None if is_suspended(working_set, bank) else RejectReason.BANK_NOT_SUSPENDED
+    if not get_bank_flags(working_set, bank) & BankFlag.LEAVING:
         return RejectReason.BANK_NOT_LEAVING
-    return None if action == BankAction.CANCEL_LEAVING else _find_departure_error(working, bank)
+    return None if action == BankAction.CANCEL_LEAVING else _find_departure_error(working_set, bank)
 
 
-def _find_departure_error(working: WorkingSet, bank: int) -> RejectReason | None:
+def _find_departure_error(working_set: WorkingSet, bank: int) -> RejectReason | None:
     """Return what still ties a leaving bank to the network, or None."""
-    membership = working.membership or require_present(
-        decode_record(MEMBERSHIP, working.record(MEMBERS_KEY)), "the ledger has no validator set"
+    membership = working_set.membership or require_present(
+        decode_record(MEMBERSHIP, working_set.record(MEMBERS_KEY)),
+        "the ledger has no validator set",
     )
     if any(member.participant == bank for member in membership.members):
         return RejectReason.BANK_HAS_VALIDATOR
-    holder_ids = [get_role_holder(working, role) for role in working.level.roles]
-    for holder_id in filter(None, (*holder_ids, get_limit_author(working, None))):
-        if (holder := working.accounts[holder_id]) is not None and holder.participant == bank:
+    holder_ids = [get_role_holder(working_set, role) for role in working_set.level.roles]
+    for holder_id in filter(None, (*holder_ids, get_limit_author(working_set, None))):
+        if (holder := working_set.accounts[holder_id]) is not None and holder.participant == bank:
             return RejectReason.BANK_HAS_ROLE
-    codes = [asset.code for asset in _get_genesis(working).assets] + [*read_added_assets(working)]
+    codes = [asset.code for asset in _get_genesis(working_set).assets] + [
+        *read_added_assets(working_set)
+    ]
     for code in codes:
-        if require_present(working.assets[code], "a listed asset is missing").issuer == bank:
+        if require_present(working_set.assets[code], "a listed asset is missing").issuer == bank:
             return RejectReason.BANK_ISSUES_ASSET
     # An account that has been seen empty can still queue a payment.
-    if any(working.queues.get_entries(bank, code) for code in codes):
+    if any(working_set.queues.get_entries(bank, code) for code in codes):
         return RejectReason.BANK_HOLDS_FUNDS
-    serial = _read_first_unchecked_serial(working, bank)
-    if serial == working.get_participant(bank).next_serial:
+    serial = _read_first_unchecked_serial(working_set, bank)
+    if serial == working_set.get_participant(bank).next_serial:
         return None
-    has_funds = _has_funds(working, bank, serial)
+    has_funds = _has_funds(working_set, bank, serial)
     return RejectReason.BANK_HOLDS_FUNDS if has_funds else RejectReason.ACCOUNTS_UNCHECKED
 
 
-def check_leaving_accounts(working: WorkingSet) -> None:
+def check_leaving_accounts(working_set: WorkingSet) -> None:
     """Advance one leaving bank's cursor over its empty accounts. The banks take turns.
 
     Call this after all of the block's funds have moved. A credit that was admitted before the bank
     started to leave is then in a balance.
     """
     leaving_banks = [
-        bank for bank, flags in working.controls.bank_flags.items() if flags & BankFlag.LEAVING
+        bank for bank, flags in working_set.controls.bank_flags.items() if flags & BankFlag.LEAVING
     ]
     if not leaving_banks:
         return
-    bank = leaving_banks[working.height % len(leaving_banks)]
-    start = serial = _read_first_unchecked_serial(working, bank)
-    end = min(working.get_participant(bank).next_serial, start + DEPARTURE_ACCOUNTS_MAX)
-    while serial < end and not _has_funds(working, bank, serial):
+    bank = leaving_banks[working_set.height % len(leaving_banks)]
+    start = serial = _read_first_unchecked_serial(working_set, bank)
+    end = min(working_set.get_participant(bank).next_serial, start + DEPARTURE_ACCOUNTS_MAX)
+    while serial < end and not _has_funds(working_set, bank, serial):
         serial += 1
     if serial > start:
-        working.written_records[departure_key(bank)] = DEPARTURE.encode(DepartureRecord(1, serial))
+        working_set.written_records[departure_key(bank)] = DEPARTURE.encode(
+            DepartureRecord(1, serial)
+        )
 
 
-def _read_first_unchecked_serial(working: WorkingSet, bank: int) -> int:
-    record = decode_record(DEPARTURE, working.record(departure_key(bank)))
+def _read_first_unchecked_serial(working_set: WorkingSet, bank: int) -> int:
+    record = decode_record(DEPARTURE, working_set.record(departure_key(bank)))
     return ROOT_SERIAL if record is None else record.next_serial
 
 
-def _has_funds(working: WorkingSet, bank: int, serial: int) -> bool:
+def _has_funds(working_set: WorkingSet, bank: int, serial: int) -> bool:
     """Return whether an account has a balance, or a pending payment whose funds could return."""
     account = require_present(
-        working.accounts[account_id(working.chain, ParticipantId(bank), serial)],
+        working_set.accounts[account_id(working_set.chain, ParticipantId(bank), serial)],
         "a bank has no account with a serial number that it has used",
     )
     return account.began > account.ended or any(amount for _, amount in account.balances)

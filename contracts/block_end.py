@@ -9,7 +9,7 @@ expiry is also metered: it gets what the transactions leave of their budget, and
 from typing import Final
 
 from tallystick.contracts import deals, holds, pending
-from tallystick.contracts.execution_cost import charge_endings
+from tallystick.contracts.execution_cost import charge_ended_payments
 from tallystick.contracts.expiry_index import sweep_overdue, unschedule_expiry
 from tallystick.contracts.replay_protection import TRANSACTIONS_PER_EXPIRY
 from tallystick.contracts.state import (
@@ -28,54 +28,54 @@ makes progress whatever `block_work_max` is.
 """
 
 
-def expire_overdue(working: WorkingSet, outcomes_max: int, budget: int) -> None:
+def expire_overdue_payments(working_set: WorkingSet, outcomes_max: int, budget: int) -> None:
     """Expire overdue payments and delete markers that are no longer needed.
 
     `outcomes_max` is the block's budget for outcomes without a transaction, and `budget` the
     metered work that its transactions could use.
     """
-    is_metered = working.level.cost > 1
-    work_max = max(budget, working.meter.work + max(EXPIRY_WORK_MIN, budget // 4))
-    ended_count = len(working.ended_payments)
+    is_metered = working_set.level.cost > 1
+    work_max = max(budget, working_set.meter.work + max(EXPIRY_WORK_MIN, budget // 4))
+    ended_count = len(working_set.ended_payments)
     ended_max = ended_count - (-max(0, outcomes_max - ended_count) // TRANSACTIONS_PER_EXPIRY)
 
     def expire_record(key: bytes) -> bool:
-        if len(working.ended_payments) >= ended_max or (
-            is_metered and working.meter.work >= work_max
+        if len(working_set.ended_payments) >= ended_max or (
+            is_metered and working_set.meter.work >= work_max
         ):
             return False
         if key.startswith(WAITING):
-            holds.expire_held(working, key)
+            holds.expire_held_payment(working_set, key)
         elif key.startswith(DEAL):
-            deals.delete_deal(working, key)
+            deals.delete_deal(working_set, key)
         else:
-            _expire_instruction(working, key)
+            _expire_instruction(working_set, key)
         if is_metered:
-            charge_endings(working)
+            charge_ended_payments(working_set)
         return True
 
-    sweep_overdue(working, expire_record)
+    sweep_overdue(working_set, expire_record)
 
 
-def _expire_instruction(working: WorkingSet, key: bytes) -> None:
+def _expire_instruction(working_set: WorkingSet, key: bytes) -> None:
     record = require_present(
-        decode_record(PENDING_RECORD, working.record(key)), "a due record is missing"
+        decode_record(PENDING_RECORD, working_set.record(key)), "a due record is missing"
     )
     if record.state:
-        pending.expire(working, pending.decode_pending(key, record))
+        pending.expire(working_set, pending.decode_pending(key, record))
     else:
-        unschedule_expiry(working, record.due, parse_bank_from_key(key))
-        working.delete(key)
+        unschedule_expiry(working_set, record.due, parse_bank_from_key(key))
+        working_set.delete(key)
 
 
-def settle_resolved(working: WorkingSet, start: int = 0) -> list[ResolvedPayment]:
+def settle_resolved_payments(working_set: WorkingSet, start: int = 0) -> list[ResolvedPayment]:
     """Move the funds of the payments that the block ended, in order, and return their outcomes.
 
     The funds of the `start` payments have already moved.
     """
     return [
-        pending.move_funds(working, ending)
+        pending.move_funds(working_set, ending)
         if isinstance(ending, EndingInstruction)
-        else holds.move_funds(working, ending)
-        for ending in working.ended_payments[start:]
+        else holds.move_funds(working_set, ending)
+        for ending in working_set.ended_payments[start:]
     ]

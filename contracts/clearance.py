@@ -79,7 +79,7 @@ class Clearance(Struct, gc=False):
 
 
 def check_debit(
-    working: WorkingSet,
+    working_set: WorkingSet,
     payment: Transfer | Payment | Instruction,
     debtor: Account,
     asset: str,
@@ -91,16 +91,16 @@ def check_debit(
     A screening hit blocks the amount on the payer's account, unless it is a possible match that
     holds the payment.
     """
-    profile = working.controls.profiles[payment.account, asset]
+    profile = working_set.controls.profiles[payment.account, asset]
     amount_minor = attempt.amount_minor
     window = debtor.window(asset)
-    sent_minor = 0 if window is None else window.sent_minor(working.hour)
+    sent_minor = 0 if window is None else window.sent_minor(working_set.hour)
     sent_minor += 0 if profile is None else profile.deferred_minor()
-    limits = working.rules.get((asset, debtor.tier), NO_LIMITS)
-    findings, reason = working.evaluate_aml(limits, amount_minor, sent_minor)
+    limits = working_set.rules.get((asset, debtor.tier), NO_LIMITS)
+    findings, reason = working_set.evaluate_aml(limits, amount_minor, sent_minor)
     if limits.score is not None and type(payment) is Payment:
         findings, reason = apply_fraud_score(
-            working, payment, limits.score, limits.people, findings, reason
+            working_set, payment, limits.score, limits.people, findings, reason
         )
     needs_review = False
     if reason is not None and may_hold:
@@ -109,12 +109,12 @@ def check_debit(
     action = HOLD if needs_review else ALLOW
     clearance = Clearance(findings, (), None if needs_review else reason, spare_minor >= 0, action)
     if profile is not None:
-        _apply_profile(working, clearance, profile, attempt, spare_minor, may_hold)
+        _apply_profile(working_set, clearance, profile, attempt, spare_minor, may_hold)
     return clearance
 
 
 def _apply_profile(
-    working: WorkingSet,
+    working_set: WorkingSet,
     clearance: Clearance,
     profile: Profile,
     attempt: Attempt,
@@ -135,9 +135,9 @@ def _apply_profile(
         clearance.refusal = RejectReason.LIMIT_EXCEEDED
     if verdict.blocks_amount:
         free_minor = spare_minor + attempt.amount_minor - profile.blocked_minor
-        can_hold = may_hold and working.level.pauses
+        can_hold = may_hold and working_set.level.pauses
         if can_hold and (
-            hits := _find_possible_matches(working, profile, attempt, verdict.findings)
+            hits := _find_possible_matches(working_set, profile, attempt, verdict.findings)
         ):
             others = [finding[_OUTCOME] for finding in verdict.findings if finding not in hits]
             is_only_obstacle = max([clearance.action, *others]) < HOLD
@@ -146,12 +146,12 @@ def _apply_profile(
             )
             verdict.action = max([HOLD, *others])
         else:
-            block_screening_hit(working, profile, attempt, free_minor)
+            block_screening_hit(working_set, profile, attempt, free_minor)
     clearance.action = max(clearance.action, verdict.action)
 
 
 def _find_possible_matches(
-    working: WorkingSet, profile: Profile, attempt: Attempt, findings: Sequence[RowFinding]
+    working_set: WorkingSet, profile: Profile, attempt: Attempt, findings: Sequence[RowFinding]
 ) -> list[RowFinding]:
     """Return the findings that reject a screening hit, or none if the bank cannot clear the hit."""
     hits = [
@@ -162,13 +162,13 @@ def _find_possible_matches(
         and finding[_OBSERVED] != MISSING
     ]
     for_network = any(rule.source is Source.NETWORK for rule, _ in hits)
-    if not is_possible_match(working, profile.bank, attempt.digest, for_network):
+    if not is_possible_match(working_set, profile.bank, attempt.digest, for_network):
         return []
     return [finding for _, finding in hits]
 
 
 def apply_possible_matches(
-    working: WorkingSet, clearances: Sequence[Clearance], decision: Decision
+    working_set: WorkingSet, clearances: Sequence[Clearance], decision: Decision
 ) -> Decision:
     """Pause a payment that is held for a possible match, and return its decision.
 
@@ -179,7 +179,7 @@ def apply_possible_matches(
         return decision
     if decision.status != Status.HELD:
         for match in matches:
-            block_screening_hit(working, match.profile, match.attempt, match.free_minor)
+            block_screening_hit(working_set, match.profile, match.attempt, match.free_minor)
         return decision
     releases = all(
         clearance.possible_match.is_only_obstacle
@@ -187,7 +187,9 @@ def apply_possible_matches(
         else clearance.action < HOLD
         for clearance in clearances
     )
-    pause_new_hold(working, matches[0].profile.name, matches[0].attempt.digest, releases=releases)
+    pause_new_hold(
+        working_set, matches[0].profile.name, matches[0].attempt.digest, releases=releases
+    )
     hits = {finding for match in matches for finding in match.findings}
     row_findings = [
         (*finding[:_OUTCOME], HOLD, *finding[_OUTCOME + 1 :]) if finding in hits else finding
@@ -197,25 +199,25 @@ def apply_possible_matches(
 
 
 def debit_immediately(
-    working: WorkingSet, account_id: bytes, debtor: Account, asset: str, attempt: Attempt
+    working_set: WorkingSet, account_id: bytes, debtor: Account, asset: str, attempt: Attempt
 ) -> None:
     """Debit and count a cleared payment that settles immediately."""
-    window = debtor.window(asset) or Window(working.hour, 0, 0)
-    working.add_balance(account_id, asset, -attempt.amount_minor)
-    debtor.set_window(asset, window.with_payment(working.hour, attempt.amount_minor))
-    profile = working.controls.profiles[account_id, asset]
+    window = debtor.window(asset) or Window(working_set.hour, 0, 0)
+    working_set.add_balance(account_id, asset, -attempt.amount_minor)
+    debtor.set_window(asset, window.with_payment(working_set.hour, attempt.amount_minor))
+    profile = working_set.controls.profiles[account_id, asset]
     if profile is not None:
         profile.count_sent(attempt)
 
 
-def deliver_credit(working: WorkingSet, credit: Credit) -> None:
+def deliver_credit(working_set: WorkingSet, credit: Credit) -> None:
     """Add a credit that `Controls.admit_credits` has accepted to its account's balance."""
-    working.add_balance(credit.creditor, credit.asset, credit.amount_minor)
-    working.controls.mark_delivered(credit)
+    working_set.add_balance(credit.creditor, credit.asset, credit.amount_minor)
+    working_set.controls.mark_delivered(credit)
 
 
 def is_debit_stopped(
-    working: WorkingSet,
+    working_set: WorkingSet,
     account_id: bytes,
     asset: str,
     spare_minor: int,
@@ -228,7 +230,7 @@ def is_debit_stopped(
     it has been `reviewed`, a restriction that requires manual review stops it too. The suspension
     of the payer's bank does not stop a capture, because the payee has relied on the authorization.
     """
-    profile = working.controls.profiles[account_id, asset]
+    profile = working_set.controls.profiles[account_id, asset]
     if profile is None:
         return False
     if profile.flags & RestrictionFlag.REVIEW and not reviewed:

@@ -25,76 +25,83 @@ from tallystick.network.wire.transactions import Instruction
 
 
 def check_commit_and_end_stale_side(
-    working: WorkingSet, instruction: Instruction
+    working_set: WorkingSet, instruction: Instruction
 ) -> RejectReason | None:
     """Return DEAL_SETTLED, ALREADY_COMMITTED or TERMS_DIFFER if this side cannot commit, else None.
 
     A first side that is overdue, or whose keys were replaced, is ended first.
     """
     key = deal_key(instruction)
-    deal = decode_record(DEAL_RECORD, working.record(key))
+    deal = decode_record(DEAL_RECORD, working_set.record(key))
     if deal is None:
         return None
-    if deal.settled_until_ms >= working.time_ms:
+    if deal.settled_until_ms >= working_set.time_ms:
         return RejectReason.DEAL_SETTLED
     if deal.settled_until_ms:
-        delete_deal(working, key)
+        delete_deal(working_set, key)
         return None
-    first_pending = _load_first_side(working, deal)
-    payer = _get_first_payer(working, deal.account)
-    if first_pending.record.until_ms < working.time_ms:
-        pending.expire(working, first_pending)
+    first_pending = _load_first_side(working_set, deal)
+    payer = _get_first_payer(working_set, deal.account)
+    if first_pending.record.until_ms < working_set.time_ms:
+        pending.expire(working_set, first_pending)
         return None
-    if not is_authorized(working, first_pending.instruction, payer):
-        pending.reject(working, first_pending, Cause.CANCELLED, RejectReason.KEYS_REPLACED)
+    if not is_authorized(working_set, first_pending.instruction, payer):
+        pending.reject(working_set, first_pending, Cause.CANCELLED, RejectReason.KEYS_REPLACED)
         return None
     if deal.account == instruction.account:
         return RejectReason.ALREADY_COMMITTED
     return None if deal.terms == terms_digest(instruction) else RejectReason.TERMS_DIFFER
 
 
-def find_first_side(working: WorkingSet, instruction: Instruction) -> Pending | None:
+def find_first_side(working_set: WorkingSet, instruction: Instruction) -> Pending | None:
     """Return the counterparty's pending side, if any. `check_commit_and_end_stale_side` must have
     returned None.
     """
-    deal = decode_record(DEAL_RECORD, working.record(deal_key(instruction)))
-    return None if deal is None else _load_first_side(working, deal)
+    deal = decode_record(DEAL_RECORD, working_set.record(deal_key(instruction)))
+    return None if deal is None else _load_first_side(working_set, deal)
 
 
-def open_deal(working: WorkingSet, instruction: Instruction) -> None:
+def open_deal(working_set: WorkingSet, instruction: Instruction) -> None:
     """Record that `instruction` is the first side of its deal."""
     deal = DealRecord(1, terms_digest(instruction), instruction.account, instruction.id)
-    working.written_records[deal_key(instruction)] = DEAL_RECORD.encode(deal)
+    working_set.written_records[deal_key(instruction)] = DEAL_RECORD.encode(deal)
 
 
-def settle_first_side(working: WorkingSet, first_pending: Pending) -> None:
+def settle_first_side(working_set: WorkingSet, first_pending: Pending) -> None:
     """Settle the side that was waiting, and keep the deal's name in use."""
     side = first_pending.instruction
-    pending.settle(working, first_pending, Cause.FUNDED, side.own_amounts)
+    pending.settle(working_set, first_pending, Cause.FUNDED, side.own_amounts)
     key = deal_key(side)
-    until_ms = max(side.settle_by_ms, working.time_ms + working.id_reserved_ms)
+    until_ms = max(side.settle_by_ms, working_set.time_ms + working_set.id_reserved_ms)
     due = schedule_expiry(
-        working, until_ms, key, _get_first_payer(working, side.account).participant
+        working_set, until_ms, key, _get_first_payer(working_set, side.account).participant
     )
     deal = DealRecord(1, terms_digest(side), side.account, side.id, until_ms, due)
-    working.written_records[key] = DEAL_RECORD.encode(deal)
+    working_set.written_records[key] = DEAL_RECORD.encode(deal)
 
 
-def delete_deal(working: WorkingSet, key: bytes) -> None:
+def delete_deal(working_set: WorkingSet, key: bytes) -> None:
     """Delete the record of a settled deal whose name is no longer in use."""
     deal = require_present(
-        decode_record(DEAL_RECORD, working.record(key)), "a due deal has no record"
+        decode_record(DEAL_RECORD, working_set.record(key)), "a due deal has no record"
     )
-    unschedule_expiry(working, deal.due, _get_first_payer(working, deal.account).participant)
-    working.delete(key)
+    unschedule_expiry(
+        working_set, deal.due, _get_first_payer(working_set, deal.account).participant
+    )
+    working_set.delete(key)
 
 
-def _get_first_payer(working: WorkingSet, account_id: bytes) -> Account:
-    return require_present(working.accounts[account_id], "the first side of a deal has no account")
+def _get_first_payer(working_set: WorkingSet, account_id: bytes) -> Account:
+    return require_present(
+        working_set.accounts[account_id], "the first side of a deal has no account"
+    )
 
 
-def _load_first_side(working: WorkingSet, deal: DealRecord) -> Pending:
-    key = pending_key(_get_first_payer(working, deal.account).participant, deal.account, deal.id)
+def _load_first_side(working_set: WorkingSet, deal: DealRecord) -> Pending:
+    key = pending_key(
+        _get_first_payer(working_set, deal.account).participant, deal.account, deal.id
+    )
     return pending.decode_pending(
-        key, require_present(pending.read_pending_record(working, key), "a deal has no first side")
+        key,
+        require_present(pending.read_pending_record(working_set, key), "a deal has no first side"),
     )

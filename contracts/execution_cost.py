@@ -163,36 +163,36 @@ def transaction_budget(parameters: Parameters) -> int:
     return min(parameters.block_work_max, bounds.BLOCK_WORK_MAX)
 
 
-def charge_transaction(working: WorkingSet, transaction: Transaction) -> None:
+def charge_transaction(working_set: WorkingSet, transaction: Transaction) -> None:
     """Charge for an executed transaction, beyond what it was charged while it ran.
 
     Its parties are charged even if it was rejected first, because nodes read them in advance.
     """
     for account_id in all_parties(transaction):
-        working.accounts[account_id]
+        working_set.accounts[account_id]
     work = work_of(transaction)
     if type(transaction) not in PLAIN_PAYMENTS:
         work += len(encode(transaction)) // TRANSACTION_BYTES_PER_UNIT
-    working.meter.work += work
-    charge_endings(working)
+    working_set.meter.work += work
+    charge_ended_payments(working_set)
 
 
-def charge_endings(working: WorkingSet) -> None:
+def charge_ended_payments(working_set: WorkingSet) -> None:
     """Charge for the pending payments that have ended since the last call.
 
     Their funds move after the block's transactions, when it is too late to end the block. The
     records that this needs are therefore loaded, and so charged, now.
     """
-    meter = working.meter
-    for ending in working.ended_payments[meter.endings_charged :]:
+    meter = working_set.meter
+    for ending in working_set.ended_payments[meter.endings_charged :]:
         raw, legs = _get_payment_and_legs(ending)
         meter.work += WORK_PAYMENT_ENDS + len(raw) // BYTES_PER_UNIT_MAX + WORK_LEG * len(legs)
         if isinstance(ending, PendingResolution) and ending.cause == Cause.RELEASED:
             meter.work += WORK_HELD_CREDIT
         for leg in legs:
-            working.controls.preload(leg.debtor)
-            working.controls.preload(leg.creditor)
-    meter.endings_charged = len(working.ended_payments)
+            working_set.controls.preload(leg.debtor)
+            working_set.controls.preload(leg.creditor)
+    meter.endings_charged = len(working_set.ended_payments)
 
 
 def _get_payment_and_legs(

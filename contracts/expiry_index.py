@@ -56,106 +56,114 @@ budget left.
 
 
 def schedule_expiry(
-    working: WorkingSet, deadline_ms: int, key: bytes, bank: int, usage: LimitUsage | None = None
+    working_set: WorkingSet,
+    deadline_ms: int,
+    key: bytes,
+    bank: int,
+    usage: LimitUsage | None = None,
 ) -> DuePosition:
     """List a bank's record under a deadline that has not passed, and return its position.
 
     `unschedule_expiry` returns `usage`. It is kept here because released clients read the record
     itself.
     """
-    slot_ms = window_start(deadline_ms, working.window_ms)
-    if not working.level.expiry_by_bank:
-        return _add_shared_entry(working, slot_ms, key)
+    slot_ms = window_start(deadline_ms, working_set.window_ms)
+    if not working_set.level.expiry_by_bank:
+        return _add_shared_entry(working_set, slot_ms, key)
     slot_key = bank_slot_key(bank, slot_ms)
-    slot = _read_bank_slot(working, slot_key)
+    slot = _read_bank_slot(working_set, slot_key)
     if slot is None:
-        slot = BankSlot(2, FIRST_BANK_NUMBER, 0, _add_shared_entry(working, slot_ms, slot_key)[1])
+        slot = BankSlot(
+            2, FIRST_BANK_NUMBER, 0, _add_shared_entry(working_set, slot_ms, slot_key)[1]
+        )
     position = slot_ms, slot.next_number
-    working.written_records[bank_entry_key(bank, position)] = DUE_ENTRY.encode(
+    working_set.written_records[bank_entry_key(bank, position)] = DUE_ENTRY.encode(
         DueEntry(2, key, usage)
     )
     updated_slot = BankSlot(2, slot.next_number + 1, slot.entries + 1, slot.shared_number)
-    working.written_records[slot_key] = BANK_SLOT.encode(updated_slot)
+    working_set.written_records[slot_key] = BANK_SLOT.encode(updated_slot)
     return position
 
 
-def unschedule_expiry(working: WorkingSet, position: DuePosition, bank: int) -> LimitUsage | None:
+def unschedule_expiry(
+    working_set: WorkingSet, position: DuePosition, bank: int
+) -> LimitUsage | None:
     """Remove an entry from the index, and return the limit usage that was stored with it."""
     if position[1] < FIRST_BANK_NUMBER:
-        _remove_shared_entry(working, position)
+        _remove_shared_entry(working_set, position)
         return None
     slot_key = bank_slot_key(bank, position[0])
     entry_key = bank_entry_key(bank, position)
     slot = require_present(
-        _read_bank_slot(working, slot_key), "an entry of the expiry index has no slot"
+        _read_bank_slot(working_set, slot_key), "an entry of the expiry index has no slot"
     )
     entry = require_present(
-        decode_record(DUE_ENTRY, working.record(entry_key)), "a due entry is missing"
+        decode_record(DUE_ENTRY, working_set.record(entry_key)), "a due entry is missing"
     )
-    working.delete(entry_key)
+    working_set.delete(entry_key)
     if slot.entries > 1:
-        working.written_records[slot_key] = BANK_SLOT.encode(
+        working_set.written_records[slot_key] = BANK_SLOT.encode(
             replace(slot, entries=slot.entries - 1)
         )
         return entry.usage
-    working.delete(slot_key)
+    working_set.delete(slot_key)
     if slot.shared_number is not None:
-        _remove_shared_entry(working, (position[0], slot.shared_number))
+        _remove_shared_entry(working_set, (position[0], slot.shared_number))
     return entry.usage
 
 
-def sweep_overdue(working: WorkingSet, expire: Expire) -> None:
+def sweep_overdue(working_set: WorkingSet, expire: Expire) -> None:
     """Pass the keys of overdue records to `expire`, each bank's oldest slot first."""
-    mark = _read_mark(working)
+    mark = _read_mark(working_set)
     if mark is None:
         return
     cursors = {cursor.bank: cursor for cursor in mark.overdue_banks}
     slot_ms, number = mark.slot_ms, mark.number
-    current_ms = window_start(working.time_ms, working.window_ms)
+    current_ms = window_start(working_set.time_ms, working_set.window_ms)
     for _ in range(PROBES_MAX):
         if slot_ms >= current_ms:
             break
-        if working.record(due_slot_key(slot_ms)) is None:
-            slot_ms, number = slot_ms + working.window_ms, 0
+        if working_set.record(due_slot_key(slot_ms)) is None:
+            slot_ms, number = slot_ms + working_set.window_ms, 0
             continue
-        key = working.record(due_entry_key((slot_ms, number)))
+        key = working_set.record(due_entry_key((slot_ms, number)))
         if key is not None and key.startswith(BANK_DUE):
-            cursor = _open_bank_slot(working, key, (slot_ms, number))
+            cursor = _open_bank_slot(working_set, key, (slot_ms, number))
             cursors.setdefault(cursor.bank, cursor)
         elif key is not None and not expire(key):
             break
         number += 1
-    overdue_banks = _sweep_banks(working, deque(cursors.values()), current_ms, expire)
-    current_mark = _read_mark(working)
+    overdue_banks = _sweep_banks(working_set, deque(cursors.values()), current_ms, expire)
+    current_mark = _read_mark(working_set)
     new_mark = DueMark(
         1, slot_ms, number, 0 if current_mark is None else current_mark.entries, overdue_banks
     )
     if new_mark != current_mark:
-        _write_mark(working, new_mark)
+        _write_mark(working_set, new_mark)
 
 
-def _open_bank_slot(working: WorkingSet, slot_key: bytes, position: DuePosition) -> BankCursor:
+def _open_bank_slot(working_set: WorkingSet, slot_key: bytes, position: DuePosition) -> BankCursor:
     """Take a bank's overdue slot out of the shared index, and return a cursor at its start."""
     slot = require_present(
-        _read_bank_slot(working, slot_key), "the expiry index lists a missing slot"
+        _read_bank_slot(working_set, slot_key), "the expiry index lists a missing slot"
     )
-    working.written_records[slot_key] = BANK_SLOT.encode(replace(slot, shared_number=None))
-    _remove_shared_entry(working, position)
+    working_set.written_records[slot_key] = BANK_SLOT.encode(replace(slot, shared_number=None))
+    _remove_shared_entry(working_set, position)
     return BankCursor(parse_bank_from_key(slot_key), position[0], FIRST_BANK_NUMBER)
 
 
 def _sweep_banks(
-    working: WorkingSet, cursors: deque[BankCursor], current_ms: int, expire: Expire
+    working_set: WorkingSet, cursors: deque[BankCursor], current_ms: int, expire: Expire
 ) -> tuple[BankCursor, ...]:
     """Advance the banks' cursors in turn. Return those that have not caught up, next turn first."""
     for _ in range(PROBES_MAX):
         if not cursors:
             break
         bank, slot_ms, number = cursors[0]
-        if working.record(bank_slot_key(bank, slot_ms)) is None:
-            slot_ms, number = slot_ms + working.window_ms, FIRST_BANK_NUMBER
+        if working_set.record(bank_slot_key(bank, slot_ms)) is None:
+            slot_ms, number = slot_ms + working_set.window_ms, FIRST_BANK_NUMBER
         else:
-            stored = working.record(bank_entry_key(bank, (slot_ms, number)))
+            stored = working_set.record(bank_entry_key(bank, (slot_ms, number)))
             entry = decode_record(DUE_ENTRY, stored)
             if entry is not None and not expire(entry.key):
                 break
@@ -166,45 +174,47 @@ def _sweep_banks(
     return tuple(cursors)
 
 
-def _add_shared_entry(working: WorkingSet, slot_ms: int, key: bytes) -> DuePosition:
-    slot = _read_shared_slot(working, slot_ms) or DueSlot(1, 0, 0)
+def _add_shared_entry(working_set: WorkingSet, slot_ms: int, key: bytes) -> DuePosition:
+    slot = _read_shared_slot(working_set, slot_ms) or DueSlot(1, 0, 0)
     position = slot_ms, slot.next_number
-    working.written_records[due_entry_key(position)] = key
+    working_set.written_records[due_entry_key(position)] = key
     updated_slot = DueSlot(1, slot.next_number + 1, slot.entries + 1)
-    working.written_records[due_slot_key(slot_ms)] = DUE_SLOT.encode(updated_slot)
-    mark = _read_mark(working) or DueMark(1, window_start(working.time_ms, working.window_ms), 0, 0)
-    _write_mark(working, replace(mark, entries=mark.entries + 1))
+    working_set.written_records[due_slot_key(slot_ms)] = DUE_SLOT.encode(updated_slot)
+    mark = _read_mark(working_set) or DueMark(
+        1, window_start(working_set.time_ms, working_set.window_ms), 0, 0
+    )
+    _write_mark(working_set, replace(mark, entries=mark.entries + 1))
     return position
 
 
-def _remove_shared_entry(working: WorkingSet, position: DuePosition) -> None:
-    slot = _read_shared_slot(working, position[0])
+def _remove_shared_entry(working_set: WorkingSet, position: DuePosition) -> None:
+    slot = _read_shared_slot(working_set, position[0])
     slot = require_present(slot, "an entry of the expiry index has no slot")
-    working.delete(due_entry_key(position))
+    working_set.delete(due_entry_key(position))
     if slot.entries == 1:
-        working.delete(due_slot_key(position[0]))
+        working_set.delete(due_slot_key(position[0]))
     else:
         updated_slot = DueSlot(1, slot.next_number, slot.entries - 1)
-        working.written_records[due_slot_key(position[0])] = DUE_SLOT.encode(updated_slot)
-    mark = require_present(_read_mark(working), "the expiry index has an entry but no cursor")
-    _write_mark(working, replace(mark, entries=mark.entries - 1))
+        working_set.written_records[due_slot_key(position[0])] = DUE_SLOT.encode(updated_slot)
+    mark = require_present(_read_mark(working_set), "the expiry index has an entry but no cursor")
+    _write_mark(working_set, replace(mark, entries=mark.entries - 1))
 
 
-def _read_shared_slot(working: WorkingSet, slot_ms: int) -> DueSlot | None:
-    return decode_record(DUE_SLOT, working.record(due_slot_key(slot_ms)))
+def _read_shared_slot(working_set: WorkingSet, slot_ms: int) -> DueSlot | None:
+    return decode_record(DUE_SLOT, working_set.record(due_slot_key(slot_ms)))
 
 
-def _read_bank_slot(working: WorkingSet, slot_key: bytes) -> BankSlot | None:
-    return decode_record(BANK_SLOT, working.record(slot_key))
+def _read_bank_slot(working_set: WorkingSet, slot_key: bytes) -> BankSlot | None:
+    return decode_record(BANK_SLOT, working_set.record(slot_key))
 
 
-def _read_mark(working: WorkingSet) -> DueMark | None:
-    stored = working.record(DUE_MARK_KEY)
+def _read_mark(working_set: WorkingSet) -> DueMark | None:
+    stored = working_set.record(DUE_MARK_KEY)
     return None if stored is None else DUE_MARK.decode_trusted(stored)
 
 
-def _write_mark(working: WorkingSet, mark: DueMark) -> None:
+def _write_mark(working_set: WorkingSet, mark: DueMark) -> None:
     if mark.entries or mark.overdue_banks:
-        working.written_records[DUE_MARK_KEY] = mark.encode()
+        working_set.written_records[DUE_MARK_KEY] = mark.encode()
     else:
-        working.delete(DUE_MARK_KEY)
+        working_set.delete(DUE_MARK_KEY)

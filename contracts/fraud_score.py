@@ -17,7 +17,7 @@ from tallystick.network.wire.transactions import Payment
 
 
 def apply_fraud_score(
-    working: WorkingSet,
+    working_set: WorkingSet,
     payment: Payment,
     limit: ScoreLimit,
     review_limit: ReviewLimit | None,
@@ -30,7 +30,7 @@ def apply_fraud_score(
     proceed. A score stops a payment only if the review limit `review_limit` covers its amount, so a
     score never causes a rejection.
     """
-    score = network_score(working, working.used_ids[payment.account + payment.id])
+    score = network_score(working_set, working_set.used_ids[payment.account + payment.id])
     can_review = review_limit is not None and payment.amount_minor <= review_limit.limit_minor
     finding = check_fraud_score(limit, score, can_review)
     if reason is None and finding.outcome == HOLD:

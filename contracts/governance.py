@@ -21,8 +21,11 @@ from tallystick.contracts.aml.rules.per_payment import R01
 from tallystick.contracts.aml.rules.rolling_total import R04
 from tallystick.contracts.attestations import is_endorsed
 from tallystick.contracts.key_history import confirm_authority_keys, read_recovery, write_recovery
-from tallystick.contracts.limit_author import before_role_changes, controls_both_approvals
-from tallystick.contracts.outcomes import Decision, rejected
+from tallystick.contracts.limit_author import (
+    controls_both_approvals,
+    update_notice_for_role_changes,
+)
+from tallystick.contracts.outcomes import Decision, rejected_decision
 from tallystick.contracts.roles import (
     get_governor_bank,
     get_limit_author,
@@ -72,7 +75,7 @@ _MANDATORY_ROLES: Final = (COMPLIANCE, GOVERNOR, SUCCESSOR)
 """The roles that cannot be vacated. From level 4, assigning `NO_ACCOUNT` vacates any other."""
 
 
-def apply_change(working: WorkingSet, change: Change | ChangePolicy, _: Account) -> Decision:
+def apply_change(working_set: WorkingSet, change: Change | ChangePolicy, _: Account) -> Decision:
     """Apply a governance change atomically, or reject it.
 
     The rejection reason is the first that applies, in this order:
@@ -84,29 +87,29 @@ def apply_change(working: WorkingSet, change: Change | ChangePolicy, _: Account)
     - limits: UNKNOWN_RULE, UNKNOWN_ASSET, STALE, TOO_MANY_LIMITS
     """
     error = (
-        find_authority_error(working, change)
-        or _find_asset_error(working, change)
-        or _find_tier_error(working, change)
-        or _find_role_error(working, change)
+        find_authority_error(working_set, change)
+        or _find_asset_error(working_set, change)
+        or _find_tier_error(working_set, change)
+        or _find_role_error(working_set, change)
     )
     if error is not None:
-        return rejected(error)
-    limits = _compute_new_limits(working, change) if change.limits else ()
+        return rejected_decision(error)
+    limits = _compute_new_limits(working_set, change) if change.limits else ()
     if isinstance(limits, RejectReason):
-        return rejected(limits)
-    was_governor = is_governor(working, change.account)
-    before_role_changes(working, change, None)
-    _write_change(working, change)
-    working.controls.invalidate()
+        return rejected_decision(limits)
+    was_governor = is_governor(working_set, change.account)
+    update_notice_for_role_changes(working_set, change, None)
+    _write_change(working_set, change)
+    working_set.controls.invalidate()
     if limits:
-        working.written_records[RULES_KEY] = LIMITS.encode(LimitsRecord(2, limits))
-    if was_governor or is_governor(working, change.account):
-        record_governor_activity(working)
+        working_set.written_records[RULES_KEY] = LIMITS.encode(LimitsRecord(2, limits))
+    if was_governor or is_governor(working_set, change.account):
+        record_governor_activity(working_set)
     return outcomes.SETTLED
 
 
 def find_authority_error(
-    working: WorkingSet, transaction: Change | ChangePolicy
+    working_set: WorkingSet, transaction: Change | ChangePolicy
 ) -> RejectReason | None:
     """Return the rejection reason if the sender is not authorized for the whole change, else None.
 
@@ -121,43 +124,45 @@ def find_authority_error(
         limit_set.asset for limit_set in limit_sets
     }
     if transaction.tiers or limited_assets - added_assets:
-        required_senders.add(get_role_holder(working, COMPLIANCE))
+        required_senders.add(get_role_holder(working_set, COMPLIANCE))
     if transaction.roles or transaction.assets or not required_senders:
-        required_senders.add(get_role_holder(working, GOVERNOR))
+        required_senders.add(get_role_holder(working_set, GOVERNOR))
     if required_senders == {transaction.account}:
-        author = get_limit_author(working, None) if limited_assets or transaction.tiers else None
+        author = (
+            get_limit_author(working_set, None) if limited_assets or transaction.tiers else None
+        )
         is_approved = author is None or (
-            is_endorsed(working, transaction, author)
-            and not controls_both_approvals(working, transaction.account)
+            is_endorsed(working_set, transaction, author)
+            and not controls_both_approvals(working_set, transaction.account)
         )
         return None if is_approved else RejectReason.ENDORSEMENT_MISSING
     is_takeover = (
         [(role.role, role.holder) for role in transaction.roles]
         == [(GOVERNOR, transaction.account)]
         and not (limited_assets or transaction.tiers or transaction.assets)
-        and transaction.account == get_role_holder(working, SUCCESSOR)
+        and transaction.account == get_role_holder(working_set, SUCCESSOR)
     )
     if not is_takeover:
         return RejectReason.NOT_PERMITTED
     successor_role = require_present(
-        decode_record(ROLE, working.record(role_key(SUCCESSOR))),
+        decode_record(ROLE, working_set.record(role_key(SUCCESSOR))),
         "the successor's role record is missing",
     )
     governor_activity = require_present(
-        decode_record(GOVERNOR_ACTIVITY, working.record(GOVERNOR_ACTIVITY_KEY)),
+        decode_record(GOVERNOR_ACTIVITY, working_set.record(GOVERNOR_ACTIVITY_KEY)),
         "a successor is assigned, but the governor's activity record is missing",
     )
-    silent_ms = working.time_ms - governor_activity.time_ms
+    silent_ms = working_set.time_ms - governor_activity.time_ms
     return RejectReason.GOVERNOR_ACTIVE if silent_ms < successor_role.after_ms else None
 
 
 def _find_asset_error(
-    working: WorkingSet, transaction: Change | ChangePolicy
+    working_set: WorkingSet, transaction: Change | ChangePolicy
 ) -> RejectReason | None:
     for asset in transaction.assets:
-        if working.assets[asset.code] is not None:
+        if working_set.assets[asset.code] is not None:
             return RejectReason.ASSET_EXISTS
-        if working.state.record(participant_key(asset.issuer)) is None:
+        if working_set.state.record(participant_key(asset.issuer)) is None:
             return RejectReason.UNKNOWN_PARTICIPANT
         configured_rules = {
             (limit.tier, limit.rule) for limit in transaction.limits if limit.asset == asset.code
@@ -168,7 +173,9 @@ def _find_asset_error(
             return RejectReason.MISSING_LIMITS
     if transaction.assets:
         asset_count = (
-            working.founding_assets + len(read_added_assets(working)) + len(transaction.assets)
+            working_set.founding_assets
+            + len(read_added_assets(working_set))
+            + len(transaction.assets)
         )
         if asset_count > bounds.ASSETS_MAX:
             return RejectReason.TOO_MANY_ASSETS
@@ -176,59 +183,59 @@ def _find_asset_error(
 
 
 def _find_tier_error(
-    working: WorkingSet, transaction: Change | ChangePolicy
+    working_set: WorkingSet, transaction: Change | ChangePolicy
 ) -> RejectReason | None:
     for tier in transaction.tiers:
-        if working.accounts[tier.holder] is None:
+        if working_set.accounts[tier.holder] is None:
             return RejectReason.UNKNOWN_HOLDER
         if tier.replaces != setting_digest(
-            decode_record(TIER, working.record(tier_key(tier.holder)))
+            decode_record(TIER, working_set.record(tier_key(tier.holder)))
         ):
             return RejectReason.STALE
     return None
 
 
 def _find_role_error(
-    working: WorkingSet, transaction: Change | ChangePolicy
+    working_set: WorkingSet, transaction: Change | ChangePolicy
 ) -> RejectReason | None:
     for role in transaction.roles:
-        if role.role not in working.level.roles:
+        if role.role not in working_set.level.roles:
             return RejectReason.UNKNOWN_ROLE
         vacates = (
-            working.level.controls
+            working_set.level.controls
             and role.holder == NO_ACCOUNT
             and role.role not in _MANDATORY_ROLES
         )
-        if working.accounts[role.holder] is None and not vacates:
+        if working_set.accounts[role.holder] is None and not vacates:
             return RejectReason.UNKNOWN_HOLDER
         if role.replaces != setting_digest(
-            decode_record(ROLE, working.record(role_key(role.role)))
+            decode_record(ROLE, working_set.record(role_key(role.role)))
         ):
             return RejectReason.STALE
     return None
 
 
 def _compute_new_limits(
-    working: WorkingSet, transaction: Change | ChangePolicy
+    working_set: WorkingSet, transaction: Change | ChangePolicy
 ) -> tuple[Limit, ...] | RejectReason:
     """Return the AML limits that result from a governance change, or the reason to reject the
     change.
     """
     added_assets = {asset.code for asset in transaction.assets}
-    limits = decode_limits(working.record(RULES_KEY))
+    limits = decode_limits(working_set.record(RULES_KEY))
     current = latest_limits(limits)
     for new_limit in transaction.limits:
-        if new_limit.rule not in working.level.limits:
+        if new_limit.rule not in working_set.level.limits:
             return RejectReason.UNKNOWN_RULE
         if new_limit.rule == R28 and not _is_score_rule(new_limit.limit_minor):
             return RejectReason.UNKNOWN_RULE
-        if new_limit.asset not in added_assets and working.assets[new_limit.asset] is None:
+        if new_limit.asset not in added_assets and working_set.assets[new_limit.asset] is None:
             return RejectReason.UNKNOWN_ASSET
         if new_limit.replaces != setting_digest(
             current.get((new_limit.rule, new_limit.asset, new_limit.tier))
         ):
             return RejectReason.STALE
-    new_limits = apply_limit_changes(limits, transaction, working.height)
+    new_limits = apply_limit_changes(limits, transaction, working_set.height)
     return RejectReason.TOO_MANY_LIMITS if len(new_limits) > LIMITS_MAX else new_limits
 
 
@@ -240,40 +247,42 @@ def _is_score_rule(limit: int) -> bool:
     return limit == SCORES_OFF or ScoreRule.of(limit) is not None
 
 
-def read_added_assets(working: WorkingSet) -> tuple[str, ...]:
+def read_added_assets(working_set: WorkingSet) -> tuple[str, ...]:
     """Return the codes of the assets added since genesis."""
-    record = decode_record(ASSETS, working.record(ASSETS_KEY))
+    record = decode_record(ASSETS, working_set.record(ASSETS_KEY))
     return () if record is None else record.codes
 
 
-def _write_change(working: WorkingSet, transaction: Change | ChangePolicy) -> None:
+def _write_change(working_set: WorkingSet, transaction: Change | ChangePolicy) -> None:
     """Apply a validated governance change to the block's pending state: account tiers, role
     assignments and new assets.
     """
-    provenance = working.height, transaction.account, transaction.id
+    provenance = working_set.height, transaction.account, transaction.id
     for tier in transaction.tiers:
         holder = require_present(
-            working.accounts[tier.holder],
+            working_set.accounts[tier.holder],
             "the account in a tier change disappeared after validation",
         )
         holder.tier = tier.tier
-        working.changed_accounts[tier.holder] = holder
-        working.written_records[tier_key(tier.holder)] = TIER.encode(
+        working_set.changed_accounts[tier.holder] = holder
+        working_set.written_records[tier_key(tier.holder)] = TIER.encode(
             TierRecord(1, tier.tier, *provenance)
         )
     for role in transaction.roles:
-        if role.role == GOVERNOR and working.level.changes_banks:
-            bank = get_governor_bank(working)
-            recovery = replace(read_recovery(working, bank), governed_ms=working.time_ms)
-            write_recovery(working, bank, recovery)
+        if role.role == GOVERNOR and working_set.level.changes_banks:
+            bank = get_governor_bank(working_set)
+            recovery = replace(read_recovery(working_set, bank), governed_ms=working_set.time_ms)
+            write_recovery(working_set, bank, recovery)
         role_record = RoleRecord(1, role.holder, role.after_ms, *provenance)
-        working.written_records[role_key(role.role)] = ROLE.encode(role_record)
-        if role.role == FREEZE_AUTHORITY and working.level.independent_approvals:
-            confirm_authority_keys(working, role.holder)
+        working_set.written_records[role_key(role.role)] = ROLE.encode(role_record)
+        if role.role == FREEZE_AUTHORITY and working_set.level.independent_approvals:
+            confirm_authority_keys(working_set, role.holder)
     for asset in transaction.assets:
         decimals = asset_decimals(asset.code)
-        working.assets[asset.code] = Asset(1, decimals, asset.issuer, asset.supply_cap_minor, 0)
-        working.issued.setdefault(asset.code, 0)
+        working_set.assets[asset.code] = Asset(1, decimals, asset.issuer, asset.supply_cap_minor, 0)
+        working_set.issued.setdefault(asset.code, 0)
     if transaction.assets:
-        codes = sorted((*read_added_assets(working), *(asset.code for asset in transaction.assets)))
-        working.written_records[ASSETS_KEY] = ASSETS.encode(AssetsRecord(1, tuple(codes)))
+        codes = sorted(
+            (*read_added_assets(working_set), *(asset.code for asset in transaction.assets))
+        )
+        working_set.written_records[ASSETS_KEY] = ASSETS.encode(AssetsRecord(1, tuple(codes)))

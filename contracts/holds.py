@@ -22,7 +22,12 @@ from tallystick.contracts.aml.evaluation import apply_review_rule
 from tallystick.contracts.clearance import deliver_credit, is_debit_stopped
 from tallystick.contracts.expiry_index import schedule_expiry, unschedule_expiry
 from tallystick.contracts.limit_release import describe_usage, release_usage
-from tallystick.contracts.outcomes import Decision, held, interim, rejected
+from tallystick.contracts.outcomes import (
+    Decision,
+    held_decision,
+    interim_decision,
+    rejected_decision,
+)
 from tallystick.contracts.pauses import delete_pause, is_paused
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
 from tallystick.contracts.restrictions import may_recall
@@ -59,7 +64,7 @@ _REVIEW_REASON: Final = RejectReason.A_PERSON_DECIDES
 
 
 def hold_for_review(
-    working: WorkingSet,
+    working_set: WorkingSet,
     payment: Payment,
     debtor: Account,
     limits: Limits,
@@ -73,40 +78,40 @@ def hold_for_review(
     """
     findings, needs_review = apply_review_rule(limits, findings, payment.amount_minor)
     if not needs_review:
-        return rejected(reason, findings)
+        return rejected_decision(reason, findings)
     if debtor.balance(payment.asset) < payment.amount_minor:
-        return rejected(RejectReason.INSUFFICIENT_FUNDS, findings)
-    return replace(hold_payment(working, payment, debtor), findings=findings)
+        return rejected_decision(RejectReason.INSUFFICIENT_FUNDS, findings)
+    return replace(hold_payment(working_set, payment, debtor), findings=findings)
 
 
-def hold_payment(working: WorkingSet, payment: Payment, debtor: Account) -> Decision:
+def hold_payment(working_set: WorkingSet, payment: Payment, debtor: Account) -> Decision:
     """Hold a funded payment and reserve its funds, or reject it with TOO_MANY_WAITING."""
     payer_id, code, amount_minor = payment.account, payment.asset, payment.amount_minor
-    if not working.may_reserve(payer_id, debtor):
-        return rejected(RejectReason.TOO_MANY_WAITING)
-    working.add_balance(payer_id, code, -amount_minor)
+    if not working_set.may_reserve(payer_id, debtor):
+        return rejected_decision(RejectReason.TOO_MANY_WAITING)
+    working_set.add_balance(payer_id, code, -amount_minor)
     debtor.began += 1
-    key = waiting_key(debtor.participant, working.used_ids[payer_id + payment.id])
+    key = waiting_key(debtor.participant, working_set.used_ids[payer_id + payment.id])
     # Both payer and payee can read this reason, so it is generic. The rule that fired appears only
     # in the blinded findings, to avoid tipping off the customer.
     fields = _HELD, _REVIEW_REASON.number, amount_minor, encode(payment)
-    if not working.level.controls:
-        working.written_records[key] = WAITING_RECORD.encode(WaitingRecord(1, *fields))
-        return held(_REVIEW_REASON, ())
-    working.controls.reserve(payer_id, code, amount_minor)
-    usage = describe_usage(working, payer_id, [code])
-    due = schedule_expiry(working, payment.valid_until_ms, key, debtor.participant, usage)
-    working.written_records[key] = WAITING_RECORD.encode(WaitingRecord2(2, *fields, (), due))
-    return interim(Status.HELD, _REVIEW_REASON)
+    if not working_set.level.controls:
+        working_set.written_records[key] = WAITING_RECORD.encode(WaitingRecord(1, *fields))
+        return held_decision(_REVIEW_REASON, ())
+    working_set.controls.reserve(payer_id, code, amount_minor)
+    usage = describe_usage(working_set, payer_id, [code])
+    due = schedule_expiry(working_set, payment.valid_until_ms, key, debtor.participant, usage)
+    working_set.written_records[key] = WAITING_RECORD.encode(WaitingRecord2(2, *fields, (), due))
+    return interim_decision(Status.HELD, _REVIEW_REASON)
 
 
-def read_held_record(working: WorkingSet, key: bytes) -> WaitingRecord | None:
+def read_held_record(working_set: WorkingSet, key: bytes) -> WaitingRecord | None:
     """Return the record of a held `Payment`, or None if there is none under `key`."""
-    value = working.record(key)
+    value = working_set.record(key)
     return None if value is None else decode_record(select_waiting_codec(value), value)
 
 
-def decide_held_payment(working: WorkingSet, transaction: Decide, sender: Account) -> Decision:
+def decide_held_payment(working_set: WorkingSet, transaction: Decide, sender: Account) -> Decision:
     """Release, deny or cancel a payment that was held in an earlier block.
 
     From level 4, the payer can also cancel an overdue payment, which expires it immediately.
@@ -117,17 +122,17 @@ def decide_held_payment(working: WorkingSet, transaction: Decide, sender: Accoun
     whether or not it is held, because the sender could be the payee.
     """
     is_cancellation = transaction.verdict == Ruling.CANCEL
-    is_reviewer = may_decide(working, transaction.account, sender)
+    is_reviewer = may_decide(working_set, transaction.account, sender)
     if not (is_cancellation or is_reviewer):
         return outcomes.NOT_PERMITTED
     key = waiting_key(sender.participant, transaction.payment)
-    record = read_held_record(working, key)
-    if record is None or working.state.record(key) is None:
+    record = read_held_record(working_set, key)
+    if record is None or working_set.state.record(key) is None:
         return outcomes.NOT_WAITING
     payment = decode_held_payment(record)
-    is_overdue = payment.valid_until_ms < working.time_ms
+    is_overdue = payment.valid_until_ms < working_set.time_ms
     if is_overdue and not (
-        working.level.controls and is_cancellation and transaction.account == payment.account
+        working_set.level.controls and is_cancellation and transaction.account == payment.account
     ):
         return outcomes.NOT_WAITING
     if is_cancellation and transaction.account != payment.account:
@@ -135,43 +140,47 @@ def decide_held_payment(working: WorkingSet, transaction: Decide, sender: Accoun
     if _get_payment_terms(transaction) != _get_payment_terms(payment):
         return outcomes.PAYMENT_DIFFERS
     may_end_paused = is_overdue or transaction.verdict == Ruling.DENY
-    if not may_end_paused and is_paused(working, payment.account, transaction.payment):
+    if not may_end_paused and is_paused(working_set, payment.account, transaction.payment):
         return outcomes.DECLINED
     if is_cancellation:
-        resolve_held_payment(working, key, record, Cause.LAPSED if is_overdue else Cause.CANCELLED)
+        resolve_held_payment(
+            working_set, key, record, Cause.LAPSED if is_overdue else Cause.CANCELLED
+        )
         return outcomes.SETTLED
     if transaction.verdict == Ruling.DENY:
-        resolve_held_payment(working, key, record, Cause.DENIED)
+        resolve_held_payment(working_set, key, record, Cause.DENIED)
         return outcomes.SETTLED
     amounts = [(payment.asset, payment.amount_minor)]
-    result = approve_release(working, transaction, sender, payment, amounts, record.let_go)
+    result = approve_release(working_set, transaction, sender, payment, amounts, record.let_go)
     if isinstance(result, FirstApproval):
-        working.written_records[key] = WAITING_RECORD.encode(replace(record, let_go=(result,)))
+        working_set.written_records[key] = WAITING_RECORD.encode(replace(record, let_go=(result,)))
     elif result is None:
-        if stop_reason := find_pending_stop_reason(working, payment):
-            return rejected(stop_reason)
-        resolve_held_payment(working, key, record, Cause.RELEASED)
+        if stop_reason := find_pending_stop_reason(working_set, payment):
+            return rejected_decision(stop_reason)
+        resolve_held_payment(working_set, key, record, Cause.RELEASED)
     return result if isinstance(result, Decision) else outcomes.SETTLED
 
 
-def recall_held(working: WorkingSet, denial: Resolve, payer: Account) -> Decision:
+def recall_held_payment(working_set: WorkingSet, denial: Resolve, payer: Account) -> Decision:
     """Deny a held `Payment` for the freeze authority, so that its funds can be seized.
 
     The authority sends a `Resolve`, because a `Decide` names only payments of the sender's bank.
     Rejects with NOT_PENDING, also if the sender may not do this, or PAYMENT_DIFFERS.
     """
     key = waiting_key(payer.participant, denial.payment)
-    record = read_held_record(working, key) if working.level.binding_orders else None
-    if record is None or working.state.record(key) is None:
-        return rejected(RejectReason.NOT_PENDING)
+    record = read_held_record(working_set, key) if working_set.level.binding_orders else None
+    if record is None or working_set.state.record(key) is None:
+        return rejected_decision(RejectReason.NOT_PENDING)
     payment = decode_held_payment(record)
     matches_denial = (payment.account, payment.id) == (denial.payer, denial.payment_id)
-    if not (matches_denial and may_recall(working, denial.account, denial.payer, (payment.asset,))):
-        return rejected(RejectReason.NOT_PENDING)
+    if not (
+        matches_denial and may_recall(working_set, denial.account, denial.payer, (payment.asset,))
+    ):
+        return rejected_decision(RejectReason.NOT_PENDING)
     if (denial.asset, denial.amount_minor) != (payment.asset, payment.amount_minor):
         return outcomes.PAYMENT_DIFFERS
-    is_overdue = payment.valid_until_ms < working.time_ms
-    resolve_held_payment(working, key, record, Cause.LAPSED if is_overdue else Cause.DENIED)
+    is_overdue = payment.valid_until_ms < working_set.time_ms
+    resolve_held_payment(working_set, key, record, Cause.LAPSED if is_overdue else Cause.DENIED)
     return outcomes.SETTLED
 
 
@@ -180,46 +189,46 @@ def _get_payment_terms(transaction: Decide | Payment) -> tuple[bytes, str, int]:
 
 
 def resolve_held_payment(
-    working: WorkingSet, key: bytes, record: WaitingRecord, cause: Cause
+    working_set: WorkingSet, key: bytes, record: WaitingRecord, cause: Cause
 ) -> None:
     """Mark a held payment as resolved. `move_funds` moves its funds later."""
-    working.written_records[key] = None
-    if working.level.pauses:
-        delete_pause(working, decode_held_payment(record).account, key[-32:])
+    working_set.written_records[key] = None
+    if working_set.level.pauses:
+        delete_pause(working_set, decode_held_payment(record).account, key[-32:])
     if isinstance(record, WaitingRecord2):
-        usage = unschedule_expiry(working, record.due, parse_bank_from_key(key))
+        usage = unschedule_expiry(working_set, record.due, parse_bank_from_key(key))
         if usage is not None and cause != Cause.RELEASED:
             payment = decode_held_payment(record)
             unpaid = [(payment.asset, record.held_minor)]
-            release_usage(working, payment.account, usage, unpaid, was_held=True)
-    working.ended_payments.append(PendingResolution(TxDigest(key[-32:]), record, int(cause)))
+            release_usage(working_set, payment.account, usage, unpaid, was_held=True)
+    working_set.ended_payments.append(PendingResolution(TxDigest(key[-32:]), record, int(cause)))
 
 
-def expire_held(working: WorkingSet, key: bytes) -> None:
+def expire_held_payment(working_set: WorkingSet, key: bytes) -> None:
     """Expire the held payment that the expiry index lists under `key`."""
     resolve_held_payment(
-        working,
+        working_set,
         key,
-        require_present(read_held_record(working, key), "a due record is missing"),
+        require_present(read_held_record(working_set, key), "a due record is missing"),
         Cause.LAPSED,
     )
 
 
-def is_still_held(working: WorkingSet, entry: bytes) -> bool:
+def is_still_held(working_set: WorkingSet, entry: bytes) -> bool:
     """Return whether a payment is still held for manual review, given its replay protection
     entry.
     """
-    return working.record(_held_key_for_entry(working, entry)) is not None
+    return working_set.record(_held_key_for_entry(working_set, entry)) is not None
 
 
-def _held_key_for_entry(working: WorkingSet, entry: bytes) -> bytes:
+def _held_key_for_entry(working_set: WorkingSet, entry: bytes) -> bytes:
     payer = require_present(
-        working.accounts[entry[:20]], "the payer's account of a held payment does not exist"
+        working_set.accounts[entry[:20]], "the payer's account of a held payment does not exist"
     )
     return waiting_key(payer.participant, entry[52:84])
 
 
-def expire_entries(working: WorkingSet, entries: Iterable[bytes]) -> None:
+def expire_entries(working_set: WorkingSet, entries: Iterable[bytes]) -> None:
     """Process transactions whose deadlines have passed: expire the payments that are still held for
     review, and delete expired attestations, such as fraud scores.
 
@@ -228,39 +237,40 @@ def expire_entries(working: WorkingSet, entries: Iterable[bytes]) -> None:
     for entry in entries:
         flag = entry[84:85]
         if flag == WAITS:
-            key = _held_key_for_entry(working, entry)
-            record = read_held_record(working, key)
+            key = _held_key_for_entry(working_set, entry)
+            record = read_held_record(working_set, key)
             if record is not None:
-                resolve_held_payment(working, key, record, Cause.LAPSED)
+                resolve_held_payment(working_set, key, record, Cause.LAPSED)
         elif flag == ATTESTS:
             key = attested_key(entry[:20], entry[20:52])
-            attestation = decode_record(ATTESTED_RECORD, working.record(key))
+            attestation = decode_record(ATTESTED_RECORD, working_set.record(key))
             # After a long outage, the id can be reused before this window closes, so the record may
             # belong to a newer attestation.
-            if attestation is not None and attestation.until_ms < working.time_ms:
-                working.written_records[key] = None
+            if attestation is not None and attestation.until_ms < working_set.time_ms:
+                working_set.written_records[key] = None
 
 
-def move_funds(working: WorkingSet, ending: PendingResolution) -> ResolvedPayment:
+def move_funds(working_set: WorkingSet, ending: PendingResolution) -> ResolvedPayment:
     """Pay a released payment or return its funds, and return its outcome."""
     payment = decode_held_payment(ending.record)
     code, held_minor = payment.asset, ending.record.held_minor
     payer = require_present(
-        working.accounts[payment.account], "the payer's account of a held payment does not exist"
+        working_set.accounts[payment.account],
+        "the payer's account of a held payment does not exist",
     )
     status, reason = _OUTCOME_BY_CAUSE[ending.cause]
     if status == Status.SETTLED:
-        reason = _find_release_error(working, payment, payer, ending.digest)
+        reason = _find_release_error(working_set, payment, payer, ending.digest)
         status = status if reason is None else Status.REJECTED
     payer.ended += 1
-    working.changed_accounts[payment.account] = payer
+    working_set.changed_accounts[payment.account] = payer
     if isinstance(ending.record, WaitingRecord2):
-        working.controls.reserve(payment.account, code, -held_minor)
+        working_set.controls.reserve(payment.account, code, -held_minor)
     recipient_id = payment.creditor if reason is None else payment.account
-    if reason is None and working.level.controls:
-        deliver_credit(working, Credit(payment.account, recipient_id, code, held_minor))
+    if reason is None and working_set.level.controls:
+        deliver_credit(working_set, Credit(payment.account, recipient_id, code, held_minor))
     else:
-        working.add_balance(recipient_id, code, held_minor)
+        working_set.add_balance(recipient_id, code, held_minor)
     reason_number, moved = (0, (held_minor,)) if reason is None else (reason.number, ())
     raw = ending.record.payment
     return ResolvedPayment(
@@ -269,19 +279,19 @@ def move_funds(working: WorkingSet, ending: PendingResolution) -> ResolvedPaymen
 
 
 def _find_release_error(
-    working: WorkingSet, payment: Payment, payer: Account, digest: bytes
+    working_set: WorkingSet, payment: Payment, payer: Account, digest: bytes
 ) -> RejectReason | None:
     """Return why a released payment cannot settle after all, or None if it can."""
-    if not is_authorized(working, payment, payer):
+    if not is_authorized(working_set, payment, payer):
         return RejectReason.KEYS_REPLACED
-    if not working.level.controls:
+    if not working_set.level.controls:
         return None
     payer_id, code = payment.account, payment.asset
     credit = Credit(payer_id, payment.creditor, code, payment.amount_minor)
-    is_stopped = is_debit_stopped(working, payer_id, code, payer.balance(code))
+    is_stopped = is_debit_stopped(working_set, payer_id, code, payer.balance(code))
     return (
         RejectReason.DECLINED
-        if is_stopped or not working.controls.admit_credits([credit], digest)
+        if is_stopped or not working_set.controls.admit_credits([credit], digest)
         else None
     )
 

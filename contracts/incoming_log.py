@@ -24,21 +24,21 @@ from tallystick.network.wire.errors import invariant, require_present
 _BLIND: Final = Tag(b"tallystick/incoming-blind")
 
 
-def start_log(working: WorkingSet) -> None:
+def start_log(working_set: WorkingSet) -> None:
     """Create the log unless it exists. Call this when a limit row on receiving is set."""
-    if working.record(INCOMING_HEAD_KEY) is None:
-        working.written_records[INCOMING_HEAD_KEY] = INCOMING_HEAD.encode(
+    if working_set.record(INCOMING_HEAD_KEY) is None:
+        working_set.written_records[INCOMING_HEAD_KEY] = INCOMING_HEAD.encode(
             IncomingHead(1, 0, ZERO, ZERO)
         )
 
 
-def extend_log(working: WorkingSet) -> bytes:
+def extend_log(working_set: WorkingSet) -> bytes:
     """Update the log's head at the end of a block that has outcomes.
 
     Returns the block's encoded `IncomingBatch`, or empty bytes if it has no findings.
     """
-    head = decode_record(INCOMING_HEAD, working.record(INCOMING_HEAD_KEY))
-    credit_findings = _group_credit_findings(working)
+    head = decode_record(INCOMING_HEAD, working_set.record(INCOMING_HEAD_KEY))
+    credit_findings = _group_credit_findings(working_set)
     if head is None:
         invariant(
             not credit_findings, "a payee's rule produced a finding, but the log does not exist"
@@ -46,24 +46,26 @@ def extend_log(working: WorkingSet) -> bytes:
         return b""
     batch, latest = b"", (head.height, head.batch_hash)
     if credit_findings:
-        batch = INCOMING_BATCH.encode(IncomingBatch(1, working.height, *latest, credit_findings))
-        latest = working.height, batch_hash(batch)
+        batch = INCOMING_BATCH.encode(
+            IncomingBatch(1, working_set.height, *latest, credit_findings)
+        )
+        latest = working_set.height, batch_hash(batch)
     # The blind accumulates the secret seeds of all banks' accounts, so no single bank knows it.
-    changed = working.changed_accounts
+    changed = working_set.changed_accounts
     seeds = changed[min(changed)].seed + changed[max(changed)].seed if changed else b""
     blind = _BLIND.hash(head.blind + seeds)
-    working.written_records[INCOMING_HEAD_KEY] = INCOMING_HEAD.encode(
+    working_set.written_records[INCOMING_HEAD_KEY] = INCOMING_HEAD.encode(
         IncomingHead(1, *latest, blind)
     )
     return batch
 
 
-def _group_credit_findings(working: WorkingSet) -> tuple[CreditFindings, ...]:
-    grouped = groupby(working.controls.incoming, key=lambda entry: (entry[0], entry[1].payment))
+def _group_credit_findings(working_set: WorkingSet) -> tuple[CreditFindings, ...]:
+    grouped = groupby(working_set.controls.incoming, key=lambda entry: (entry[0], entry[1].payment))
     return tuple(
         CreditFindings(
             require_present(
-                working.accounts[credit.creditor], "a payee does not exist"
+                working_set.accounts[credit.creditor], "a payee does not exist"
             ).participant,
             credit.creditor,
             digest,

@@ -21,7 +21,7 @@ from tallystick.contracts.clearance import (
     deliver_credit,
 )
 from tallystick.contracts.deadlines import is_past_settle_by
-from tallystick.contracts.outcomes import Decision, interim, rejected
+from tallystick.contracts.outcomes import Decision, interim_decision, rejected_decision
 from tallystick.contracts.queues import admission, interbank
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.aml_findings import FINDINGS_MAX
@@ -32,65 +32,69 @@ from tallystick.network.wire.transactions import Instruction
 from tallystick.network.wire.transactions.instructions import InstructionOption
 
 
-def execute_instruction(working: WorkingSet, instruction: Instruction, debtor: Account) -> Decision:
+def execute_instruction(
+    working_set: WorkingSet, instruction: Instruction, debtor: Account
+) -> Decision:
     """Settle an instruction, make it pending, or reject it without moving anything."""
-    if is_past_settle_by(instruction.settle_by_ms, working.time_ms):
+    if is_past_settle_by(instruction.settle_by_ms, working_set.time_ms):
         return outcomes.EXPIRED
     is_timed = instruction.options & ~InstructionOption.MAY_HOLD.value
-    if is_timed and not working.level.queues:
-        return rejected(RejectReason.QUEUES_NOT_ENABLED)
-    error = _find_party_error(working, instruction)
+    if is_timed and not working_set.level.queues:
+        return rejected_decision(RejectReason.QUEUES_NOT_ENABLED)
+    error = _find_party_error(working_set, instruction)
     if error is None and is_timed:
-        error = admission.find_timing_error(working, instruction)
+        error = admission.find_timing_error(working_set, instruction)
     if error is None:
-        error = interbank.find_entry_stop_reason(working, instruction)
+        error = interbank.find_entry_stop_reason(working_set, instruction)
     if error is None and instruction.counterparty is not None:
-        error = deals.check_commit_and_end_stale_side(working, instruction)
+        error = deals.check_commit_and_end_stale_side(working_set, instruction)
     if error is not None:
-        return rejected(error)
-    attempts = build_attempts(working, instruction)
+        return rejected_decision(error)
+    attempts = build_attempts(working_set, instruction)
     may_hold = bool(instruction.options & InstructionOption.MAY_HOLD)
     clearances = [
-        check_debit(working, instruction, debtor, *asset_attempt, may_hold)
+        check_debit(working_set, instruction, debtor, *asset_attempt, may_hold)
         for asset_attempt in attempts.items()
     ]
     clearance = _combine_clearances(clearances)
     queue_reason = None
     if instruction.options & InstructionOption.MAY_QUEUE.value and clearance.refusal is None:
-        queue_reason = admission.find_queue_reason(working, instruction, debtor, clearance.funded)
+        queue_reason = admission.find_queue_reason(
+            working_set, instruction, debtor, clearance.funded
+        )
     if queue_reason is not None and clearance.action >= HOLD:
         # A payment cannot wait for a review and in the queue.
         decision = outcomes.DECLINED
     elif queue_reason is not None:
         decision = admission.enqueue(
-            working, instruction, debtor, attempts[instruction.legs[0].asset], queue_reason
+            working_set, instruction, debtor, attempts[instruction.legs[0].asset], queue_reason
         )
     elif reason := clearance.get_reject_reason(may_hold):
-        decision = rejected(reason)
+        decision = rejected_decision(reason)
     else:
         decision = _apply_cleared_instruction(
-            working, instruction, debtor, attempts, clearance.action
+            working_set, instruction, debtor, attempts, clearance.action
         )
     decision = replace(decision, findings=clearance.findings, row_findings=clearance.row_findings)
-    return apply_possible_matches(working, clearances, decision)
+    return apply_possible_matches(working_set, clearances, decision)
 
 
-def _find_party_error(working: WorkingSet, instruction: Instruction) -> RejectReason | None:
+def _find_party_error(working_set: WorkingSet, instruction: Instruction) -> RejectReason | None:
     for leg in instruction.legs:
-        if working.assets[leg.asset] is None:
+        if working_set.assets[leg.asset] is None:
             return RejectReason.UNKNOWN_ASSET
         if leg.debtor == leg.creditor:
             return RejectReason.SAME_ACCOUNT
-        if working.accounts[leg.creditor] is None or working.accounts[leg.debtor] is None:
+        if working_set.accounts[leg.creditor] is None or working_set.accounts[leg.debtor] is None:
             return RejectReason.UNKNOWN_CREDITOR
-    if instruction.is_authorization and working.accounts[instruction.capturer] is None:
+    if instruction.is_authorization and working_set.accounts[instruction.capturer] is None:
         return RejectReason.UNKNOWN_CREDITOR
     return None
 
 
-def build_attempts(working: WorkingSet, instruction: Instruction) -> dict[str, Attempt]:
+def build_attempts(working_set: WorkingSet, instruction: Instruction) -> dict[str, Attempt]:
     """Return what the sender pays in each asset, as its limit rows see it."""
-    digest = working.used_ids[instruction.account + instruction.id]
+    digest = working_set.used_ids[instruction.account + instruction.id]
     legs = instruction.own_legs
     attempts = {}
     for asset, total_minor in instruction.totals_by_asset().items():
@@ -114,7 +118,7 @@ def _combine_clearances(clearances: list[Clearance]) -> Clearance:
 
 
 def _apply_cleared_instruction(
-    working: WorkingSet,
+    working_set: WorkingSet,
     instruction: Instruction,
     debtor: Account,
     attempts: Mapping[str, Attempt],
@@ -122,27 +126,27 @@ def _apply_cleared_instruction(
 ) -> Decision:
     """Hold, reserve or settle an instruction that has passed the payer's checks."""
     if action == HOLD:
-        return _reserve_funds(working, instruction, debtor, attempts, PendingState.REVIEW)
+        return _reserve_funds(working_set, instruction, debtor, attempts, PendingState.REVIEW)
     if instruction.is_authorization:
-        return _reserve_funds(working, instruction, debtor, attempts, PendingState.CAPTURE)
+        return _reserve_funds(working_set, instruction, debtor, attempts, PendingState.CAPTURE)
     is_deal = instruction.counterparty is not None
-    first_pending = deals.find_first_side(working, instruction) if is_deal else None
+    first_pending = deals.find_first_side(working_set, instruction) if is_deal else None
     if is_deal and first_pending is None:
-        return _reserve_funds(working, instruction, debtor, attempts, PendingState.COUNTERPARTY)
+        return _reserve_funds(working_set, instruction, debtor, attempts, PendingState.COUNTERPARTY)
     if first_pending is not None:
-        if reason := interbank.find_pending_stop_reason(working, first_pending.instruction):
-            return rejected(reason)
-        if pending.is_stopped(working, first_pending, first_pending.instruction.own_amounts):
+        if reason := interbank.find_pending_stop_reason(working_set, first_pending.instruction):
+            return rejected_decision(reason)
+        if pending.is_stopped(working_set, first_pending, first_pending.instruction.own_amounts):
             return outcomes.DECLINED
-    digest = working.used_ids[instruction.account + instruction.id]
-    if not working.controls.admit_credits(pending.legs_to_credits(instruction.legs), digest):
+    digest = working_set.used_ids[instruction.account + instruction.id]
+    if not working_set.controls.admit_credits(pending.legs_to_credits(instruction.legs), digest):
         return outcomes.DECLINED
     for asset, attempt in attempts.items():
-        debit_immediately(working, instruction.account, debtor, asset, attempt)
+        debit_immediately(working_set, instruction.account, debtor, asset, attempt)
     for credit in pending.legs_to_credits(instruction.own_legs):
-        deliver_credit(working, credit)
+        deliver_credit(working_set, credit)
     if first_pending is not None:
-        deals.settle_first_side(working, first_pending)
+        deals.settle_first_side(working_set, first_pending)
     return outcomes.SETTLED
 
 
@@ -154,18 +158,20 @@ _REASONS = {
 
 
 def _reserve_funds(
-    working: WorkingSet,
+    working_set: WorkingSet,
     instruction: Instruction,
     debtor: Account,
     attempts: Mapping[str, Attempt],
     state: PendingState,
 ) -> Decision:
-    if not working.may_reserve(instruction.account, debtor):
-        return rejected(RejectReason.TOO_MANY_WAITING)
+    if not working_set.may_reserve(instruction.account, debtor):
+        return rejected_decision(RejectReason.TOO_MANY_WAITING)
     for asset, attempt in attempts.items():
-        profile = working.controls.get_or_create_profile(instruction.account, asset)
-        (profile.count_held if state is PendingState.REVIEW else profile.count_deferred)(attempt)
-    pending.store_pending(working, instruction, debtor, state, _REASONS[state])
+        profile = working_set.controls.get_or_create_profile(instruction.account, asset)
+        (profile.count_held_payment if state is PendingState.REVIEW else profile.count_deferred)(
+            attempt
+        )
+    pending.store_pending(working_set, instruction, debtor, state, _REASONS[state])
     if state is PendingState.COUNTERPARTY:
-        deals.open_deal(working, instruction)
-    return interim(Status.HELD, _REASONS[state])
+        deals.open_deal(working_set, instruction)
+    return interim_decision(Status.HELD, _REASONS[state])

@@ -25,7 +25,9 @@ from tallystick.network.wire.transactions import ReplaceKeys
 _SIGNING_KEYS: Final = Tag(b"tallystick/signing-keys")
 
 
-def record_key_replacement(working: WorkingSet, replacement: ReplaceKeys, holder: Account) -> None:
+def record_key_replacement(
+    working_set: WorkingSet, replacement: ReplaceKeys, holder: Account
+) -> None:
     """Update the former keys of `holder`, whose keys are about to be replaced.
 
     Only the first replacement by the account itself stores keys, so further ones cannot displace
@@ -33,19 +35,19 @@ def record_key_replacement(working: WorkingSet, replacement: ReplaceKeys, holder
     """
     former_keys: tuple[bytes, ...] = ()
     if replacement.account == replacement.holder:
-        former_keys = _read_keys(working, former_keys_key(replacement.holder)) or holder.keys
-    working.written_records[former_keys_key(replacement.holder)] = KEYS.encode(
+        former_keys = _read_keys(working_set, former_keys_key(replacement.holder)) or holder.keys
+    working_set.written_records[former_keys_key(replacement.holder)] = KEYS.encode(
         KeysRecord(1, former_keys)
     )
 
 
 def include_former_keys(
-    working: WorkingSet, account_id: bytes, keys: Iterable[bytes]
+    working_set: WorkingSet, account_id: bytes, keys: Iterable[bytes]
 ) -> set[bytes]:
     """Return `keys` together with those that the account had before it replaced them itself."""
-    if not working.level.independent_approvals:
+    if not working_set.level.independent_approvals:
         return set(keys)
-    return {*keys, *_read_keys(working, former_keys_key(account_id))}
+    return {*keys, *_read_keys(working_set, former_keys_key(account_id))}
 
 
 def keys_digest(account: Account) -> bytes:
@@ -53,33 +55,33 @@ def keys_digest(account: Account) -> bytes:
     return _SIGNING_KEYS.hash(msgpack.encode((account.threshold, account.keys)))
 
 
-def has_replaced_keys(working: WorkingSet, account_id: bytes) -> bool:
+def has_replaced_keys(working_set: WorkingSet, account_id: bytes) -> bool:
     """Return whether an account's keys have been replaced at level 7 or later."""
     key = former_keys_key(account_id)
-    return working.level.independent_approvals and working.record(key) is not None
+    return working_set.level.independent_approvals and working_set.record(key) is not None
 
 
-def confirm_authority_keys(working: WorkingSet, authority_id: bytes) -> None:
+def confirm_authority_keys(working_set: WorkingSet, authority_id: bytes) -> None:
     """Store the keys of the account that the governor is making the freeze authority, if any."""
-    authority = working.accounts[authority_id]
+    authority = working_set.accounts[authority_id]
     keys = () if authority is None else authority.keys
-    working.written_records[AUTHORITY_KEYS_KEY] = KEYS.encode(KeysRecord(1, keys))
+    working_set.written_records[AUTHORITY_KEYS_KEY] = KEYS.encode(KeysRecord(1, keys))
 
 
-def get_confirmed_authority_keys(working: WorkingSet) -> tuple[bytes, ...]:
+def get_confirmed_authority_keys(working_set: WorkingSet) -> tuple[bytes, ...]:
     """Return the freeze authority's keys at its assignment, or none if that preceded level 7."""
-    return _read_keys(working, AUTHORITY_KEYS_KEY)
+    return _read_keys(working_set, AUTHORITY_KEYS_KEY)
 
 
-def read_recovery(working: WorkingSet, bank: int) -> RecoveryRecord:
+def read_recovery(working_set: WorkingSet, bank: int) -> RecoveryRecord:
     """Return a bank's recovery record, which is empty if it has never had one."""
-    return decode_record(RECOVERY, working.record(recovery_key(bank))) or RecoveryRecord(1)
+    return decode_record(RECOVERY, working_set.record(recovery_key(bank))) or RecoveryRecord(1)
 
 
-def write_recovery(working: WorkingSet, bank: int, recovery: RecoveryRecord) -> None:
-    working.written_records[recovery_key(bank)] = RECOVERY.encode(recovery)
+def write_recovery(working_set: WorkingSet, bank: int, recovery: RecoveryRecord) -> None:
+    working_set.written_records[recovery_key(bank)] = RECOVERY.encode(recovery)
 
 
-def _read_keys(working: WorkingSet, key: bytes) -> tuple[bytes, ...]:
-    record = decode_record(KEYS, working.record(key))
+def _read_keys(working_set: WorkingSet, key: bytes) -> tuple[bytes, ...]:
+    record = decode_record(KEYS, working_set.record(key))
     return () if record is None else record.keys

@@ -29,30 +29,30 @@ from tallystick.network.wire.transactions.banks import BankAction
 
 
 def find_recovery_error(
-    working: WorkingSet, change: ChangeBank, sender: Account
+    working_set: WorkingSet, change: ChangeBank, sender: Account
 ) -> RejectReason | None:
     """Return why a recovery action on an existing bank is rejected, or None if it settles."""
-    action, recovery = change.action, read_recovery(working, change.bank)
+    action, recovery = change.action, read_recovery(working_set, change.bank)
     if action == BankAction.ENDORSE_KEYS:
-        return _find_endorsement_error(working, change, recovery)
+        return _find_endorsement_error(working_set, change, recovery)
     if action in (BankAction.OBJECT, BankAction.WITHDRAW_OBJECTION, BankAction.APPOINT_ENDORSER):
         if (sender.participant, sender.serial) != (change.bank, ROOT_SERIAL):
             return RejectReason.NOT_PERMITTED
         is_appointment = action == BankAction.APPOINT_ENDORSER
-        return _find_appointment_error(working, change) if is_appointment else None
-    if not is_governor(working, change.account):
+        return _find_appointment_error(working_set, change) if is_appointment else None
+    if not is_governor(working_set, change.account):
         return RejectReason.NOT_PERMITTED
     if action == BankAction.COMPLETE_RECOVERY:
-        return _find_completion_error(working, change, recovery)
+        return _find_completion_error(working_set, change, recovery)
     if action == BankAction.WITHDRAW_PROPOSAL and recovery.proposal is None:
         return RejectReason.NO_PROPOSAL
     return None
 
 
-def install_recovered_keys(working: WorkingSet, change: ChangeBank) -> None:
+def install_recovered_keys(working_set: WorkingSet, change: ChangeBank) -> None:
     """Give the root account the proposed keys, and remove any signing limits that a thief set."""
-    root_id = account_id(working.chain, ParticipantId(change.bank), ROOT_SERIAL)
-    root = require_present(working.accounts[root_id], "a bank has no root account")
+    root_id = account_id(working_set.chain, ParticipantId(change.bank), ROOT_SERIAL)
+    root = require_present(working_set.accounts[root_id], "a bank has no root account")
     replacement = ReplaceKeys(
         chain=change.chain,
         lane=change.lane,
@@ -64,76 +64,76 @@ def install_recovered_keys(working: WorkingSet, change: ChangeBank) -> None:
         keys=change.keys,
         threshold=change.threshold,
     )
-    working.delete(signing_limits_key(root_id))
-    install_keys(working, replacement, root)
+    working_set.delete(signing_limits_key(root_id))
+    install_keys(working_set, replacement, root)
 
 
-def _find_appointment_error(working: WorkingSet, change: ChangeBank) -> RejectReason | None:
-    if is_suspended(working, change.bank):
+def _find_appointment_error(working_set: WorkingSet, change: ChangeBank) -> RejectReason | None:
+    if is_suspended(working_set, change.bank):
         return RejectReason.BANK_SUSPENDED
     if change.endorser == NO_ACCOUNT:
         return None
-    endorser = working.accounts[change.endorser]
+    endorser = working_set.accounts[change.endorser]
     if endorser is None:
         return RejectReason.UNKNOWN_HOLDER
-    is_eligible = _is_third_party(working, endorser.participant, change.bank)
+    is_eligible = _is_third_party(working_set, endorser.participant, change.bank)
     return None if is_eligible else RejectReason.ENDORSER_NOT_INDEPENDENT
 
 
 def _find_endorsement_error(
-    working: WorkingSet, change: ChangeBank, recovery: RecoveryRecord
+    working_set: WorkingSet, change: ChangeBank, recovery: RecoveryRecord
 ) -> RejectReason | None:
-    endorser = recovery.get_endorser(working.time_ms)
+    endorser = recovery.get_endorser(working_set.time_ms)
     if endorser is None or endorser.account != change.account:
         return RejectReason.NOT_PERMITTED
-    if _find_matching_proposal(working, change, recovery) is None:
+    if _find_matching_proposal(working_set, change, recovery) is None:
         return RejectReason.NO_PROPOSAL
-    if not is_suspended(working, change.bank):
+    if not is_suspended(working_set, change.bank):
         return RejectReason.BANK_NOT_SUSPENDED
-    return _find_independence_error(working, endorser, change.bank)
+    return _find_independence_error(working_set, endorser, change.bank)
 
 
 def _find_completion_error(
-    working: WorkingSet, change: ChangeBank, recovery: RecoveryRecord
+    working_set: WorkingSet, change: ChangeBank, recovery: RecoveryRecord
 ) -> RejectReason | None:
-    proposal = _find_matching_proposal(working, change, recovery)
+    proposal = _find_matching_proposal(working_set, change, recovery)
     if proposal is None:
         return RejectReason.NO_PROPOSAL
     if recovery.has_objected:
         # An endorsement exists only during a suspension, in which the endorser cannot change.
-        endorser = recovery.get_endorser(working.time_ms)
+        endorser = recovery.get_endorser(working_set.time_ms)
         if endorser is None or not proposal.is_endorsed:
             return RejectReason.RECOVERY_OBJECTED
-        if error := _find_independence_error(working, endorser, change.bank):
+        if error := _find_independence_error(working_set, endorser, change.bank):
             return error
-    return RejectReason.RECOVERY_TOO_EARLY if working.time_ms < proposal.not_before_ms else None
+    return RejectReason.RECOVERY_TOO_EARLY if working_set.time_ms < proposal.not_before_ms else None
 
 
 def _find_matching_proposal(
-    working: WorkingSet, change: ChangeBank, recovery: RecoveryRecord
+    working_set: WorkingSet, change: ChangeBank, recovery: RecoveryRecord
 ) -> KeyProposal | None:
-    proposal = recovery.get_open_proposal(working.time_ms)
+    proposal = recovery.get_open_proposal(working_set.time_ms)
     if proposal is None or (proposal.keys, proposal.threshold) != (change.keys, change.threshold):
         return None
     return proposal
 
 
 def _find_independence_error(
-    working: WorkingSet, endorser: Endorser, bank: int
+    working_set: WorkingSet, endorser: Endorser, bank: int
 ) -> RejectReason | None:
     """Reject an endorser that the governor may have controlled since its appointment.
 
     The governor could have recovered the endorser's bank, or have been that bank itself and passed
     the role to a bank that it admitted.
     """
-    account = require_present(working.accounts[endorser.account], "an endorser has no account")
-    history = read_recovery(working, account.participant)
+    account = require_present(working_set.accounts[endorser.account], "an endorser has no account")
+    history = read_recovery(working_set, account.participant)
     was_controlled = max(history.recovered_ms, history.governed_ms) >= endorser.appointed_ms
-    if was_controlled or not _is_third_party(working, account.participant, bank):
+    if was_controlled or not _is_third_party(working_set, account.participant, bank):
         return RejectReason.ENDORSER_NOT_INDEPENDENT
     return None
 
 
-def _is_third_party(working: WorkingSet, endorser_bank: int, bank: int) -> bool:
-    is_active = not get_bank_flags(working, endorser_bank)
-    return is_active and endorser_bank not in (bank, get_governor_bank(working))
+def _is_third_party(working_set: WorkingSet, endorser_bank: int, bank: int) -> bool:
+    is_active = not get_bank_flags(working_set, endorser_bank)
+    return is_active and endorser_bank not in (bank, get_governor_bank(working_set))

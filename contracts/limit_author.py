@@ -30,8 +30,8 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy, ReplaceKeys
 
 
-def before_role_changes(
-    working: WorkingSet, transaction: Change | ChangePolicy, bank: int | None
+def update_notice_for_role_changes(
+    working_set: WorkingSet, transaction: Change | ChangePolicy, bank: int | None
 ) -> None:
     """Start or end the notice period if a validated change assigns or vacates `limit-author`.
 
@@ -40,14 +40,16 @@ def before_role_changes(
     """
     if all(role.role != LIMIT_AUTHOR for role in transaction.roles):
         return
-    author = get_limit_author(working, bank)
-    if author is None or is_endorsed(working, transaction, author):
-        working.delete(scoped_role_key(bank, OUTGOING_AUTHOR))
+    author = get_limit_author(working_set, bank)
+    if author is None or is_endorsed(working_set, transaction, author):
+        working_set.delete(scoped_role_key(bank, OUTGOING_AUTHOR))
     else:
-        _start_notice_period(working, transaction, bank, author)
+        _start_notice_period(working_set, transaction, bank, author)
 
 
-def after_key_replacement(working: WorkingSet, transaction: ReplaceKeys, bank: int) -> None:
+def update_notice_for_new_keys(
+    working_set: WorkingSet, transaction: ReplaceKeys, bank: int
+) -> None:
     """Start a notice period if the root account of `bank` has replaced a limit author's keys.
 
     The root account may know the new keys, so the author's endorsements do not count meanwhile. A
@@ -57,58 +59,63 @@ def after_key_replacement(working: WorkingSet, transaction: ReplaceKeys, bank: i
     if transaction.account == transaction.holder:
         return
     holders = (
-        get_role_holder(working, LIMIT_AUTHOR),
-        get_bank_role_holder(working, bank, LIMIT_AUTHOR),
+        get_role_holder(working_set, LIMIT_AUTHOR),
+        get_bank_role_holder(working_set, bank, LIMIT_AUTHOR),
     )
     for owner, holder in zip((None, bank), holders, strict=True):
-        author = get_limit_author(working, owner)
+        author = get_limit_author(working_set, owner)
         if author is None or transaction.holder not in (author, holder):
             continue
-        notice = decode_record(ROLE, working.record(scoped_role_key(owner, OUTGOING_AUTHOR)))
+        notice = decode_record(ROLE, working_set.record(scoped_role_key(owner, OUTGOING_AUTHOR)))
         if (
             notice is not None
             and transaction.holder != holder
-            and working.level.independent_approvals
+            and working_set.level.independent_approvals
         ):
             locked = replace(notice, holder=NO_ACCOUNT)
-            working.written_records[scoped_role_key(owner, OUTGOING_AUTHOR)] = ROLE.encode(locked)
+            working_set.written_records[scoped_role_key(owner, OUTGOING_AUTHOR)] = ROLE.encode(
+                locked
+            )
         else:
             _start_notice_period(
-                working, transaction, owner, NO_ACCOUNT if transaction.holder == author else author
+                working_set,
+                transaction,
+                owner,
+                NO_ACCOUNT if transaction.holder == author else author,
             )
 
 
-def controls_both_approvals(working: WorkingSet, sender_id: bytes) -> bool:
+def controls_both_approvals(working_set: WorkingSet, sender_id: bytes) -> bool:
     """Return whether the sender's bank has taken over the network's limit author.
 
     Before level 7, a bank could replace the keys of an author that it hosts and wait out the notice
     period. From level 7, that author does not count for the same bank's accounts until the governor
     assigns the role again.
     """
-    if not working.level.independent_approvals:
+    if not working_set.level.independent_approvals:
         return False
     role, notice = (
-        decode_record(ROLE, working.record(scoped_role_key(None, role_name)))
+        decode_record(ROLE, working_set.record(scoped_role_key(None, role_name)))
         for role_name in (LIMIT_AUTHOR, OUTGOING_AUTHOR)
     )
-    if role is None or notice is None or working.time_ms < notice.after_ms:
+    if role is None or notice is None or working_set.time_ms < notice.after_ms:
         return False
-    if notice.account == role.account or is_governor(working, notice.account):
+    if notice.account == role.account or is_governor(working_set, notice.account):
         return False
     accounts = (
-        working.accounts[account_id] for account_id in (notice.account, role.holder, sender_id)
+        working_set.accounts[account_id] for account_id in (notice.account, role.holder, sender_id)
     )
     return len({None if account is None else account.participant for account in accounts}) == 1
 
 
 def _start_notice_period(
-    working: WorkingSet,
+    working_set: WorkingSet,
     transaction: Change | ChangePolicy | ReplaceKeys,
     bank: int | None,
     author: bytes,
 ) -> None:
-    until_ms = working.time_ms + AUTHOR_NOTICE_MS
+    until_ms = working_set.time_ms + AUTHOR_NOTICE_MS
     record = RoleRecord(
-        1, AccountId(author), until_ms, working.height, transaction.account, transaction.id
+        1, AccountId(author), until_ms, working_set.height, transaction.account, transaction.id
     )
-    working.written_records[scoped_role_key(bank, OUTGOING_AUTHOR)] = ROLE.encode(record)
+    working_set.written_records[scoped_role_key(bank, OUTGOING_AUTHOR)] = ROLE.encode(record)

@@ -17,29 +17,32 @@ from tallystick.network.wire.errors import require_present
 _ALL_RINGS: Final = -1
 
 
-def describe_usage(working: WorkingSet, payer: bytes, assets: Iterable[str]) -> LimitUsage | None:
+def describe_usage(
+    working_set: WorkingSet, payer: bytes, assets: Iterable[str]
+) -> LimitUsage | None:
     """Return where a payment that begins now is counted, or None if the level never releases it."""
-    if not working.level.releases_limits:
+    if not working_set.level.releases_limits:
         return None
-    account, customer = _controls_of(working, payer)
+    account, customer = _load_control_states(working_set, payer)
     rings = [
         CountedRings(
-            _sent_rings(account, asset), None if customer is None else _sent_rings(customer, asset)
+            _counted_ring_bits(account, asset),
+            None if customer is None else _counted_ring_bits(customer, asset),
         )
         for asset in assets
     ]
-    return LimitUsage(working.time_ms, tuple(rings))
+    return LimitUsage(working_set.time_ms, tuple(rings))
 
 
 def release_usage(
-    working: WorkingSet,
+    working_set: WorkingSet,
     payer: bytes,
     usage: LimitUsage,
     unpaid: Iterable[tuple[str, int]],
     was_held: bool,
 ) -> None:
     """Subtract the `unpaid` minor units, by asset in the order of `usage`, from the counters."""
-    account, customer = _controls_of(working, payer)
+    account, customer = _load_control_states(working_set, payer)
     flow = HELD if was_held else SENT
     for (asset, amount_minor), rings in zip(unpaid, usage.rings, strict=True):
         if not amount_minor:
@@ -54,19 +57,23 @@ def release_usage(
         for state, counted_flow, ring_bits in counters:
             tally = state.flows(asset)[counted_flow]
             if tally is not None and ring_bits:
-                tally.subtract(amount_minor, usage.time_ms, ring_bits, working.time_ms)
-                working.meter.work += WORK_COUNTER
-        working.controls.unchecked[asset].pop(payer, None)
+                tally.subtract(amount_minor, usage.time_ms, ring_bits, working_set.time_ms)
+                working_set.meter.work += WORK_COUNTER
+        working_set.controls.unchecked[asset].pop(payer, None)
 
 
-def _controls_of(working: WorkingSet, payer: bytes) -> tuple[ControlState, ControlState | None]:
-    account = working.controls.get_account_state(payer)
+def _load_control_states(
+    working_set: WorkingSet, payer: bytes
+) -> tuple[ControlState, ControlState | None]:
+    account = working_set.controls.get_account_state(payer)
     if not account.customer:
         return account, None
-    bank = require_present(working.accounts[payer], "a pending payment has no payer").participant
-    return account, working.controls.get_customer_state(bank, account.customer)
+    bank = require_present(
+        working_set.accounts[payer], "a pending payment has no payer"
+    ).participant
+    return account, working_set.controls.get_customer_state(bank, account.customer)
 
 
-def _sent_rings(state: ControlState, asset: str) -> int:
+def _counted_ring_bits(state: ControlState, asset: str) -> int:
     tally = state.flows(asset)[SENT]
     return 0 if tally is None else tally.ring_bits

@@ -60,7 +60,7 @@ def build_genesis_membership(genesis: Genesis) -> dict[bytes, bytes]:
     return {MEMBERS_KEY: MEMBERSHIP.encode(membership)}
 
 
-def change_members(working: WorkingSet, change: ChangeMembers, _: Account) -> Decision:
+def change_members(working_set: WorkingSet, change: ChangeMembers, _: Account) -> Decision:
     """Apply the network governor's request to add or remove validators, or to reserve ids for
     future replacement validators (spares).
 
@@ -68,43 +68,47 @@ def change_members(working: WorkingSet, change: ChangeMembers, _: Account) -> De
     UNKNOWN_MEMBER, MEMBER_ID_USED, UNKNOWN_PARTICIPANT, MEMBER_KEY_USED, BAD_VOTE_KEY,
     MEMBER_COUNT, TOO_MANY_SPARES and BAD_CHECKPOINT_KEY.
     """
-    current = _read_membership(working)
-    if not is_governor(working, change.account):
+    current = _read_membership(working_set)
+    if not is_governor(working_set, change.account):
         return outcomes.NOT_PERMITTED
-    if working.membership is not None:
+    if working_set.membership is not None:
         return outcomes.EPOCH_CLOSING
-    if _is_at_epoch_limit(working, current):
+    if _is_at_epoch_limit(working_set, current):
         return outcomes.TOO_MANY_EPOCHS
     members = {entry.id: entry for entry in current.members}
     if not members.keys() >= set(change.leaving):
         return outcomes.UNKNOWN_MEMBER
-    used_ids = _collect_used_ids(working, current)
+    used_ids = _collect_used_ids(working_set, current)
     new_ids = [entry.id for entry in change.joining] + [entry.id for entry in change.spares]
     if not used_ids.isdisjoint(new_ids):
         return outcomes.MEMBER_ID_USED
     banks = [entry.participant for entry in change.joining]
     for participant in banks + [entry.participant for entry in change.spares]:
-        if working.state.record(participant_key(participant)) is None:
+        if working_set.state.record(participant_key(participant)) is None:
             return outcomes.UNKNOWN_PARTICIPANT
-    if not _are_keys_unused(working, current, change.joining):
+    if not _are_keys_unused(working_set, current, change.joining):
         return outcomes.MEMBER_KEY_USED
     if not all(is_valid_vote_key(entry.vote_key) for entry in change.joining):
         return outcomes.BAD_VOTE_KEY
     departed = [members.pop(member_id) for member_id in change.leaving]
     next_members = (*members.values(), *change.joining)
-    if find_member_count_error(working.engine, len(next_members)) is not None:
+    if find_member_count_error(working_set.engine, len(next_members)) is not None:
         return outcomes.MEMBER_COUNT
     if len(current.spares) + len(change.spares) > bounds.SPARES_MAX:
         return outcomes.TOO_MANY_SPARES
-    working.meter.work += WORK_CHECKPOINT_KEY * len(change.checkpoint_keys[1:])
+    working_set.meter.work += WORK_CHECKPOINT_KEY * len(change.checkpoint_keys[1:])
     if not _are_checkpoint_keys_valid(current, change.checkpoint_keys, len(change.joining)):
         return outcomes.BAD_CHECKPOINT_KEY
-    record_governor_activity(working)
+    record_governor_activity(working_set)
     spares = (*current.spares, *change.spares)
-    return _close_epoch(working, current, departed, next_members, spares, change.checkpoint_keys)
+    return _close_epoch(
+        working_set, current, departed, next_members, spares, change.checkpoint_keys
+    )
 
 
-def activate_spare(working: WorkingSet, transaction: ActivateSpare, account: Account) -> Decision:
+def activate_spare(
+    working_set: WorkingSet, transaction: ActivateSpare, account: Account
+) -> Decision:
     """Replace a bank's validator with one that has new keys. The bank's root account must send it.
 
     The new validator takes a spare id. From level 7, the old id becomes the bank's next spare,
@@ -115,17 +119,17 @@ def activate_spare(working: WorkingSet, transaction: ActivateSpare, account: Acc
     TOO_MANY_EPOCHS, UNKNOWN_SPARE, MEMBER_KEY_USED, BAD_VOTE_KEY, ROTATION_TOO_SOON and
     BAD_CHECKPOINT_KEY.
     """
-    current = _read_membership(working)
+    current = _read_membership(working_set)
     old_member = next((entry for entry in current.members if entry.id == transaction.member), None)
     if old_member is None:
         return outcomes.UNKNOWN_MEMBER
     if account.serial != ROOT_SERIAL or account.participant != old_member.participant:
         return outcomes.NOT_PERMITTED
-    if working.membership is not None:
+    if working_set.membership is not None:
         return outcomes.EPOCH_CLOSING
-    rotates_keys = working.level.rotates_validator_keys
+    rotates_keys = working_set.level.rotates_validator_keys
     keeps_id = rotates_keys and transaction.spare == old_member.id
-    if _is_at_epoch_limit(working, current, bounds.EPOCHS_RESERVED if keeps_id else 0):
+    if _is_at_epoch_limit(working_set, current, bounds.EPOCHS_RESERVED if keeps_id else 0):
         return outcomes.TOO_MANY_EPOCHS
     if not keeps_id and SpareEntry(transaction.spare, old_member.participant) not in current.spares:
         return outcomes.UNKNOWN_SPARE
@@ -137,63 +141,63 @@ def activate_spare(working: WorkingSet, transaction: ActivateSpare, account: Acc
         transaction.tls_key_hash,
     )
     kept_tls_key = old_member.tls_key_hash if keeps_id else None
-    if not _are_keys_unused(working, current, (new_member,), kept_tls_key):
+    if not _are_keys_unused(working_set, current, (new_member,), kept_tls_key):
         return outcomes.MEMBER_KEY_USED
     if not is_valid_vote_key(transaction.vote_key):
         return outcomes.BAD_VOTE_KEY
-    if rotates_keys and validator_keys.was_rekeyed_today(working, new_member.id):
-        return outcomes.rejected(RejectReason.ROTATION_TOO_SOON)
+    if rotates_keys and validator_keys.was_rekeyed_today(working_set, new_member.id):
+        return outcomes.rejected_decision(RejectReason.ROTATION_TOO_SOON)
     if not _are_checkpoint_keys_valid(current, transaction.checkpoint_keys, 1):
         return outcomes.BAD_CHECKPOINT_KEY
     next_members = (*(entry for entry in current.members if entry.id != old_member.id), new_member)
     spares = tuple(spare for spare in current.spares if spare.id != transaction.spare)
     if rotates_keys:
-        validator_keys.record_rekeying(working, new_member.id)
-        if not keeps_id and not _is_at_epoch_limit(working, current, bounds.EPOCHS_RESERVED):
+        validator_keys.record_rekeying(working_set, new_member.id)
+        if not keeps_id and not _is_at_epoch_limit(working_set, current, bounds.EPOCHS_RESERVED):
             spares += (SpareEntry(old_member.id, old_member.participant),)
     return _close_epoch(
-        working, current, [old_member], next_members, spares, transaction.checkpoint_keys
+        working_set, current, [old_member], next_members, spares, transaction.checkpoint_keys
     )
 
 
-def lift_epoch_limit(working: WorkingSet, transaction: LiftEpochLimit, _: Account) -> Decision:
+def lift_epoch_limit(working_set: WorkingSet, transaction: LiftEpochLimit, _: Account) -> Decision:
     """Permit more than 64 validator set changes, permanently.
 
     Rejects with NOT_PERMITTED unless the governor sends it.
     """
-    if not is_governor(working, transaction.account):
+    if not is_governor(working_set, transaction.account):
         return outcomes.NOT_PERMITTED
-    record_governor_activity(working)
-    if working.record(EPOCH_LIMIT_LIFTED_KEY) is None:
-        record = NumberRecord(1, _read_membership(working).epoch)
-        working.written_records[EPOCH_LIMIT_LIFTED_KEY] = NUMBER_RECORD.encode(record)
+    record_governor_activity(working_set)
+    if working_set.record(EPOCH_LIMIT_LIFTED_KEY) is None:
+        record = NumberRecord(1, _read_membership(working_set).epoch)
+        working_set.written_records[EPOCH_LIMIT_LIFTED_KEY] = NUMBER_RECORD.encode(record)
     return outcomes.SETTLED
 
 
-def _is_at_epoch_limit(working: WorkingSet, current: Membership, reserved: int = 0) -> bool:
+def _is_at_epoch_limit(working_set: WorkingSet, current: Membership, reserved: int = 0) -> bool:
     """Return whether the limit applies and leaves no more than `reserved` changes."""
     is_exhausted = current.epoch + reserved >= bounds.EPOCHS_PROVEN_MAX
-    return is_exhausted and working.record(EPOCH_LIMIT_LIFTED_KEY) is None
+    return is_exhausted and working_set.record(EPOCH_LIMIT_LIFTED_KEY) is None
 
 
-def _read_membership(working: WorkingSet) -> Membership:
+def _read_membership(working_set: WorkingSet) -> Membership:
     """Return the validator set record as it was before this block. The record exists from
     genesis.
     """
-    current = decode_record(MEMBERSHIP, working.state.record(MEMBERS_KEY))
+    current = decode_record(MEMBERSHIP, working_set.state.record(MEMBERS_KEY))
     return require_present(current, "the ledger has no validator set record")
 
 
-def _collect_used_ids(working: WorkingSet, current: Membership) -> set[NodeId]:
+def _collect_used_ids(working_set: WorkingSet, current: Membership) -> set[NodeId]:
     """Return the ids of the validators and spares, and before level 7 of former validators."""
     used_ids = {entry.id for entry in current.members} | {entry.id for entry in current.spares}
-    if working.level.rotates_validator_keys:
+    if working_set.level.rotates_validator_keys:
         return used_ids
     return used_ids | {entry.id for entry in current.retired}
 
 
 def _are_keys_unused(
-    working: WorkingSet,
+    working_set: WorkingSet,
     current: Membership,
     joining: tuple[MemberEntry, ...],
     kept_tls_key: bytes | None = None,
@@ -209,9 +213,9 @@ def _are_keys_unused(
     for entry in joining:
         if entry.vote_key in vote_keys or entry.tls_key_hash in tls_keys - {kept_tls_key}:
             return False
-        if working.level.rotates_validator_keys and (
-            working.record(RETIRED_VOTE_KEY + entry.vote_key) is not None
-            or working.record(RETIRED_TLS_KEY + entry.tls_key_hash) is not None
+        if working_set.level.rotates_validator_keys and (
+            working_set.record(RETIRED_VOTE_KEY + entry.vote_key) is not None
+            or working_set.record(RETIRED_TLS_KEY + entry.tls_key_hash) is not None
         ):
             return False
         vote_keys.add(entry.vote_key)
@@ -236,7 +240,7 @@ def _are_checkpoint_keys_valid(
 
 
 def _close_epoch(
-    working: WorkingSet,
+    working_set: WorkingSet,
     current: Membership,
     departed: list[MemberEntry],
     next_members: tuple[MemberEntry, ...],
@@ -244,14 +248,14 @@ def _close_epoch(
     new_checkpoint_keys: tuple[CheckpointKey, ...],
 ) -> Decision:
     """Store the next epoch's validator set, which ends the current epoch, and return SETTLED."""
-    if working.level.rotates_validator_keys:
-        validator_keys.retire_keys(working, departed, next_members, current.epoch + 1)
+    if working_set.level.rotates_validator_keys:
+        validator_keys.retire_keys(working_set, departed, next_members, current.epoch + 1)
         departed = []
     retired = [RetiredValidator(entry.id, entry.vote_key, entry.tls_key_hash) for entry in departed]
     members = tuple(sorted(next_members, key=lambda entry: entry.id))
     keys = dict(zip([entry.id for entry in current.members], current.checkpoint_keys, strict=False))
     keys |= {item.member: item.key for item in new_checkpoint_keys}
-    working.membership = Membership(
+    working_set.membership = Membership(
         current.format,
         current.epoch + 1,
         current.governor,

@@ -44,16 +44,16 @@ settled: Final = partial(Decision, _SETTLED, 0)
 """Creates a settled `Decision`, optionally with `findings` and `opened`."""
 
 
-def rejected(reason: RejectReason, findings: tuple[Finding, ...] = ()) -> Decision:
+def rejected_decision(reason: RejectReason, findings: tuple[Finding, ...] = ()) -> Decision:
     return Decision(_REJECTED, reason.number, findings)
 
 
-def held(reason: RejectReason, findings: tuple[Finding, ...]) -> Decision:
+def held_decision(reason: RejectReason, findings: tuple[Finding, ...]) -> Decision:
     """Return the result for a payment that is held for manual review with its funds reserved."""
     return Decision(_HELD, reason.number, findings, b"", WAITS)
 
 
-def interim(status: Status, reason: RejectReason) -> Decision:
+def interim_decision(status: Status, reason: RejectReason) -> Decision:
     """Return the result for a payment that becomes pending at level 4 or later.
 
     Its window entry looks like that of a settled payment, because non-inclusion proofs disclose
@@ -62,43 +62,43 @@ def interim(status: Status, reason: RejectReason) -> Decision:
     return Decision(int(status), reason.number)
 
 
-def _rejected_without_id(reason: RejectReason, flag: bytes) -> Decision:
+def _rejection_without_id(reason: RejectReason, flag: bytes) -> Decision:
     return Decision(_REJECTED, reason.number, (), b"", flag)
 
 
 SETTLED: Final = settled()
 EXPIRED: Final = Decision(int(Status.EXPIRED), RejectReason.SETTLE_BY_PASSED.number)
 ATTESTED: Final = settled(flag=ATTESTS)
-UNKNOWN_ACCOUNT: Final = _rejected_without_id(RejectReason.UNKNOWN_ACCOUNT, BYTES_ONLY)
-WRONG_KEYS: Final = _rejected_without_id(RejectReason.WRONG_KEYS, BYTES_ONLY)
-ID_TAKEN: Final = _rejected_without_id(RejectReason.ID_TAKEN, FLAG_ID_TAKEN)
-UNKNOWN_CREDITOR: Final = rejected(RejectReason.UNKNOWN_CREDITOR)
-UNKNOWN_ASSET: Final = rejected(RejectReason.UNKNOWN_ASSET)
-NOT_ISSUER: Final = rejected(RejectReason.NOT_ISSUER)
-SUPPLY_CAP: Final = rejected(RejectReason.SUPPLY_CAP)
-NOT_PERMITTED: Final = rejected(RejectReason.NOT_PERMITTED)
-SAME_ACCOUNT: Final = rejected(RejectReason.SAME_ACCOUNT)
-UNKNOWN_MEMBER: Final = rejected(RejectReason.UNKNOWN_MEMBER)
-UNKNOWN_SPARE: Final = rejected(RejectReason.UNKNOWN_SPARE)
-MEMBER_ID_USED: Final = rejected(RejectReason.MEMBER_ID_USED)
-MEMBER_KEY_USED: Final = rejected(RejectReason.MEMBER_KEY_USED)
-MEMBER_COUNT: Final = rejected(RejectReason.MEMBER_COUNT)
-EPOCH_CLOSING: Final = rejected(RejectReason.EPOCH_CLOSING)
-UNKNOWN_PARTICIPANT: Final = rejected(RejectReason.UNKNOWN_PARTICIPANT)
-TOO_MANY_SPARES: Final = rejected(RejectReason.TOO_MANY_SPARES)
-BAD_VOTE_KEY: Final = rejected(RejectReason.BAD_VOTE_KEY)
-BAD_CHECKPOINT_KEY: Final = rejected(RejectReason.BAD_CHECKPOINT_KEY)
-TOO_MANY_EPOCHS: Final = rejected(RejectReason.TOO_MANY_EPOCHS)
-STALE: Final = rejected(RejectReason.STALE)
-NOT_WAITING: Final = rejected(RejectReason.NOT_WAITING)
-OWN_PAYMENT: Final = rejected(RejectReason.OWN_PAYMENT)
-SECOND_PERSON: Final = rejected(RejectReason.SECOND_PERSON)
-PAYMENT_DIFFERS: Final = rejected(RejectReason.PAYMENT_DIFFERS)
-DECLINED: Final = rejected(RejectReason.DECLINED)
-NOT_APPROVED: Final = rejected(RejectReason.NOT_APPROVED)
+UNKNOWN_ACCOUNT: Final = _rejection_without_id(RejectReason.UNKNOWN_ACCOUNT, BYTES_ONLY)
+WRONG_KEYS: Final = _rejection_without_id(RejectReason.WRONG_KEYS, BYTES_ONLY)
+ID_TAKEN: Final = _rejection_without_id(RejectReason.ID_TAKEN, FLAG_ID_TAKEN)
+UNKNOWN_CREDITOR: Final = rejected_decision(RejectReason.UNKNOWN_CREDITOR)
+UNKNOWN_ASSET: Final = rejected_decision(RejectReason.UNKNOWN_ASSET)
+NOT_ISSUER: Final = rejected_decision(RejectReason.NOT_ISSUER)
+SUPPLY_CAP: Final = rejected_decision(RejectReason.SUPPLY_CAP)
+NOT_PERMITTED: Final = rejected_decision(RejectReason.NOT_PERMITTED)
+SAME_ACCOUNT: Final = rejected_decision(RejectReason.SAME_ACCOUNT)
+UNKNOWN_MEMBER: Final = rejected_decision(RejectReason.UNKNOWN_MEMBER)
+UNKNOWN_SPARE: Final = rejected_decision(RejectReason.UNKNOWN_SPARE)
+MEMBER_ID_USED: Final = rejected_decision(RejectReason.MEMBER_ID_USED)
+MEMBER_KEY_USED: Final = rejected_decision(RejectReason.MEMBER_KEY_USED)
+MEMBER_COUNT: Final = rejected_decision(RejectReason.MEMBER_COUNT)
+EPOCH_CLOSING: Final = rejected_decision(RejectReason.EPOCH_CLOSING)
+UNKNOWN_PARTICIPANT: Final = rejected_decision(RejectReason.UNKNOWN_PARTICIPANT)
+TOO_MANY_SPARES: Final = rejected_decision(RejectReason.TOO_MANY_SPARES)
+BAD_VOTE_KEY: Final = rejected_decision(RejectReason.BAD_VOTE_KEY)
+BAD_CHECKPOINT_KEY: Final = rejected_decision(RejectReason.BAD_CHECKPOINT_KEY)
+TOO_MANY_EPOCHS: Final = rejected_decision(RejectReason.TOO_MANY_EPOCHS)
+STALE: Final = rejected_decision(RejectReason.STALE)
+NOT_WAITING: Final = rejected_decision(RejectReason.NOT_WAITING)
+OWN_PAYMENT: Final = rejected_decision(RejectReason.OWN_PAYMENT)
+SECOND_PERSON: Final = rejected_decision(RejectReason.SECOND_PERSON)
+PAYMENT_DIFFERS: Final = rejected_decision(RejectReason.PAYMENT_DIFFERS)
+DECLINED: Final = rejected_decision(RejectReason.DECLINED)
+NOT_APPROVED: Final = rejected_decision(RejectReason.NOT_APPROVED)
 
 # Protocol upgrade errors. These never appear in a receipt, because a failed upgrade invalidates its
 # block.
-WRONG_LEVEL: Final = rejected(RejectReason.WRONG_LEVEL)
-OTHER_MEANING: Final = rejected(RejectReason.OTHER_MEANING)
-TOO_FEW_READY: Final = rejected(RejectReason.TOO_FEW_READY)
+WRONG_LEVEL: Final = rejected_decision(RejectReason.WRONG_LEVEL)
+OTHER_MEANING: Final = rejected_decision(RejectReason.OTHER_MEANING)
+TOO_FEW_READY: Final = rejected_decision(RejectReason.TOO_FEW_READY)

@@ -10,37 +10,43 @@ from tallystick.network.proofs.pending_records import PAUSE_RECORD, PauseRecord,
 from tallystick.network.wire.errors import require_present
 
 
-def read_pause(working: WorkingSet, payer_id: bytes, digest: bytes) -> PauseRecord | None:
+def read_pause(working_set: WorkingSet, payer_id: bytes, digest: bytes) -> PauseRecord | None:
     """Return the record of a pending payment that is or was paused."""
-    return decode_record(PAUSE_RECORD, working.record(_find_pause_key(working, payer_id, digest)))
+    return decode_record(
+        PAUSE_RECORD, working_set.record(_find_pause_key(working_set, payer_id, digest))
+    )
 
 
-def write_pause(working: WorkingSet, payer_id: bytes, digest: bytes, record: PauseRecord) -> None:
+def write_pause(
+    working_set: WorkingSet, payer_id: bytes, digest: bytes, record: PauseRecord
+) -> None:
     """Store the record of a pending payment. It is deleted when the payment ends."""
-    key = _find_pause_key(working, payer_id, digest)
-    working.written_records[key] = PAUSE_RECORD.encode(record)
+    key = _find_pause_key(working_set, payer_id, digest)
+    working_set.written_records[key] = PAUSE_RECORD.encode(record)
 
 
-def is_paused(working: WorkingSet, payer_id: bytes, digest: bytes) -> bool:
+def is_paused(working_set: WorkingSet, payer_id: bytes, digest: bytes) -> bool:
     """Return whether a pending payment is paused."""
-    record = read_pause(working, payer_id, digest) if working.level.pauses else None
+    record = read_pause(working_set, payer_id, digest) if working_set.level.pauses else None
     return record is not None and record.is_paused
 
 
-def pause_new_hold(working: WorkingSet, payer_id: bytes, digest: bytes, *, releases: bool) -> None:
+def pause_new_hold(
+    working_set: WorkingSet, payer_id: bytes, digest: bytes, *, releases: bool
+) -> None:
     """Pause a payment that has just been held for a possible match.
 
     `releases` is whether that is the only reason for the hold, so that resuming also releases it.
     """
-    write_pause(working, payer_id, digest, PauseRecord(1, True, releases, 0))
+    write_pause(working_set, payer_id, digest, PauseRecord(1, True, releases, 0))
 
 
-def delete_pause(working: WorkingSet, payer_id: bytes, digest: bytes) -> None:
+def delete_pause(working_set: WorkingSet, payer_id: bytes, digest: bytes) -> None:
     """Delete the record of a payment that has ended, if it has one."""
-    if working.level.pauses:
-        working.delete(_find_pause_key(working, payer_id, digest))
+    if working_set.level.pauses:
+        working_set.delete(_find_pause_key(working_set, payer_id, digest))
 
 
-def _find_pause_key(working: WorkingSet, payer_id: bytes, digest: bytes) -> bytes:
-    payer = require_present(working.accounts[payer_id], "a pending payment has no payer")
-    return find_seeded_key(working, payer_id, payer, lambda seed: pause_key(digest, seed))
+def _find_pause_key(working_set: WorkingSet, payer_id: bytes, digest: bytes) -> bytes:
+    payer = require_present(working_set.accounts[payer_id], "a pending payment has no payer")
+    return find_seeded_key(working_set, payer_id, payer, lambda seed: pause_key(digest, seed))

@@ -54,10 +54,10 @@ class Pending(NamedTuple):
     instruction: Instruction
 
 
-def read_pending_record(working: WorkingSet, key: bytes) -> PendingRecord | None:
+def read_pending_record(working_set: WorkingSet, key: bytes) -> PendingRecord | None:
     """Return the record of an instruction that is pending or whose id is still in use."""
-    record = decode_record(PENDING_RECORD, working.record(key))
-    is_expired = record is not None and not record.state and record.until_ms < working.time_ms
+    record = decode_record(PENDING_RECORD, working_set.record(key))
+    is_expired = record is not None and not record.state and record.until_ms < working_set.time_ms
     return None if is_expired else record
 
 
@@ -70,7 +70,7 @@ def decode_pending(key: bytes, record: PendingRecord) -> Pending:
 
 
 def store_pending(
-    working: WorkingSet,
+    working_set: WorkingSet,
     instruction: Instruction,
     debtor: Account,
     state: PendingState,
@@ -80,41 +80,41 @@ def store_pending(
     payer_id = instruction.account
     reserved = () if state is PendingState.QUEUED else tuple(instruction.totals_by_asset().items())
     for asset, amount_minor in reserved:
-        working.add_balance(payer_id, asset, -amount_minor)
-        working.controls.reserve(payer_id, asset, amount_minor)
+        working_set.add_balance(payer_id, asset, -amount_minor)
+        working_set.controls.reserve(payer_id, asset, amount_minor)
     debtor.began += 1
-    working.changed_accounts[payer_id] = debtor
+    working_set.changed_accounts[payer_id] = debtor
     key = pending_key(debtor.participant, payer_id, instruction.id)
-    unswept = decode_record(PENDING_RECORD, working.record(key))
+    unswept = decode_record(PENDING_RECORD, working_set.record(key))
     if unswept is not None:
-        unschedule_expiry(working, unswept.due, debtor.participant)
-    usage = describe_usage(working, payer_id, instruction.totals_by_asset())
+        unschedule_expiry(working_set, unswept.due, debtor.participant)
+    usage = describe_usage(working_set, payer_id, instruction.totals_by_asset())
     record = PendingRecord(
         format=1,
         state=int(state),
-        digest=working.used_ids[payer_id + instruction.id],
+        digest=working_set.used_ids[payer_id + instruction.id],
         reserved=reserved,
         instruction=encode(instruction),
         until_ms=instruction.settle_by_ms,
-        due=schedule_expiry(working, instruction.settle_by_ms, key, debtor.participant, usage),
-        height=working.height,
+        due=schedule_expiry(working_set, instruction.settle_by_ms, key, debtor.participant, usage),
+        height=working_set.height,
         capturer=instruction.capturer,
         reason=reason.number,
     )
-    working.written_records[key] = PENDING_RECORD.encode(record)
+    working_set.written_records[key] = PENDING_RECORD.encode(record)
 
 
 def legs_to_credits(legs: Sequence[Leg]) -> list[Credit]:
     return [Credit(leg.debtor, leg.creditor, leg.asset, leg.amount_minor) for leg in legs]
 
 
-def is_stopped(working: WorkingSet, pending: Pending, moved: Sequence[int]) -> bool:
+def is_stopped(working_set: WorkingSet, pending: Pending, moved: Sequence[int]) -> bool:
     """Return whether a pause or a restriction stops the reserved legs from moving `moved`."""
     payer_id, legs = pending.instruction.account, pending.instruction.legs
     payer = require_present(
-        working.accounts[payer_id], "the payer of a pending instruction does not exist"
+        working_set.accounts[payer_id], "the payer of a pending instruction does not exist"
     )
-    if is_paused(working, payer_id, pending.record.digest):
+    if is_paused(working_set, payer_id, pending.record.digest):
         return True
     was_reviewed = pending.record.state == PendingState.REVIEW
     is_capture = pending.record.state == PendingState.CAPTURE
@@ -123,31 +123,31 @@ def is_stopped(working: WorkingSet, pending: Pending, moved: Sequence[int]) -> b
             moved_minor for leg, moved_minor in zip(legs, moved, strict=True) if leg.asset == asset
         )
         spare_minor = payer.balance(asset) + reserved_minor - paid_minor
-        if is_debit_stopped(working, payer_id, asset, spare_minor, was_reviewed, is_capture):
+        if is_debit_stopped(working_set, payer_id, asset, spare_minor, was_reviewed, is_capture):
             return True
     return False
 
 
-def settle(working: WorkingSet, pending: Pending, cause: Cause, moved: Sequence[int]) -> None:
+def settle(working_set: WorkingSet, pending: Pending, cause: Cause, moved: Sequence[int]) -> None:
     """End an instruction as settled. `Controls.admit_credits` must have accepted the `moved`
     amounts.
     """
-    _end_instruction(working, pending, Status.SETTLED, 0, cause, tuple(moved))
+    _end_instruction(working_set, pending, Status.SETTLED, 0, cause, tuple(moved))
 
 
-def reject(working: WorkingSet, pending: Pending, cause: Cause, reason: RejectReason) -> None:
+def reject(working_set: WorkingSet, pending: Pending, cause: Cause, reason: RejectReason) -> None:
     """End an instruction as rejected, and return its reserved funds."""
-    _end_instruction(working, pending, Status.REJECTED, reason.number, cause, ())
+    _end_instruction(working_set, pending, Status.REJECTED, reason.number, cause, ())
 
 
-def expire(working: WorkingSet, pending: Pending) -> None:
+def expire(working_set: WorkingSet, pending: Pending) -> None:
     """End an instruction that is past its deadline, and return its reserved funds."""
     reason = EXPIRY_REASONS[pending.record.state]
-    _end_instruction(working, pending, Status.EXPIRED, reason.number, Cause.LAPSED, ())
+    _end_instruction(working_set, pending, Status.EXPIRED, reason.number, Cause.LAPSED, ())
 
 
 def _end_instruction(
-    working: WorkingSet,
+    working_set: WorkingSet,
     pending: Pending,
     status: Status,
     reason: int,
@@ -155,30 +155,34 @@ def _end_instruction(
     moved: tuple[int, ...],
 ) -> None:
     key, record, instruction = pending
-    until_ms = working.time_ms + working.id_reserved_ms
+    until_ms = working_set.time_ms + working_set.id_reserved_ms
     payer = require_present(
-        working.accounts[instruction.account], "a pending instruction has no payer"
+        working_set.accounts[instruction.account], "a pending instruction has no payer"
     )
-    due = schedule_expiry(working, until_ms, key, payer.participant)
-    if (usage := unschedule_expiry(working, record.due, payer.participant)) is not None:
+    due = schedule_expiry(working_set, until_ms, key, payer.participant)
+    if (usage := unschedule_expiry(working_set, record.due, payer.participant)) is not None:
         unpaid = _unpaid_amounts(instruction, moved)
         was_held = record.state == PendingState.REVIEW
-        release_usage(working, instruction.account, usage, unpaid.items(), was_held)
+        release_usage(working_set, instruction.account, usage, unpaid.items(), was_held)
     marker = replace(record, state=0, reserved=(), instruction=b"", reason=reason)
-    marker = replace(marker, until_ms=until_ms, due=due, height=working.height)
-    working.written_records[key] = PENDING_RECORD.encode(marker)
-    delete_pause(working, instruction.account, record.digest)
+    marker = replace(marker, until_ms=until_ms, due=due, height=working_set.height)
+    working_set.written_records[key] = PENDING_RECORD.encode(marker)
+    delete_pause(working_set, instruction.account, record.digest)
     if record.state == PendingState.REVIEW:
-        working.delete(find_approval_key(working, instruction.account, payer, record.digest))
+        working_set.delete(
+            find_approval_key(working_set, instruction.account, payer, record.digest)
+        )
     elif record.state == PendingState.COUNTERPARTY:
-        working.delete(deal_key(instruction))
+        working_set.delete(deal_key(instruction))
     elif record.state == PendingState.QUEUED:
-        queue = working.queues.get_queue_for_update(payer.participant, instruction.legs[0].asset)
+        queue = working_set.queues.get_queue_for_update(
+            payer.participant, instruction.legs[0].asset
+        )
         queue.remove(instruction.account, instruction.id)
     digest = TxDigest(record.digest)
     raw = record.instruction
     ended = ResolvedPayment(digest, raw, instruction, int(status), reason, int(cause), moved)
-    working.ended_payments.append(EndingInstruction(ended, record.reserved))
+    working_set.ended_payments.append(EndingInstruction(ended, record.reserved))
 
 
 def _unpaid_amounts(instruction: Instruction, moved: Sequence[int]) -> dict[str, int]:
@@ -190,7 +194,7 @@ def _unpaid_amounts(instruction: Instruction, moved: Sequence[int]) -> dict[str,
     return unpaid
 
 
-def move_funds(working: WorkingSet, ending: EndingInstruction) -> ResolvedPayment:
+def move_funds(working_set: WorkingSet, ending: EndingInstruction) -> ResolvedPayment:
     """Pay what an ended instruction moved, and return the rest of its reserved funds.
 
     The returned funds are never refused, whatever the payer's limits and restrictions are.
@@ -198,16 +202,16 @@ def move_funds(working: WorkingSet, ending: EndingInstruction) -> ResolvedPaymen
     resolved, instruction = ending.outcome, ending.outcome.transaction
     payer_id = instruction.account
     payer = require_present(
-        working.accounts[payer_id], "the payer of a pending instruction does not exist"
+        working_set.accounts[payer_id], "the payer of a pending instruction does not exist"
     )
     payer.ended += 1
-    working.changed_accounts[payer_id] = payer
+    working_set.changed_accounts[payer_id] = payer
     for asset, amount_minor in ending.reserved:
-        working.add_balance(payer_id, asset, amount_minor)
-        working.controls.reserve(payer_id, asset, -amount_minor)
+        working_set.add_balance(payer_id, asset, amount_minor)
+        working_set.controls.reserve(payer_id, asset, -amount_minor)
     legs = instruction.legs if isinstance(instruction, Instruction) and resolved.moved else ()
     for leg, moved_minor in zip(legs, resolved.moved, strict=True):
         if moved_minor:
-            working.add_balance(payer_id, leg.asset, -moved_minor)
-            deliver_credit(working, Credit(payer_id, leg.creditor, leg.asset, moved_minor))
+            working_set.add_balance(payer_id, leg.asset, -moved_minor)
+            deliver_credit(working_set, Credit(payer_id, leg.creditor, leg.asset, moved_minor))
     return resolved

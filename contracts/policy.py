@@ -11,8 +11,8 @@ from tallystick.contracts.attestations import is_endorsed
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.governance import apply_change, find_authority_error
 from tallystick.contracts.incoming_log import start_log
-from tallystick.contracts.limit_author import before_role_changes
-from tallystick.contracts.outcomes import Decision, rejected
+from tallystick.contracts.limit_author import update_notice_for_role_changes
+from tallystick.contracts.outcomes import Decision, rejected_decision
 from tallystick.contracts.reviewers import may_decide, may_manage
 from tallystick.contracts.roles import get_limit_author
 from tallystick.contracts.state import Account, WorkingSet, decode_record
@@ -33,7 +33,7 @@ from tallystick.network.wire.transactions import NO_ACCOUNT, ChangePolicy, LinkC
 from tallystick.network.wire.transactions.controls import LimitSet
 
 
-def change_policy(working: WorkingSet, transaction: ChangePolicy, sender: Account) -> Decision:
+def change_policy(working_set: WorkingSet, transaction: ChangePolicy, sender: Account) -> Decision:
     """Apply a change of the network's or a bank's policy atomically, or reject it.
 
     Authorization is checked first, including ENDORSEMENT_MISSING. Limit sets can then be rejected
@@ -41,50 +41,54 @@ def change_policy(working: WorkingSet, transaction: ChangePolicy, sender: Accoun
     """
     bank = sender.participant if transaction.for_bank else None
     error = (
-        _find_bank_change_error(working, transaction, sender)
+        _find_bank_change_error(working_set, transaction, sender)
         if transaction.for_bank
-        else find_authority_error(working, transaction)
+        else find_authority_error(working_set, transaction)
     )
     for limit_set in transaction.limit_sets:
-        error = error or _find_limit_set_error(working, transaction, bank, limit_set)
+        error = error or _find_limit_set_error(working_set, transaction, bank, limit_set)
     if error is not None:
-        return rejected(error)
-    provenance = working.height, transaction.account, transaction.id
+        return rejected_decision(error)
+    provenance = working_set.height, transaction.account, transaction.id
     if bank is None:
-        decision = apply_change(working, transaction, sender)
+        decision = apply_change(working_set, transaction, sender)
         if decision.reason:
             return decision
     else:
-        before_role_changes(working, transaction, bank)
+        update_notice_for_role_changes(working_set, transaction, bank)
         for role in transaction.roles:
             role_record = RoleRecord(1, role.holder, 0, *provenance)
-            working.written_records[bank_role_key(bank, role.role)] = ROLE.encode(role_record)
-        working.queues.stopped_accounts_cache.clear()
+            working_set.written_records[bank_role_key(bank, role.role)] = ROLE.encode(role_record)
+        working_set.queues.stopped_accounts_cache.clear()
     for limit_set in transaction.limit_sets:
         stored = StoredLimitSet(
-            limit_set.rows, working.height, working.time_ms, transaction.account, transaction.id
+            limit_set.rows,
+            working_set.height,
+            working_set.time_ms,
+            transaction.account,
+            transaction.id,
         )
-        _write_limit_set(working, bank, limit_set, stored)
+        _write_limit_set(working_set, bank, limit_set, stored)
     if any(
         MEASURES[row.measure].incoming
         for limit_set in transaction.limit_sets
         for row in limit_set.rows
     ):
-        start_log(working)
-    working.controls.invalidate()
+        start_log(working_set)
+    working_set.controls.invalidate()
     for limit_set in transaction.limit_sets:
         if limit_set.holder != NO_ACCOUNT:
             # This starts the customer's counters now, so that its other accounts feed them.
-            working.controls.get_or_create_profile(limit_set.holder, limit_set.asset)
+            working_set.controls.get_or_create_profile(limit_set.holder, limit_set.asset)
     return outcomes.SETTLED
 
 
 def _find_bank_change_error(
-    working: WorkingSet, transaction: ChangePolicy, sender: Account
+    working_set: WorkingSet, transaction: ChangePolicy, sender: Account
 ) -> RejectReason | None:
     """Check a bank's change. Its root account assigns its roles, and its reviewers set its rows."""
     bank = sender.participant
-    if not may_decide(working, transaction.account, sender) or (
+    if not may_decide(working_set, transaction.account, sender) or (
         transaction.roles and sender.serial != ROOT_SERIAL
     ):
         return RejectReason.NOT_PERMITTED
@@ -92,87 +96,89 @@ def _find_bank_change_error(
         limit_set.holder for limit_set in transaction.limit_sets if limit_set.holder != NO_ACCOUNT
     ]
     if not all(
-        may_manage(working, transaction.account, sender, holder_id) for holder_id in holders
+        may_manage(working_set, transaction.account, sender, holder_id) for holder_id in holders
     ):
         return RejectReason.NOT_PERMITTED
-    author = get_limit_author(working, bank)
+    author = get_limit_author(working_set, bank)
     if (
         transaction.limit_sets
         and author is not None
-        and not is_endorsed(working, transaction, author)
+        and not is_endorsed(working_set, transaction, author)
     ):
         return RejectReason.ENDORSEMENT_MISSING
     for role in transaction.roles:
-        if role.role not in working.level.bank_roles:
+        if role.role not in working_set.level.bank_roles:
             return RejectReason.UNKNOWN_ROLE
-        holder = working.accounts[role.holder]
+        holder = working_set.accounts[role.holder]
         if role.holder != NO_ACCOUNT and (holder is None or holder.participant != bank):
             return RejectReason.UNKNOWN_HOLDER
-        current = decode_record(ROLE, working.record(bank_role_key(bank, role.role)))
+        current = decode_record(ROLE, working_set.record(bank_role_key(bank, role.role)))
         if role.replaces != setting_digest(current):
             return RejectReason.STALE
     return None
 
 
 def _find_limit_set_error(
-    working: WorkingSet, transaction: ChangePolicy, bank: int | None, limit_set: LimitSet
+    working_set: WorkingSet, transaction: ChangePolicy, bank: int | None, limit_set: LimitSet
 ) -> RejectReason | None:
-    if working.assets[limit_set.asset] is None and all(
+    if working_set.assets[limit_set.asset] is None and all(
         asset.code != limit_set.asset for asset in transaction.assets
     ):
         return RejectReason.UNKNOWN_ASSET
-    if any(find_row_error(row, working.level.measures) for row in limit_set.rows):
+    if any(find_row_error(row, working_set.level.measures) for row in limit_set.rows):
         return RejectReason.UNKNOWN_RULE
     if limit_set.holder == NO_ACCOUNT:
-        current = _read_policy(working, bank, limit_set.asset).tiers[limit_set.tier]
+        current = _read_policy(working_set, bank, limit_set.asset).tiers[limit_set.tier]
     else:
-        current = working.controls.get_account_state(limit_set.holder).get_limit_set(
+        current = working_set.controls.get_account_state(limit_set.holder).get_limit_set(
             limit_set.asset
         )
     return None if limit_set.replaces == limit_set_digest(current) else RejectReason.STALE
 
 
-def _read_policy(working: WorkingSet, bank: int | None, asset: str) -> PolicyRecord:
-    return decode_record(POLICY_RECORD, working.record(policy_key(bank, asset))) or NO_POLICY
+def _read_policy(working_set: WorkingSet, bank: int | None, asset: str) -> PolicyRecord:
+    return decode_record(POLICY_RECORD, working_set.record(policy_key(bank, asset))) or NO_POLICY
 
 
 def _write_limit_set(
-    working: WorkingSet, bank: int | None, limit_set: LimitSet, stored: StoredLimitSet
+    working_set: WorkingSet, bank: int | None, limit_set: LimitSet, stored: StoredLimitSet
 ) -> None:
     if limit_set.holder != NO_ACCOUNT:
-        working.controls.get_account_state(limit_set.holder).set_limits(limit_set.asset, stored)
+        working_set.controls.get_account_state(limit_set.holder).set_limits(limit_set.asset, stored)
         return
-    policy = _read_policy(working, bank, limit_set.asset)
+    policy = _read_policy(working_set, bank, limit_set.asset)
     tiers = (*policy.tiers[: limit_set.tier], stored, *policy.tiers[limit_set.tier + 1 :])
-    working.written_records[policy_key(bank, limit_set.asset)] = POLICY_RECORD.encode(
+    working_set.written_records[policy_key(bank, limit_set.asset)] = POLICY_RECORD.encode(
         replace(policy, tiers=tiers)
     )
 
 
-def link_customer(working: WorkingSet, transaction: LinkCustomer, sender: Account) -> Decision:
+def link_customer(working_set: WorkingSet, transaction: LinkCustomer, sender: Account) -> Decision:
     """Assign accounts of the sender's bank to a customer, and add their totals to the customer's.
 
     An account never leaves its customer, or regrouping would reset a total or escape a restriction.
     Linking it to the same customer again has no effect. Rejects with the first that applies of
     NOT_PERMITTED, ALREADY_LINKED, TOO_MANY_ACCOUNTS and TOO_MANY_COUNTERS.
     """
-    controls = working.controls
+    controls = working_set.controls
     for holder_id in transaction.holders:
-        holder = working.accounts[holder_id]
+        holder = working_set.accounts[holder_id]
         is_customer = holder is not None and holder.serial != ROOT_SERIAL
-        if not (is_customer and may_manage(working, transaction.account, sender, holder_id)):
+        if not (is_customer and may_manage(working_set, transaction.account, sender, holder_id)):
             return outcomes.NOT_PERMITTED
     states = {holder_id: controls.get_account_state(holder_id) for holder_id in transaction.holders}
     if any(state.customer not in (b"", transaction.customer) for state in states.values()):
-        return rejected(RejectReason.ALREADY_LINKED)
+        return rejected_decision(RejectReason.ALREADY_LINKED)
     customer = controls.get_customer_state(sender.participant, transaction.customer)
     unlinked = [holder_id for holder_id in transaction.holders if not states[holder_id].customer]
     if len(customer.members) + len(unlinked) > bounds.CUSTOMER_ACCOUNTS_MAX:
-        return rejected(RejectReason.TOO_MANY_ACCOUNTS)
+        return rejected_decision(RejectReason.TOO_MANY_ACCOUNTS)
     counters = sum(states[holder_id].count_counters() for holder_id in unlinked)
-    if working.level.cost > 1 and counters > bounds.LINKED_COUNTERS_MAX:
-        return rejected(RejectReason.TOO_MANY_COUNTERS)
+    if working_set.level.cost > 1 and counters > bounds.LINKED_COUNTERS_MAX:
+        return rejected_decision(RejectReason.TOO_MANY_COUNTERS)
     for holder_id in unlinked:
-        holder = require_present(working.accounts[holder_id], "an account to link does not exist")
-        controls.link(holder_id, transaction.customer, dict(holder.balances))
+        holder = require_present(
+            working_set.accounts[holder_id], "an account to link does not exist"
+        )
+        controls.link_account(holder_id, transaction.customer, dict(holder.balances))
     return outcomes.SETTLED

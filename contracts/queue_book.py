@@ -72,7 +72,7 @@ class BankQueue:
         is_full = self._counts_by_debtor.total() >= bounds.QUEUE_PAYMENTS_MAX
         return not is_full and len(accounts) <= bounds.QUEUE_ACCOUNTS_MAX
 
-    def blocks(self, debtor: bytes, priority: int) -> bool:
+    def has_blocking_payment(self, debtor: bytes, priority: int) -> bool:
         """Return whether a new payment must wait behind an urgent or high one of its debtor."""
         ahead = range(max(priority, Priority.HIGH), len(Priority))
         return any(self._due_counts[debtor, level] for level in ahead)
@@ -160,14 +160,16 @@ class QueueBook:
         return self.get_queue(bank, asset)
 
     def must_wait(self, bank: int, asset: str, debtor: bytes, priority: int) -> bool:
-        """Return `BankQueue.blocks`, without opening a queue that has only normal payments."""
+        """Return `BankQueue.has_blocking_payment`, without opening a queue that has only normal
+        payments.
+        """
         may_block = self.may_block(bank, asset, debtor)
-        return may_block and self.get_queue(bank, asset).blocks(debtor, priority)
+        return may_block and self.get_queue(bank, asset).has_blocking_payment(debtor, priority)
 
     def may_block(self, bank: int, asset: str, debtor: bytes) -> bool:
         """Return False if the account has no urgent or high payment, without reading its queue."""
         if (bank, asset) in self._open_queues:
-            return self._open_queues[bank, asset].blocks(debtor, Priority.NORMAL)
+            return self._open_queues[bank, asset].has_blocking_payment(debtor, Priority.NORMAL)
         value = self._read_schedule(asset)
         return value is not None and debtor in _decode_ordered_debtors(value)
 

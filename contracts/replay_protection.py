@@ -67,7 +67,7 @@ _FLAGS: Final = {
     decision.reason: decision.flag
     for decision in (outcomes.UNKNOWN_ACCOUNT, outcomes.WRONG_KEYS, outcomes.ID_TAKEN)
 }
-TAKES_NO_ID: Final = frozenset(_FLAGS)
+ID_NOT_CONSUMED_REASONS: Final = frozenset(_FLAGS)
 """The numbers of the rejection reasons that leave the transaction's id unused."""
 
 
@@ -76,9 +76,9 @@ class HeldPaymentExpiry(NamedTuple):
     block.
     """
 
-    decided: int
+    decided_count: int
     """The number of held payments that this block's transactions resolved."""
-    waits: Callable[[bytes], bool]
+    is_still_held: Callable[[bytes], bool]
     """Returns whether the payment of a window entry flagged `WAITS` is still held."""
 
 
@@ -194,11 +194,11 @@ class _WindowCloser:
         self._mark = mark
         self._window_ms = block.parameters.window_ms
         self._entries_left = entries_max
-        self._is_held = held_expiry.waits
+        self._is_held = held_expiry.is_still_held
         # Resolved payments reduce the budget, so a block has at most twice as many outcomes as its
         # transaction limit.
         self._expiries_left = -(
-            -max(0, entries_max - held_expiry.decided) // TRANSACTIONS_PER_EXPIRY
+            -max(0, entries_max - held_expiry.decided_count) // TRANSACTIONS_PER_EXPIRY
         )
 
     def close_windows(self) -> None:

@@ -10,8 +10,8 @@ from typing import Final
 from tallystick.contracts import outcomes, pending
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.bank_status import is_suspended
-from tallystick.contracts.holds import recall_held
-from tallystick.contracts.outcomes import Decision, rejected
+from tallystick.contracts.holds import recall_held_payment
+from tallystick.contracts.outcomes import Decision, rejected_decision
 from tallystick.contracts.pauses import is_paused
 from tallystick.contracts.pending import Pending
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
@@ -34,7 +34,7 @@ from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Resolve
 from tallystick.network.wire.transactions.instructions import ResolveAction
 
-_NOT_PENDING: Final = rejected(RejectReason.NOT_PENDING)
+_NOT_PENDING: Final = rejected_decision(RejectReason.NOT_PENDING)
 _CAPTURER_ACTIONS: Final = (ResolveAction.CAPTURE, ResolveAction.VOID)
 _REJECTION_BY_ACTION: Final[dict[int, tuple[Cause, RejectReason]]] = {
     ResolveAction.DENY: (Cause.DENIED, RejectReason.DENIED),
@@ -43,17 +43,17 @@ _REJECTION_BY_ACTION: Final[dict[int, tuple[Cause, RejectReason]]] = {
 }
 
 
-def resolve_instruction(working: WorkingSet, resolution: Resolve, sender: Account) -> Decision:
+def resolve_instruction(working_set: WorkingSet, resolution: Resolve, sender: Account) -> Decision:
     """Apply an action to a pending instruction, which may have begun in this same block."""
-    payer = working.accounts[resolution.payer]
+    payer = working_set.accounts[resolution.payer]
     if payer is None:
         return _NOT_PENDING
     key = pending_key(payer.participant, resolution.payer, resolution.payment_id)
-    record = pending.read_pending_record(working, key)
+    record = pending.read_pending_record(working_set, key)
     if record is None or record.digest != resolution.payment:
         is_denial = resolution.action == ResolveAction.DENY
-        return recall_held(working, resolution, payer) if is_denial else _NOT_PENDING
-    if not _may_resolve(working, resolution, sender, payer, record):
+        return recall_held_payment(working_set, resolution, payer) if is_denial else _NOT_PENDING
+    if not _may_resolve(working_set, resolution, sender, payer, record):
         return _NOT_PENDING
     if not record.state:
         return _reject_already_ended(resolution, record)
@@ -65,28 +65,34 @@ def resolve_instruction(working: WorkingSet, resolution: Resolve, sender: Accoun
         or resolution.amount_minor == pending_payment.instruction.totals_by_asset()[asset]
     ):
         return outcomes.PAYMENT_DIFFERS
-    if record.until_ms < working.time_ms:
-        return _resolve_overdue(working, resolution, pending_payment)
+    if record.until_ms < working_set.time_ms:
+        return _resolve_overdue(working_set, resolution, pending_payment)
     if is_capture:
-        return _capture_authorization(working, resolution, pending_payment)
+        return _capture_authorization(working_set, resolution, pending_payment)
     is_bank_void = resolution.action == ResolveAction.DENY and record.state == PendingState.CAPTURE
-    if is_bank_void and is_suspended(working, sender.participant):
-        return rejected(RejectReason.BANK_SUSPENDED)
+    if is_bank_void and is_suspended(working_set, sender.participant):
+        return rejected_decision(RejectReason.BANK_SUSPENDED)
     obeys_pause = record.state == PendingState.REVIEW and resolution.action != ResolveAction.DENY
-    if obeys_pause and is_paused(working, resolution.payer, record.digest):
+    if obeys_pause and is_paused(working_set, resolution.payer, record.digest):
         return outcomes.DECLINED
     if resolution.action == ResolveAction.RELEASE:
-        return _release_instruction(working, resolution, sender, payer, pending_payment)
+        return _release_instruction(working_set, resolution, sender, payer, pending_payment)
     if resolution.action == ResolveAction.CANCEL and record.state == PendingState.CAPTURE:
-        return rejected(RejectReason.NOT_CANCELLABLE)
+        return rejected_decision(RejectReason.NOT_CANCELLABLE)
     cause, reason = _REJECTION_BY_ACTION[resolution.action]
     is_queued = record.state == PendingState.QUEUED
-    pending.reject(working, pending_payment, cause, RejectReason.REVOKED if is_queued else reason)
+    pending.reject(
+        working_set, pending_payment, cause, RejectReason.REVOKED if is_queued else reason
+    )
     return outcomes.SETTLED
 
 
 def _may_resolve(
-    working: WorkingSet, resolution: Resolve, sender: Account, payer: Account, record: PendingRecord
+    working_set: WorkingSet,
+    resolution: Resolve,
+    sender: Account,
+    payer: Account,
+    record: PendingRecord,
 ) -> bool:
     if resolution.action in _CAPTURER_ACTIONS:
         return resolution.account == record.capturer
@@ -94,17 +100,17 @@ def _may_resolve(
         return resolution.account == resolution.payer
     assets = dict(record.reserved)
     if resolution.action == ResolveAction.DENY and may_recall(
-        working, resolution.account, resolution.payer, assets
+        working_set, resolution.account, resolution.payer, assets
     ):
         return True
     if sender.participant != payer.participant or not may_decide(
-        working, resolution.account, sender
+        working_set, resolution.account, sender
     ):
         return False
     # A reviewer or root account must not take back its own authorization.
     is_authorization = record.state == PendingState.CAPTURE
     return not (
-        is_authorization and is_same_customer(working, resolution.account, resolution.payer)
+        is_authorization and is_same_customer(working_set, resolution.account, resolution.payer)
     )
 
 
@@ -112,42 +118,44 @@ def _reject_already_ended(resolution: Resolve, marker: PendingRecord) -> Decisio
     """Tell a capturer how the authorization ended."""
     if resolution.action not in _CAPTURER_ACTIONS:
         return _NOT_PENDING
-    return rejected(BY_NUMBER[marker.reason] if marker.reason else RejectReason.ALREADY_CAPTURED)
+    return rejected_decision(
+        BY_NUMBER[marker.reason] if marker.reason else RejectReason.ALREADY_CAPTURED
+    )
 
 
 def _resolve_overdue(
-    working: WorkingSet, resolution: Resolve, pending_payment: Pending
+    working_set: WorkingSet, resolution: Resolve, pending_payment: Pending
 ) -> Decision:
     """Let any action that ends the instruction free its funds, without waiting for the sweep."""
     if resolution.action == ResolveAction.CAPTURE:
-        return rejected(RejectReason.AUTHORIZATION_EXPIRED)
+        return rejected_decision(RejectReason.AUTHORIZATION_EXPIRED)
     if resolution.action == ResolveAction.RELEASE:
         return _NOT_PENDING
-    pending.expire(working, pending_payment)
+    pending.expire(working_set, pending_payment)
     return outcomes.SETTLED
 
 
 def _capture_authorization(
-    working: WorkingSet, resolution: Resolve, pending_payment: Pending
+    working_set: WorkingSet, resolution: Resolve, pending_payment: Pending
 ) -> Decision:
     """Capture an authorization. It stays valid if the payer's keys have been replaced."""
     (leg,) = pending_payment.instruction.legs
     if resolution.amount_minor > leg.amount_minor:
-        return rejected(RejectReason.CAPTURE_TOO_LARGE)
-    if stop_reason := find_pending_stop_reason(working, pending_payment.instruction):
-        return rejected(stop_reason)
+        return rejected_decision(RejectReason.CAPTURE_TOO_LARGE)
+    if stop_reason := find_pending_stop_reason(working_set, pending_payment.instruction):
+        return rejected_decision(stop_reason)
     moved = (resolution.amount_minor,)
     credit = Credit(leg.debtor, leg.creditor, leg.asset, resolution.amount_minor)
-    if pending.is_stopped(working, pending_payment, moved) or not working.controls.admit_credits(
-        [credit], resolution.payment
-    ):
+    if pending.is_stopped(
+        working_set, pending_payment, moved
+    ) or not working_set.controls.admit_credits([credit], resolution.payment):
         return outcomes.DECLINED
-    pending.settle(working, pending_payment, Cause.POSTED, moved)
+    pending.settle(working_set, pending_payment, Cause.POSTED, moved)
     return outcomes.SETTLED
 
 
 def _release_instruction(
-    working: WorkingSet,
+    working_set: WorkingSet,
     resolution: Resolve,
     sender: Account,
     payer: Account,
@@ -160,32 +168,34 @@ def _release_instruction(
     _, record, instruction = pending_payment
     if record.state != PendingState.REVIEW:
         return _NOT_PENDING
-    key = find_approval_key(working, instruction.account, payer, record.digest)
-    stored = decode_record(APPROVAL_RECORD, working.record(key))
+    key = find_approval_key(working_set, instruction.account, payer, record.digest)
+    stored = decode_record(APPROVAL_RECORD, working_set.record(key))
     earlier = () if stored is None else (stored.approval,)
-    result = approve_release(working, resolution, sender, instruction, record.reserved, earlier)
+    result = approve_release(working_set, resolution, sender, instruction, record.reserved, earlier)
     if isinstance(result, Decision):
         return result
     if isinstance(result, FirstApproval):
-        working.written_records[key] = APPROVAL_RECORD.encode(ApprovalRecord(1, result))
+        working_set.written_records[key] = APPROVAL_RECORD.encode(ApprovalRecord(1, result))
         return outcomes.SETTLED
-    if stop_reason := find_pending_stop_reason(working, instruction):
-        return rejected(stop_reason)
-    complete_release(working, pending_payment)
+    if stop_reason := find_pending_stop_reason(working_set, instruction):
+        return rejected_decision(stop_reason)
+    complete_release(working_set, pending_payment)
     return outcomes.SETTLED
 
 
-def complete_release(working: WorkingSet, pending_payment: Pending) -> None:
+def complete_release(working_set: WorkingSet, pending_payment: Pending) -> None:
     """Settle a released instruction, or reject it if it can no longer settle."""
     instruction = pending_payment.instruction
-    payer = require_present(working.accounts[instruction.account], "a held payment has no payer")
+    payer = require_present(
+        working_set.accounts[instruction.account], "a held payment has no payer"
+    )
     moved = instruction.own_amounts
     incoming_credits = pending.legs_to_credits(instruction.legs)
-    if not is_authorized(working, instruction, payer):
-        pending.reject(working, pending_payment, Cause.RELEASED, RejectReason.KEYS_REPLACED)
-    elif pending.is_stopped(working, pending_payment, moved) or not working.controls.admit_credits(
-        incoming_credits, pending_payment.record.digest
-    ):
-        pending.reject(working, pending_payment, Cause.RELEASED, RejectReason.DECLINED)
+    if not is_authorized(working_set, instruction, payer):
+        pending.reject(working_set, pending_payment, Cause.RELEASED, RejectReason.KEYS_REPLACED)
+    elif pending.is_stopped(
+        working_set, pending_payment, moved
+    ) or not working_set.controls.admit_credits(incoming_credits, pending_payment.record.digest):
+        pending.reject(working_set, pending_payment, Cause.RELEASED, RejectReason.DECLINED)
     else:
-        pending.settle(working, pending_payment, Cause.RELEASED, moved)
+        pending.settle(working_set, pending_payment, Cause.RELEASED, moved)

@@ -21,7 +21,7 @@ from tallystick.contracts.attestations import has_two_approvals
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.bank_status import find_inactive_reason, is_suspended
 from tallystick.contracts.key_history import get_confirmed_authority_keys
-from tallystick.contracts.outcomes import Decision, rejected
+from tallystick.contracts.outcomes import Decision, rejected_decision
 from tallystick.contracts.reviewers import (
     Signer,
     get_signer,
@@ -47,85 +47,85 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Restrict, Seize
 
 
-def apply_restriction(working: WorkingSet, transaction: Restrict, sender: Account) -> Decision:
+def apply_restriction(working_set: WorkingSet, transaction: Restrict, sender: Account) -> Decision:
     """Add flags to a restriction or lift them.
 
     Rejects with the first that applies of NOT_PERMITTED, UNKNOWN_HOLDER, NO_CUSTOMER,
     UNKNOWN_ASSET, NO_RESTRICTION and TOO_MANY_RESTRICTIONS.
     """
-    holder = _authorize_target(working, transaction, sender)
+    holder = _authorize_target(working_set, transaction, sender)
     is_attester = isinstance(holder, Decision) and _may_attester_restrict(
-        working, transaction, sender
+        working_set, transaction, sender
     )
     if is_attester:
-        holder = working.accounts[transaction.holder] or holder
+        holder = working_set.accounts[transaction.holder] or holder
     if isinstance(holder, Decision):
         return holder
-    state = working.controls.get_account_state(transaction.holder)
+    state = working_set.controls.get_account_state(transaction.holder)
     if transaction.whole_customer:
         if not state.customer:
-            return rejected(RejectReason.NO_CUSTOMER)
-        state = working.controls.get_customer_state(holder.participant, state.customer)
+            return rejected_decision(RejectReason.NO_CUSTOMER)
+        state = working_set.controls.get_customer_state(holder.participant, state.customer)
     if is_attester and any(
         entry.account != transaction.account
         for entry in state.find_restrictions(False, transaction.reference)
     ):
         return outcomes.NOT_PERMITTED
-    if transaction.asset and working.assets[transaction.asset] is None:
+    if transaction.asset and working_set.assets[transaction.asset] is None:
         return outcomes.UNKNOWN_ASSET
     changes = plan_restriction_changes(
-        state, transaction, working.height, per_asset=working.level.binding_orders
+        state, transaction, working_set.height, per_asset=working_set.level.binding_orders
     )
     if not changes:
-        return rejected(RejectReason.NO_RESTRICTION)
+        return rejected_decision(RejectReason.NO_RESTRICTION)
     # A bank's plain restriction always fits, so screening hits cannot prevent a freeze.
     always_fits = transaction.reference == ZERO and not state.find_restrictions(False, ZERO)
     if changes[-1].before is None and not (
         always_fits or state.can_add_restriction(transaction.by_authority)
     ):
-        return rejected(RejectReason.TOO_MANY_RESTRICTIONS)
+        return rejected_decision(RejectReason.TOO_MANY_RESTRICTIONS)
     for change in changes:
         state.replace_restriction(*change)
-    working.controls.invalidate()
+    working_set.controls.invalidate()
     return outcomes.SETTLED
 
 
-def _may_attester_restrict(working: WorkingSet, transaction: Restrict, sender: Account) -> bool:
+def _may_attester_restrict(working_set: WorkingSet, transaction: Restrict, sender: Account) -> bool:
     """Return whether the sender is the attester of the holder's bank, and acts on a hit.
 
     It must give a reference, and can change only the restrictions that it made.
     """
-    holder = working.accounts[transaction.holder]
-    if not working.level.pauses or transaction.by_authority or transaction.reference == ZERO:
+    holder = working_set.accounts[transaction.holder]
+    if not working_set.level.pauses or transaction.by_authority or transaction.reference == ZERO:
         return False
     return (
         holder is not None
         and holder.participant == sender.participant
-        and not is_bank_own_account(working, transaction.holder)
-        and is_bank_attester(working, transaction.account, sender)
+        and not is_bank_own_account(working_set, transaction.holder)
+        and is_bank_attester(working_set, transaction.account, sender)
     )
 
 
 def _authorize_target(
-    working: WorkingSet, transaction: Restrict | Seize, sender: Account
+    working_set: WorkingSet, transaction: Restrict | Seize, sender: Account
 ) -> Account | Decision:
     """Return the account to restrict or debit, or the rejection if the sender may not do so."""
-    holder = working.accounts[transaction.holder]
+    holder = working_set.accounts[transaction.holder]
     if transaction.by_authority:
-        if transaction.account != get_role_holder(working, FREEZE_AUTHORITY):
+        if transaction.account != get_role_holder(working_set, FREEZE_AUTHORITY):
             return outcomes.NOT_PERMITTED
-        return holder or rejected(RejectReason.UNKNOWN_HOLDER)
+        return holder or rejected_decision(RejectReason.UNKNOWN_HOLDER)
     # A root account is never restricted by its own bank, but it must be able to resolve the
     # screening hits on its payments, such as those of the ISO 20022 gateway.
     adds_flags = isinstance(transaction, Restrict) and transaction.add
     if holder is None or (holder.serial == ROOT_SERIAL and adds_flags):
         return outcomes.NOT_PERMITTED
-    permitted = may_manage(working, transaction.account, sender, transaction.holder)
+    permitted = may_manage(working_set, transaction.account, sender, transaction.holder)
     return holder if permitted else outcomes.NOT_PERMITTED
 
 
 def block_screening_hit(
-    working: WorkingSet, profile: Profile, attempt: Attempt, free_minor: int
+    working_set: WorkingSet, profile: Profile, attempt: Attempt, free_minor: int
 ) -> None:
     """Block the amount of a payment with a screening hit; see `plan_screening_block`."""
     change = plan_screening_block(
@@ -133,21 +133,21 @@ def block_screening_hit(
         profile.asset,
         attempt,
         free_minor,
-        working.height,
-        is_pooled=is_bank_own_account(working, profile.name),
-        per_asset=working.level.binding_orders,
+        working_set.height,
+        is_pooled=is_bank_own_account(working_set, profile.name),
+        per_asset=working_set.level.binding_orders,
     )
     if change is None:
         return
     previous, updated = change
-    if updated.flags & STOPS_DEBITS and is_suspended(working, profile.bank):
+    if updated.flags & STOPS_DEBITS and is_suspended(working_set, profile.bank):
         return  # the suspension already stops new payments, so this would only stop captures
     profile.own.replace_restriction(previous, updated)
-    working.controls.invalidate()
+    working_set.controls.invalidate()
 
 
 def may_recall(
-    working: WorkingSet, sender_id: bytes, payer_id: bytes, assets: Iterable[str]
+    working_set: WorkingSet, sender_id: bytes, payer_id: bytes, assets: Iterable[str]
 ) -> bool:
     """Return whether the sender may deny a payment that reserves `assets`, as freeze authority.
 
@@ -155,23 +155,25 @@ def may_recall(
     asset than the payer has available. It cannot take back a payment of its own account. Links
     to customers are ignored, because the bank that hosts the authority could add one.
     """
-    if not working.level.binding_orders or sender_id != get_role_holder(working, FREEZE_AUTHORITY):
+    if not working_set.level.binding_orders or sender_id != get_role_holder(
+        working_set, FREEZE_AUTHORITY
+    ):
         return False
-    sender = require_present(working.accounts[sender_id], "the freeze authority has no account")
-    if sender_id == payer_id or is_suspended(working, sender.participant):
+    sender = require_present(working_set.accounts[sender_id], "the freeze authority has no account")
+    if sender_id == payer_id or is_suspended(working_set, sender.participant):
         return False
     payer = require_present(
-        working.accounts[payer_id], "the payer of a pending payment does not exist"
+        working_set.accounts[payer_id], "the payer of a pending payment does not exist"
     )
     return any(
         _is_under_order(
-            working.controls.get_or_create_profile(payer_id, asset), payer.balance(asset)
+            working_set.controls.get_or_create_profile(payer_id, asset), payer.balance(asset)
         )
         for asset in assets
     )
 
 
-def seize_funds(working: WorkingSet, seizure: Seize, sender: Account) -> Decision:
+def seize_funds(working_set: WorkingSet, seizure: Seize, sender: Account) -> Decision:
     """Move restricted money to another account, whatever the holder's limits are.
 
     From level 7, a bank's seizure is subject to the network's rows for the creditor.
@@ -180,92 +182,96 @@ def seize_funds(working: WorkingSet, seizure: Seize, sender: Account) -> Decisio
     UNKNOWN_ASSET, UNKNOWN_CREDITOR, SAME_ACCOUNT, BANK_LEAVING or BANK_LEFT (the creditor's),
     NO_RESTRICTION, INSUFFICIENT_FUNDS, NOT_A_BLOCKED_ACCOUNT, UNDER_ORDER and SEIZURE_OVER_LIMIT.
     """
-    holder = _authorize_target(working, seizure, sender)
+    holder = _authorize_target(working_set, seizure, sender)
     if isinstance(holder, Decision):
         return holder
-    trusts_keys = _has_trusted_keys(working, seizure, sender)
-    may_cosign = _may_cosign(working, seizure, sender)
-    if not has_two_approvals(working, seizure, trusts_keys=trusts_keys, may_cosign=may_cosign):
-        return rejected(RejectReason.ENDORSEMENT_MISSING)
-    asset, creditor = seizure.asset, working.accounts[seizure.creditor]
-    if working.assets[asset] is None:
+    trusts_keys = _has_trusted_keys(working_set, seizure, sender)
+    may_cosign = _may_cosign(working_set, seizure, sender)
+    if not has_two_approvals(working_set, seizure, trusts_keys=trusts_keys, may_cosign=may_cosign):
+        return rejected_decision(RejectReason.ENDORSEMENT_MISSING)
+    asset, creditor = seizure.asset, working_set.accounts[seizure.creditor]
+    if working_set.assets[asset] is None:
         return outcomes.UNKNOWN_ASSET
     if creditor is None or creditor is holder:
         return outcomes.UNKNOWN_CREDITOR if creditor is None else outcomes.SAME_ACCOUNT
-    if reason := find_inactive_reason(working, creditor.participant, ignored=BankFlag.SUSPENDED):
-        return rejected(reason)
-    profile = working.controls.get_or_create_profile(seizure.holder, asset)
+    if reason := find_inactive_reason(
+        working_set, creditor.participant, ignored=BankFlag.SUSPENDED
+    ):
+        return rejected_decision(reason)
+    profile = working_set.controls.get_or_create_profile(seizure.holder, asset)
     states = filter(None, (profile.own, profile.customer))
     restricted_state = next((state for state in states if covers_seizure(state, seizure)), None)
     if restricted_state is None:
-        return rejected(RejectReason.NO_RESTRICTION)
+        return rejected_decision(RejectReason.NO_RESTRICTION)
     spare_minor = holder.balance(asset) - seizure.amount_minor
     if spare_minor < 0:
-        return rejected(RejectReason.INSUFFICIENT_FUNDS)
+        return rejected_decision(RejectReason.INSUFFICIENT_FUNDS)
     error = (
         None
         if seizure.by_authority
-        else _find_bank_seizure_error(working, seizure, profile, spare_minor)
+        else _find_bank_seizure_error(working_set, seizure, profile, spare_minor)
     )
     if error is not None:
-        return rejected(error)
-    if working.level.binding_orders and not seizure.by_authority:
+        return rejected_decision(error)
+    if working_set.level.binding_orders and not seizure.by_authority:
         credit = Credit(seizure.holder, seizure.creditor, asset, seizure.amount_minor)
-        if not working.controls.admit_seized(
-            credit, working.used_ids[seizure.account + seizure.id]
+        if not working_set.controls.admit_seized_funds(
+            credit, working_set.used_ids[seizure.account + seizure.id]
         ):
-            return rejected(RejectReason.SEIZURE_OVER_LIMIT)
+            return rejected_decision(RejectReason.SEIZURE_OVER_LIMIT)
     if (change := plan_seizure_deduction(restricted_state, seizure)) is not None:
         restricted_state.replace_restriction(*change)
-        working.controls.invalidate()
-    working.add_balance(seizure.holder, asset, -seizure.amount_minor)
+        working_set.controls.invalidate()
+    working_set.add_balance(seizure.holder, asset, -seizure.amount_minor)
     # The hourly totals leave this debit out, so statements prove it with these counters.
     holder.began += 1
     holder.ended += 1
-    working.add_balance(seizure.creditor, asset, seizure.amount_minor)
+    working_set.add_balance(seizure.creditor, asset, seizure.amount_minor)
     return outcomes.SETTLED
 
 
-def _has_trusted_keys(working: WorkingSet, seizure: Seize, sender: Account) -> bool:
+def _has_trusted_keys(working_set: WorkingSet, seizure: Seize, sender: Account) -> bool:
     """Return whether the sender is the appointing account, or signed with two confirmed keys."""
     if not seizure.by_authority:
         return sender.serial == ROOT_SERIAL
-    confirmed = set(get_confirmed_authority_keys(working)).intersection(get_signer(seizure).keys)
-    return len(confirmed) >= 2 or is_governor(working, seizure.account)
+    confirmed = set(get_confirmed_authority_keys(working_set)).intersection(
+        get_signer(seizure).keys
+    )
+    return len(confirmed) >= 2 or is_governor(working_set, seizure.account)
 
 
-def _may_cosign(working: WorkingSet, seizure: Seize, sender: Account) -> bool:
+def _may_cosign(working_set: WorkingSet, seizure: Seize, sender: Account) -> bool:
     """Return whether the cosigner is a reviewer or the root account of the sender's bank.
 
     From level 7, the governor can cosign for the freeze authority, and a reviewer cannot if the
     authority could have appointed it.
     """
-    cosigner = working.accounts[seizure.cosigner]
+    cosigner = working_set.accounts[seizure.cosigner]
     if cosigner is None:
         return False
-    if seizure.by_authority and working.level.independent_approvals:
-        if is_governor(working, seizure.cosigner):
+    if seizure.by_authority and working_set.level.independent_approvals:
+        if is_governor(working_set, seizure.cosigner):
             return True
-        root_id = account_id(working.chain, ParticipantId(sender.participant), ROOT_SERIAL)
+        root_id = account_id(working_set.chain, ParticipantId(sender.participant), ROOT_SERIAL)
         root = Signer(
-            root_id, require_present(working.accounts[root_id], "a bank has no root").keys
+            root_id, require_present(working_set.accounts[root_id], "a bank has no root").keys
         )
-        is_governor_involved = is_governor(working, root_id) or is_governor(
-            working, seizure.account
+        is_governor_involved = is_governor(working_set, root_id) or is_governor(
+            working_set, seizure.account
         )
-        if not is_governor_involved and is_same_person(working, root, get_signer(seizure)):
+        if not is_governor_involved and is_same_person(working_set, root, get_signer(seizure)):
             return False
     is_colleague = cosigner.participant == sender.participant
-    return is_colleague and may_decide(working, seizure.cosigner, cosigner)
+    return is_colleague and may_decide(working_set, seizure.cosigner, cosigner)
 
 
 def _find_bank_seizure_error(
-    working: WorkingSet, transaction: Seize, profile: Profile, spare_minor: int
+    working_set: WorkingSet, transaction: Seize, profile: Profile, spare_minor: int
 ) -> RejectReason | None:
-    target = working.controls.profiles[transaction.creditor, transaction.asset]
+    target = working_set.controls.profiles[transaction.creditor, transaction.asset]
     if target is None or target.bank != profile.bank or not target.flags & STOPS_DEBITS:
         return RejectReason.NOT_A_BLOCKED_ACCOUNT
-    if working.level.binding_orders and target.customer is not None:
+    if working_set.level.binding_orders and target.customer is not None:
         return RejectReason.NOT_A_BLOCKED_ACCOUNT
     if _is_under_order(profile, spare_minor):
         return RejectReason.UNDER_ORDER

@@ -41,63 +41,63 @@ def get_signer(transaction: Transaction) -> Signer:
     return Signer(transaction.account, tuple(witness.key for witness in transaction.witnesses))
 
 
-def get_appointment(working: WorkingSet, participant: int) -> AppointmentRecord | None:
+def get_appointment(working_set: WorkingSet, participant: int) -> AppointmentRecord | None:
     """Return the bank's current reviewer appointment, or None if it has made none."""
-    return decode_record(APPOINTMENT, working.record(appointment_key(participant)))
+    return decode_record(APPOINTMENT, working_set.record(appointment_key(participant)))
 
 
-def may_decide(working: WorkingSet, account_id: bytes, account: Account) -> bool:
+def may_decide(working_set: WorkingSet, account_id: bytes, account: Account) -> bool:
     """Return whether the account with id `account_id` may review its own bank's held payments."""
     if account.serial == ROOT_SERIAL:
         return True
-    appointment = get_appointment(working, account.participant)
+    appointment = get_appointment(working_set, account.participant)
     return appointment is not None and account_id in appointment.deciders
 
 
-def may_manage(working: WorkingSet, account_id: bytes, account: Account, holder: bytes) -> bool:
+def may_manage(working_set: WorkingSet, account_id: bytes, account: Account, holder: bytes) -> bool:
     """Return whether the account `account_id` may set the limits, restrictions and customer of
     `holder`.
 
     A reviewer may do so for the bank's accounts, except its root account and those of the
     reviewer's own customer.
     """
-    target = working.accounts[holder]
+    target = working_set.accounts[holder]
     if target is None or target.participant != account.participant:
         return False
     if account.serial == ROOT_SERIAL:
         return True
-    if target.serial == ROOT_SERIAL or not may_decide(working, account_id, account):
+    if target.serial == ROOT_SERIAL or not may_decide(working_set, account_id, account):
         return False
-    return not is_same_customer(working, account_id, holder)
+    return not is_same_customer(working_set, account_id, holder)
 
 
-def is_same_customer(working: WorkingSet, first: bytes, second: bytes) -> bool:
+def is_same_customer(working_set: WorkingSet, first: bytes, second: bytes) -> bool:
     """Return whether two accounts are the same, or are linked to one customer of one bank."""
-    if first == second or not working.level.controls:
+    if first == second or not working_set.level.controls:
         return first == second
-    customer = working.controls.get_account_state(first).customer
+    customer = working_set.controls.get_account_state(first).customer
     if not customer:
         return False
     bank = require_present(
-        working.accounts[first], "a customer's account does not exist"
+        working_set.accounts[first], "a customer's account does not exist"
     ).participant
-    return second in working.controls.get_customer_state(bank, customer).members
+    return second in working_set.controls.get_customer_state(bank, customer).members
 
 
-def is_same_person(working: WorkingSet, first: Signer, second: Signer) -> bool:
+def is_same_person(working_set: WorkingSet, first: Signer, second: Signer) -> bool:
     """Return whether two signers have a customer or a key in common, and so count as one person.
 
     From level 7, this includes the keys that either account had before it replaced them itself.
     """
-    if is_same_customer(working, first.account, second.account):
+    if is_same_customer(working_set, first.account, second.account):
         return True
-    return not include_former_keys(working, *first).isdisjoint(
-        include_former_keys(working, *second)
+    return not include_former_keys(working_set, *first).isdisjoint(
+        include_former_keys(working_set, *second)
     )
 
 
 def approve_release(
-    working: WorkingSet,
+    working_set: WorkingSet,
     transaction: Decide | Resolve,
     sender: Account,
     payment: Payment | Instruction,
@@ -112,9 +112,9 @@ def approve_release(
     """
     reviewer = get_signer(transaction)
     payer = get_signer(payment)
-    if is_same_person(working, reviewer, payer):
+    if is_same_person(working_set, reviewer, payer):
         return outcomes.OWN_PAYMENT
-    appointment = get_appointment(working, sender.participant)
+    appointment = get_appointment(working_set, sender.participant)
     if appointment is None or not any(
         appointment.requires_dual_approval(*amount) for amount in amounts
     ):
@@ -123,53 +123,53 @@ def approve_release(
         (
             approval
             for approval in earlier_approvals
-            if _is_approval_valid(working, approval, payer)
+            if _is_approval_valid(working_set, approval, payer)
         ),
         None,
     )
     if first_approval is None:
         return FirstApproval(transaction.account, tuple(reviewer.keys))
-    if is_same_person(working, Signer(first_approval.account, first_approval.keys), reviewer):
+    if is_same_person(working_set, Signer(first_approval.account, first_approval.keys), reviewer):
         return outcomes.SECOND_PERSON
     return None
 
 
-def _is_approval_valid(working: WorkingSet, approval: FirstApproval, payer: Signer) -> bool:
+def _is_approval_valid(working_set: WorkingSet, approval: FirstApproval, payer: Signer) -> bool:
     """Return whether the first approver is still a reviewer and its keys are still valid.
 
     From level 7, an approver who has since been linked to the payer no longer counts either.
     """
     approver = Signer(approval.account, approval.keys)
-    if working.level.independent_approvals and is_same_person(working, approver, payer):
+    if working_set.level.independent_approvals and is_same_person(working_set, approver, payer):
         return False
     account = require_present(
-        working.accounts[approval.account],
+        working_set.accounts[approval.account],
         "the account that gave the first approval no longer exists",
     )
     has_valid_keys = len(approval.keys) == account.threshold and set(approval.keys) <= set(
         account.keys
     )
-    return has_valid_keys and may_decide(working, approval.account, account)
+    return has_valid_keys and may_decide(working_set, approval.account, account)
 
 
-def appoint_reviewers(working: WorkingSet, transaction: Appoint, sender: Account) -> Decision:
+def appoint_reviewers(working_set: WorkingSet, transaction: Appoint, sender: Account) -> Decision:
     """Replace the reviewers of the sender's bank, effective from the next transaction.
 
     Rejects with the first that applies of NOT_PERMITTED (also if a reviewer belongs to another bank
     or does not exist), UNKNOWN_ASSET and STALE.
     """
-    reviewers = [working.accounts[account_id] for account_id in transaction.deciders]
+    reviewers = [working_set.accounts[account_id] for account_id in transaction.deciders]
     are_own_accounts = all(
         reviewer is not None and reviewer.participant == sender.participant
         for reviewer in reviewers
     )
     if sender.serial != ROOT_SERIAL or not are_own_accounts:
         return outcomes.NOT_PERMITTED
-    if any(working.assets[threshold.asset] is None for threshold in transaction.two_above):
+    if any(working_set.assets[threshold.asset] is None for threshold in transaction.two_above):
         return outcomes.UNKNOWN_ASSET
-    if transaction.replaces != setting_digest(get_appointment(working, sender.participant)):
+    if transaction.replaces != setting_digest(get_appointment(working_set, sender.participant)):
         return outcomes.STALE
-    provenance = working.height, transaction.account, transaction.id
+    provenance = working_set.height, transaction.account, transaction.id
     record = AppointmentRecord(1, transaction.deciders, transaction.two_above, *provenance)
-    working.written_records[appointment_key(sender.participant)] = APPOINTMENT.encode(record)
+    working_set.written_records[appointment_key(sender.participant)] = APPOINTMENT.encode(record)
     return outcomes.SETTLED

@@ -32,34 +32,36 @@ from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import NO_ACCOUNT
 
 
-def get_role_holder(working: WorkingSet, role: str) -> bytes | None:
+def get_role_holder(working_set: WorkingSet, role: str) -> bytes | None:
     """Return the id of the account that currently holds `role`, or None if it is unassigned."""
-    record = decode_record(ROLE, working.record(role_key(role)))
+    record = decode_record(ROLE, working_set.record(role_key(role)))
     if record is not None:
         return None if record.holder == NO_ACCOUNT else record.holder
     if role == GOVERNOR:
-        membership = decode_record(MEMBERSHIP, working.state.record(MEMBERS_KEY))
+        membership = decode_record(MEMBERSHIP, working_set.state.record(MEMBERS_KEY))
         bank = require_present(membership, "the ledger has no validator set record").governor
-        return account_id(working.chain, ParticipantId(bank), 0)
-    return get_role_holder(working, GOVERNOR) if role == COMPLIANCE else None
+        return account_id(working_set.chain, ParticipantId(bank), 0)
+    return get_role_holder(working_set, GOVERNOR) if role == COMPLIANCE else None
 
 
-def get_bank_role_holder(working: WorkingSet, bank: int, role: str) -> bytes | None:
+def get_bank_role_holder(working_set: WorkingSet, bank: int, role: str) -> bytes | None:
     """Return the id of the account that holds one of a bank's roles, or None if there is none."""
-    record = decode_record(ROLE, working.record(bank_role_key(bank, role)))
+    record = decode_record(ROLE, working_set.record(bank_role_key(bank, role)))
     return None if record is None or record.holder == NO_ACCOUNT else record.holder
 
 
-def is_bank_attester(working: WorkingSet, sender_id: bytes, sender: Account) -> bool:
+def is_bank_attester(working_set: WorkingSet, sender_id: bytes, sender: Account) -> bool:
     """Return whether an account is the attester of its own bank."""
-    return sender_id == get_bank_role_holder(working, sender.participant, ATTESTER)
+    return sender_id == get_bank_role_holder(working_set, sender.participant, ATTESTER)
 
 
-def may_act_for_bank(working: WorkingSet, account_id: bytes, account: Account, role: str) -> bool:
+def may_act_for_bank(
+    working_set: WorkingSet, account_id: bytes, account: Account, role: str
+) -> bool:
     """Return whether an account is its bank's root account, or holds the bank's delegated role."""
     if account.serial == ROOT_SERIAL:
         return True
-    return account_id == get_bank_role_holder(working, account.participant, role)
+    return account_id == get_bank_role_holder(working_set, account.participant, role)
 
 
 def scoped_role_key(bank: int | None, role: str) -> bytes:
@@ -67,43 +69,49 @@ def scoped_role_key(bank: int | None, role: str) -> bytes:
     return role_key(role) if bank is None else bank_role_key(bank, role)
 
 
-def get_limit_author(working: WorkingSet, bank: int | None) -> bytes | None:
+def get_limit_author(working_set: WorkingSet, bank: int | None) -> bytes | None:
     """Return the account that must endorse changes of a bank's limits, or of the network's for
     None. See `required_author`.
     """
     role, outgoing = (
-        decode_record(ROLE, working.record(scoped_role_key(bank, role_name)))
+        decode_record(ROLE, working_set.record(scoped_role_key(bank, role_name)))
         for role_name in (LIMIT_AUTHOR, OUTGOING_AUTHOR)
     )
-    return required_author(role, outgoing, working.time_ms)
+    return required_author(role, outgoing, working_set.time_ms)
 
 
-def is_bank_own_account(working: WorkingSet, name: bytes) -> bool:
+def is_bank_own_account(working_set: WorkingSet, name: bytes) -> bool:
     """Return whether an existing account is its bank's root account or settlement account."""
-    account = require_present(working.accounts[name], "the role of a missing account was looked up")
+    account = require_present(
+        working_set.accounts[name], "the role of a missing account was looked up"
+    )
     if account.serial == ROOT_SERIAL:
         return True
-    return name == get_bank_role_holder(working, account.participant, SETTLEMENT_ACCOUNT)
+    return name == get_bank_role_holder(working_set, account.participant, SETTLEMENT_ACCOUNT)
 
 
-def is_governor(working: WorkingSet, account: bytes) -> bool:
+def is_governor(working_set: WorkingSet, account: bytes) -> bool:
     """Return whether `account` holds the governor role."""
-    return account == get_role_holder(working, GOVERNOR)
+    return account == get_role_holder(working_set, GOVERNOR)
 
 
-def get_governor_bank(working: WorkingSet) -> int:
+def get_governor_bank(working_set: WorkingSet) -> int:
     """Return the bank of the account that holds the governor role."""
-    governor_id = require_present(get_role_holder(working, GOVERNOR), "the ledger has no governor")
-    return require_present(working.accounts[governor_id], "the governor has no account").participant
+    governor_id = require_present(
+        get_role_holder(working_set, GOVERNOR), "the ledger has no governor"
+    )
+    return require_present(
+        working_set.accounts[governor_id], "the governor has no account"
+    ).participant
 
 
-def record_governor_activity(working: WorkingSet) -> None:
+def record_governor_activity(working_set: WorkingSet) -> None:
     """Record the time of the network governor's latest action, so that a designated successor can
     take over only after a period of inactivity.
 
     Does nothing at protocol levels that do not support a successor.
     """
-    if "life" in dict(working.level.records):
-        working.written_records[GOVERNOR_ACTIVITY_KEY] = GOVERNOR_ACTIVITY.encode(
-            GovernorActivityRecord(1, working.time_ms)
+    if "life" in dict(working_set.level.records):
+        working_set.written_records[GOVERNOR_ACTIVITY_KEY] = GOVERNOR_ACTIVITY.encode(
+            GovernorActivityRecord(1, working_set.time_ms)
         )

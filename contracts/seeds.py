@@ -26,7 +26,7 @@ from tallystick.network.wire.transactions import ReplaceSeed
 _NEXT_SEED: Final = Tag(b"tallystick/seed")
 
 
-def replace_seed(working: WorkingSet, transaction: ReplaceSeed, sender: Account) -> Decision:
+def replace_seed(working_set: WorkingSet, transaction: ReplaceSeed, sender: Account) -> Decision:
     """Give an account a new seed. Its controls and its pending payments are unaffected.
 
     The new seed is a hash of the old one and the transaction's random bytes, so it is secret from
@@ -37,46 +37,48 @@ def replace_seed(working: WorkingSet, transaction: ReplaceSeed, sender: Account)
     account nor its bank's root account.
     """
     account_id = transaction.holder
-    holder = working.accounts[account_id]
+    holder = working_set.accounts[account_id]
     if holder is None or not may_replace_keys(sender, holder):
         return outcomes.NOT_PERMITTED
     new_seed = _NEXT_SEED.hash(holder.seed + transaction.seed)[: len(transaction.seed)]
-    working.controls.move_account(account_id, new_seed)
-    _move_approval_seeds(working, account_id, holder, new_seed)
+    working_set.controls.move_account(account_id, new_seed)
+    _move_approval_seeds(working_set, account_id, holder, new_seed)
     holder.seed = new_seed
-    working.changed_accounts[account_id] = holder
+    working_set.changed_accounts[account_id] = holder
     return outcomes.SETTLED
 
 
-def find_approval_key(working: WorkingSet, payer_id: bytes, payer: Account, digest: bytes) -> bytes:
+def find_approval_key(
+    working_set: WorkingSet, payer_id: bytes, payer: Account, digest: bytes
+) -> bytes:
     """Return the state key of a held instruction's first approval, or the key for a new one."""
-    return find_seeded_key(working, payer_id, payer, lambda seed: approval_key(digest, seed))
+    return find_seeded_key(working_set, payer_id, payer, lambda seed: approval_key(digest, seed))
 
 
 def find_seeded_key(
-    working: WorkingSet, payer_id: bytes, payer: Account, build_key: Callable[[bytes], bytes]
+    working_set: WorkingSet, payer_id: bytes, payer: Account, build_key: Callable[[bytes], bytes]
 ) -> bytes:
     """Return the key of a pending payment's record under any of the payer's seeds, or a new one."""
-    keys = [build_key(seed) for seed in _read_approval_seeds(working, payer_id, payer)]
-    return next((key for key in keys[:-1] if working.record(key) is not None), keys[-1])
+    keys = [build_key(seed) for seed in _read_approval_seeds(working_set, payer_id, payer)]
+    return next((key for key in keys[:-1] if working_set.record(key) is not None), keys[-1])
 
 
 def _read_approval_seeds(
-    working: WorkingSet, account_id: bytes, account: Account
+    working_set: WorkingSet, account_id: bytes, account: Account
 ) -> tuple[bytes, ...]:
-    stored = working.record(approval_seeds_key(account_id, account.seed))
+    stored = working_set.record(approval_seeds_key(account_id, account.seed))
     record = decode_record(APPROVAL_SEEDS_RECORD, stored)
     return (account.seed,) if record is None else record.seeds
 
 
 def _move_approval_seeds(
-    working: WorkingSet, account_id: bytes, account: Account, new_seed: bytes
+    working_set: WorkingSet, account_id: bytes, account: Account, new_seed: bytes
 ) -> None:
     """Keep the seeds that approvals may be stored under, or drop them if nothing is pending."""
-    seeds = _read_approval_seeds(working, account_id, account)
-    working.delete(approval_seeds_key(account_id, account.seed))
+    seeds = _read_approval_seeds(working_set, account_id, account)
+    working_set.delete(approval_seeds_key(account_id, account.seed))
     if account.began > account.ended:
         # If the list is full, new approvals keep using its last seed.
         record = ApprovalSeeds(1, (*seeds, new_seed)[: bounds.APPROVAL_SEEDS_MAX])
         key = approval_seeds_key(account_id, new_seed)
-        working.written_records[key] = APPROVAL_SEEDS_RECORD.encode(record)
+        working_set.written_records[key] = APPROVAL_SEEDS_RECORD.encode(record)

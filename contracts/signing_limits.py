@@ -33,7 +33,7 @@ _SALT: Final = Tag(b"tallystick/signing-limits")
 
 
 def set_signing_limits(
-    working: WorkingSet, transaction: SetSigningLimits, sender: Account
+    working_set: WorkingSet, transaction: SetSigningLimits, sender: Account
 ) -> Decision:
     """Replace the sender's signing limits. An asset that stays listed keeps its 24-hour total.
 
@@ -42,26 +42,26 @@ def set_signing_limits(
     """
     if sender.threshold == 1:
         return outcomes.NOT_PERMITTED
-    if any(working.assets[limit.asset] is None for limit in transaction.limits):
+    if any(working_set.assets[limit.asset] is None for limit in transaction.limits):
         return outcomes.UNKNOWN_ASSET
     key = signing_limits_key(transaction.account)
     totals = {
         asset: usage.hourly_totals
-        for asset, usage in decode_usages(_read_limits(working, transaction.account)).items()
+        for asset, usage in decode_usages(_read_limits(working_set, transaction.account)).items()
     }
     usages = tuple(LimitUsage(limit, totals.get(limit.asset, ())) for limit in transaction.limits)
     if usages:
-        digest = working.used_ids[transaction.account + transaction.id]
+        digest = working_set.used_ids[transaction.account + transaction.id]
         record = SigningLimitsRecord(1, usages, _SALT.hash(sender.seed + digest)[:16])
-        working.written_records[key] = SIGNING_LIMITS.encode(record)
+        working_set.written_records[key] = SIGNING_LIMITS.encode(record)
     else:
-        working.delete(key)
-    working.rekeyed.append(transaction.account)
+        working_set.delete(key)
+    working_set.rekeyed.append(transaction.account)
     return outcomes.SETTLED
 
 
 def is_authorized(
-    working: WorkingSet, transaction: Transaction, sender: Account, time_ms: int | None = None
+    working_set: WorkingSet, transaction: Transaction, sender: Account, time_ms: int | None = None
 ) -> bool:
     """Return whether a transaction meets its sender's threshold, or one key may sign it alone.
 
@@ -72,36 +72,36 @@ def is_authorized(
         return True
     if not has_single_signer(sender, transaction.witnesses):
         return False
-    value = _read_limits(working, transaction.account)
+    value = _read_limits(working_set, transaction.account)
     return find_signing_limit_error(value, transaction, time_ms) is None
 
 
-def count_single_signer_debit(working: WorkingSet, transaction: Transaction) -> None:
+def count_single_signer_debit(working_set: WorkingSet, transaction: Transaction) -> None:
     """Add an accepted debit that one key signed to its sender's 24-hour totals."""
     value = require_present(
-        _read_limits(working, transaction.account), "one key signed without signing limits"
+        _read_limits(working_set, transaction.account), "one key signed without signing limits"
     )
     record = SIGNING_LIMITS.decode_trusted(value)
     totals = debit_totals(transaction)
     usages = tuple(
-        usage.with_debit(totals[usage.limit.asset], working.time_ms)
+        usage.with_debit(totals[usage.limit.asset], working_set.time_ms)
         if usage.limit.asset in totals
         else usage
         for usage in record.usages
     )
-    working.written_records[signing_limits_key(transaction.account)] = SIGNING_LIMITS.encode(
+    working_set.written_records[signing_limits_key(transaction.account)] = SIGNING_LIMITS.encode(
         replace(record, usages=usages)
     )
 
 
-def has_signing_limits(working: WorkingSet, account_id: bytes) -> bool:
+def has_signing_limits(working_set: WorkingSet, account_id: bytes) -> bool:
     """Return whether an account has set any signing limit."""
-    return working.record(signing_limits_key(account_id)) is not None
+    return working_set.record(signing_limits_key(account_id)) is not None
 
 
-def _read_limits(working: WorkingSet, account_id: bytes) -> bytes | None:
+def _read_limits(working_set: WorkingSet, account_id: bytes) -> bytes | None:
     """Return an account's record, and charge for decoding it."""
-    value = working.record(signing_limits_key(account_id))
+    value = working_set.record(signing_limits_key(account_id))
     if value is not None:
-        working.meter.work += 1 + len(value) // SIGNING_LIMITS_BYTES_PER_UNIT
+        working_set.meter.work += 1 + len(value) // SIGNING_LIMITS_BYTES_PER_UNIT
     return value

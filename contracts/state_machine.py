@@ -22,7 +22,7 @@ from tallystick.contracts.attestations import attest, get_assessment
 from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.bank_status import find_status_error
 from tallystick.contracts.banks import change_bank, check_leaving_accounts
-from tallystick.contracts.block_end import expire_overdue, settle_resolved
+from tallystick.contracts.block_end import expire_overdue_payments, settle_resolved_payments
 from tallystick.contracts.deadlines import (
     find_deadline_error,
     get_valid_deadline_range,
@@ -32,7 +32,7 @@ from tallystick.contracts.execution_cost import (
     PLAIN_PAYMENTS,
     WORK_SIGNATURE,
     WORK_TRANSACTION,
-    charge_endings,
+    charge_ended_payments,
     charge_transaction,
     total_transaction_cost,
     transaction_budget,
@@ -144,11 +144,13 @@ class _Contracts(dict[type, Contract]):
 
 
 def _execute_if_status_allows(
-    contract: Contract, working: WorkingSet, transaction: Transaction, sender: Account
+    contract: Contract, working_set: WorkingSet, transaction: Transaction, sender: Account
 ) -> Decision:
-    if working.controls.bank_flags and (reason := find_status_error(working, transaction, sender)):
-        return outcomes.rejected(reason)
-    return contract(working, transaction, sender)
+    if working_set.controls.bank_flags and (
+        reason := find_status_error(working_set, transaction, sender)
+    ):
+        return outcomes.rejected_decision(reason)
+    return contract(working_set, transaction, sender)
 
 
 def _select_contracts(level: Level) -> _Contracts:
@@ -249,9 +251,9 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
     The result is deterministic: the same state and block give the same result on every node. Raises
     only `InvariantError`, which indicates a bug.
     """
-    working = WorkingSet(state, block, get_assessment)
+    working_set = WorkingSet(state, block, get_assessment)
     entries_max = block.parameters.block_transactions_max
-    level, contracts = working.level, _CONTRACTS_BY_LEVEL[working.level.number]
+    level, contracts = working_set.level, _CONTRACTS_BY_LEVEL[working_set.level.number]
     if len(block.transactions) == 1 and type(block.transactions[0].transaction) is RaiseLevel:
         # An upgrade block runs no other logic of the current level and has a version 1 receipt.
         if level.lapses:
@@ -259,50 +261,54 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
         level, contracts = LEVELS[1], _UPGRADE_CONTRACTS
     if level.cost == 1:
         decisions = [
-            _execute_transaction(working, checked, contracts) for checked in block.transactions
+            _execute_transaction(working_set, checked, contracts) for checked in block.transactions
         ]
     else:
-        decisions = _execute_within_budget(working, block, contracts)
+        decisions = _execute_within_budget(working_set, block, contracts)
         block = replace(block, transactions=block.transactions[: len(decisions)])
     consumed, rejected = build_replay_entries(block, decisions)
-    held_expiry = HeldPaymentExpiry(len(working.ended_payments), partial(is_still_held, working))
+    held_expiry = HeldPaymentExpiry(
+        len(working_set.ended_payments), partial(is_still_held, working_set)
+    )
     windows, expired_entries = update_window_records(
         state, block, consumed, entries_max, held_expiry
     )
     if level.lapses:
-        expire_entries(working, expired_entries)
+        expire_entries(working_set, expired_entries)
     if level.controls:
-        expire_overdue(working, entries_max, transaction_budget(block.parameters))
-    resolved = settle_resolved(working)
-    passes = run_passes(working, block) if level.queues else []
+        expire_overdue_payments(working_set, entries_max, transaction_budget(block.parameters))
+    resolved = settle_resolved_payments(working_set)
+    passes = run_passes(working_set, block) if level.queues else []
     if level.cost > 1:
-        charge_endings(working)
-    resolved += settle_resolved(working, len(resolved))
+        charge_ended_payments(working_set)
+    resolved += settle_resolved_payments(working_set, len(resolved))
     if level.changes_banks:
-        check_leaving_accounts(working)
-    incoming = extend_log(working) if level.controls and (decisions or resolved) else b""
-    records = working.changed_records()
-    working.controls.close()
+        check_leaving_accounts(working_set)
+    incoming = extend_log(working_set) if level.controls and (decisions or resolved) else b""
+    records = working_set.changed_records()
+    working_set.controls.close()
     records.update(windows)
-    leaves = LEAF_ENCODERS[level.leaf](block, decisions, working.accounts)
+    leaves = LEAF_ENCODERS[level.leaf](block, decisions, working_set.accounts)
     leaves.outcomes.extend(encode_resolved_leaves(block, resolved))
     result = BlockResult(
-        accounts=working.changed_accounts,
+        accounts=working_set.changed_accounts,
         records=records,
         outcomes=leaves.outcomes,
         findings=leaves.findings,
         reasons=[decision.reason for decision in decisions],
-        taken=working.used_ids,
+        taken=working_set.used_ids,
         rejected_without_id=rejected,
         consumed=consumed,
-        next_members=None if working.membership is None else working.membership.to_epoch_members(),
-        rekeyed=tuple(working.rekeyed),
+        next_members=None
+        if working_set.membership is None
+        else working_set.membership.to_epoch_members(),
+        rekeyed=tuple(working_set.rekeyed),
         ended=tuple(resolved),
         passes=tuple(passes),
         incoming=incoming,
-        work=0 if level.cost == 1 else working.meter.work,
+        work=0 if level.cost == 1 else working_set.meter.work,
     )
-    _check_result(state, block, result, working, level, decisions)
+    _check_result(state, block, result, working_set, level, decisions)
     return result
 
 
@@ -310,14 +316,14 @@ def _check_result(
     state: StateReader,
     block: BlockInput,
     result: BlockResult,
-    working: WorkingSet,
+    working_set: WorkingSet,
     level: Level,
     decisions: Sequence[Decision],
 ) -> None:
     """Raise `InvariantError` if a block that ran under `level` has broken an invariant."""
     records = result.records
     check_records(
-        records, decode_level(records[LEVEL_KEY]) if LEVEL_KEY in records else working.level
+        records, decode_level(records[LEVEL_KEY]) if LEVEL_KEY in records else working_set.level
     )
     interim = [
         block.transactions[index].digest
@@ -325,7 +331,9 @@ def _check_result(
         if decision.status >= _INTERIM
     ]
     check_supply(
-        working.account_changes(), working.issued, check_pending_outcomes(state, result, interim)
+        working_set.account_changes(),
+        working_set.issued,
+        check_pending_outcomes(state, result, interim),
     )
     check_consumed_once(result, len(block.transactions))
     if level.controls:
@@ -337,57 +345,57 @@ def _check_result(
 
 
 def _execute_within_budget(
-    working: WorkingSet, block: BlockInput, contracts: _Contracts
+    working_set: WorkingSet, block: BlockInput, contracts: _Contracts
 ) -> list[Decision]:
     """Execute transactions until the block's budget is spent. The first one always runs."""
-    meter = working.meter
+    meter = working_set.meter
     budget = transaction_budget(block.parameters)
     decisions = []
     for checked in block.transactions:
         transaction = checked.transaction
-        decision = _execute_transaction(working, checked, contracts)
+        decision = _execute_transaction(working_set, checked, contracts)
         decisions.append(decision)
         if type(transaction) in PLAIN_PAYMENTS and not decision.reason:
             meter.work += WORK_TRANSACTION + WORK_SIGNATURE * len(transaction.witnesses)
         else:
-            charge_transaction(working, transaction)
+            charge_transaction(working_set, transaction)
         if meter.work >= budget:
             break
     return decisions
 
 
 def _execute_transaction(
-    working: WorkingSet, checked: CheckedTransaction, contracts: _Contracts
+    working_set: WorkingSet, checked: CheckedTransaction, contracts: _Contracts
 ) -> Decision:
     """Execute one transaction and return its result.
 
     The transaction uses up its id if the account's keys signed it and the id is unused.
     """
     transaction = checked.transaction
-    payer = working.accounts[transaction.account]
+    payer = working_set.accounts[transaction.account]
     if payer is None:
         return outcomes.UNKNOWN_ACCOUNT
     is_below_threshold = not meets_threshold(payer, transaction.witnesses)
-    if is_below_threshold and not is_authorized(working, transaction, payer):
+    if is_below_threshold and not is_authorized(working_set, transaction, payer):
         return outcomes.WRONG_KEYS
-    key, used_ids = checked.key, working.used_ids
-    if key in used_ids or key in working.previously_used_ids:
+    key, used_ids = checked.key, working_set.used_ids
+    if key in used_ids or key in working_set.previously_used_ids:
         return outcomes.ID_TAKEN
-    if payer.began and working.level.instructions:
+    if payer.began and working_set.level.instructions:
         record_key = pending_key(payer.participant, transaction.account, transaction.id)
         if (
-            working.record(record_key) is not None
-            and read_pending_record(working, record_key) is not None
+            working_set.record(record_key) is not None
+            and read_pending_record(working_set, record_key) is not None
         ):
             return outcomes.ID_TAKEN
     if is_below_threshold:
-        return _execute_under_signing_limit(working, checked, payer, contracts)
+        return _execute_under_signing_limit(working_set, checked, payer, contracts)
     used_ids[key] = checked.digest
-    return contracts[type(transaction)](working, transaction, payer)
+    return contracts[type(transaction)](working_set, transaction, payer)
 
 
 def _execute_under_signing_limit(
-    working: WorkingSet, checked: CheckedTransaction, payer: Account, contracts: _Contracts
+    working_set: WorkingSet, checked: CheckedTransaction, payer: Account, contracts: _Contracts
 ) -> Decision:
     """Execute a debit that one key of a multi-signature account signed.
 
@@ -396,10 +404,10 @@ def _execute_under_signing_limit(
     strip a signature from a fully signed payment.
     """
     transaction = checked.transaction
-    if not is_authorized(working, transaction, payer, working.time_ms):
+    if not is_authorized(working_set, transaction, payer, working_set.time_ms):
         return outcomes.WRONG_KEYS
-    working.used_ids[checked.key] = checked.digest
-    decision = contracts[type(transaction)](working, transaction, payer)
+    working_set.used_ids[checked.key] = checked.digest
+    decision = contracts[type(transaction)](working_set, transaction, payer)
     if not decision.reason or decision.status >= _INTERIM:
-        count_single_signer_debit(working, transaction)
+        count_single_signer_debit(working_set, transaction)
     return decision

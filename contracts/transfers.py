@@ -26,7 +26,7 @@ from tallystick.contracts.clearance import (
 from tallystick.contracts.deadlines import is_past_settle_by
 from tallystick.contracts.fraud_score import apply_fraud_score
 from tallystick.contracts.holds import hold_for_review, hold_payment
-from tallystick.contracts.outcomes import Decision, rejected
+from tallystick.contracts.outcomes import Decision, rejected_decision
 from tallystick.contracts.queues.interbank import find_plain_stop_reason
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.expiry_windows import TOOK_ID
@@ -37,18 +37,20 @@ from tallystick.network.wire.transactions import Payment, Transfer
 _SETTLED: Final = int(Status.SETTLED)
 
 
-def transfer(working: WorkingSet, transaction: Transfer, debtor: Account) -> Decision:
+def transfer(working_set: WorkingSet, transaction: Transfer, debtor: Account) -> Decision:
     """Execute a `Transfer`: expire it if its settlement deadline has passed, otherwise call `pay`.
 
     A `Transfer` is never held, so its outcome is always final.
     """
     # Most payments have no settlement deadline (0).
-    if transaction.settle_by_ms and is_past_settle_by(transaction.settle_by_ms, working.time_ms):
+    if transaction.settle_by_ms and is_past_settle_by(
+        transaction.settle_by_ms, working_set.time_ms
+    ):
         return outcomes.EXPIRED
-    return pay(working, transaction, debtor)
+    return pay(working_set, transaction, debtor)
 
 
-def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -> Decision:
+def pay(working_set: WorkingSet, transaction: Transfer | Payment, debtor: Account) -> Decision:
     """Move the amount from the debtor to the creditor, or reject with the first check that fails.
 
     A `Payment` that fails an AML rule may be held for manual review instead. The result includes
@@ -56,81 +58,83 @@ def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -
     that nothing stops, and passes the others to `_pay_under_controls`.
     """
     payer_id, code, amount_minor = transaction.account, transaction.asset, transaction.amount_minor
-    if working.assets[code] is None:
+    if working_set.assets[code] is None:
         return outcomes.UNKNOWN_ASSET
     if transaction.creditor == payer_id:
         return outcomes.SAME_ACCOUNT
-    creditor = working.accounts[transaction.creditor]
+    creditor = working_set.accounts[transaction.creditor]
     if creditor is None:
         return outcomes.UNKNOWN_CREDITOR
-    if working.level.binding_business_day and debtor.participant != creditor.participant:
-        stopped_accounts = working.queues.stopped_accounts_cache.get((debtor.participant, code))
+    if working_set.level.binding_business_day and debtor.participant != creditor.participant:
+        stopped_accounts = working_set.queues.stopped_accounts_cache.get((debtor.participant, code))
         may_be_stopped = stopped_accounts is None or payer_id in stopped_accounts
-        if may_be_stopped and (stop_reason := find_plain_stop_reason(working, transaction)):
-            return rejected(stop_reason)
+        if may_be_stopped and (stop_reason := find_plain_stop_reason(working_set, transaction)):
+            return rejected_decision(stop_reason)
 
-    hour, is_checked = working.hour, False
+    hour, is_checked = working_set.hour, False
     window = debtor.window(code) or Window(hour, 0, 0)
     sent_minor = window.sent_minor(hour)
-    if working.level.controls:
-        unchecked = working.controls.unchecked[code]
+    if working_set.level.controls:
+        unchecked = working_set.controls.unchecked[code]
         if (deferred_minor := unchecked[payer_id]) is None:
-            deferred_minor = working.controls.deferred_minor(payer_id, code)
+            deferred_minor = working_set.controls.deferred_minor(payer_id, code)
             is_checked = True
         else:
             is_checked = unchecked[transaction.creditor] is None
         sent_minor += deferred_minor
-    limits = working.rules.get((code, debtor.tier), NO_LIMITS)
-    findings, reason = working.evaluate_aml(limits, amount_minor, sent_minor)
+    limits = working_set.rules.get((code, debtor.tier), NO_LIMITS)
+    findings, reason = working_set.evaluate_aml(limits, amount_minor, sent_minor)
     if limits.score is not None and type(transaction) is Payment:
         findings, reason = apply_fraud_score(
-            working, transaction, limits.score, limits.people, findings, reason
+            working_set, transaction, limits.score, limits.people, findings, reason
         )
     balance_minor = debtor.balance(code)
     if reason is not None or balance_minor < amount_minor:
-        if working.level.controls:
-            return _pay_under_controls(working, transaction, debtor)
+        if working_set.level.controls:
+            return _pay_under_controls(working_set, transaction, debtor)
         if reason is not None and type(transaction) is Payment:
-            return hold_for_review(working, transaction, debtor, limits, findings, reason)
-        return rejected(RejectReason.INSUFFICIENT_FUNDS if reason is None else reason, findings)
+            return hold_for_review(working_set, transaction, debtor, limits, findings, reason)
+        return rejected_decision(
+            RejectReason.INSUFFICIENT_FUNDS if reason is None else reason, findings
+        )
     row_findings: Sequence[RowFinding] = ()
     if is_checked:
-        digest = working.used_ids[payer_id + transaction.id]
-        rows = working.controls.count_if_clear(
+        digest = working_set.used_ids[payer_id + transaction.id]
+        rows = working_set.controls.count_if_clear(
             payer_id, transaction.creditor, code, amount_minor, digest
         )
         if rows is None:
-            return _pay_under_controls(working, transaction, debtor)
+            return _pay_under_controls(working_set, transaction, debtor)
         row_findings = rows
 
     debtor.set_balance(code, balance_minor - amount_minor)
     debtor.set_window(code, window.with_payment(hour, amount_minor))
     creditor.set_balance(code, creditor.balance(code) + amount_minor)
-    working.changed_accounts[payer_id] = debtor
-    working.changed_accounts[transaction.creditor] = creditor
+    working_set.changed_accounts[payer_id] = debtor
+    working_set.changed_accounts[transaction.creditor] = creditor
     return Decision(_SETTLED, 0, findings, b"", TOOK_ID, row_findings)
 
 
 def _pay_under_controls(
-    working: WorkingSet, transaction: Transfer | Payment, debtor: Account
+    working_set: WorkingSet, transaction: Transfer | Payment, debtor: Account
 ) -> Decision:
     """Execute a payment with the general checks of level 4 and later."""
     payer_id, code, amount_minor = transaction.account, transaction.asset, transaction.amount_minor
-    digest = working.used_ids[payer_id + transaction.id]
+    digest = working_set.used_ids[payer_id + transaction.id]
     may_hold = type(transaction) is Payment
     attempt = Attempt(amount_minor, 1, transaction.creditor, digest)
-    clearance = check_debit(working, transaction, debtor, code, attempt, may_hold)
+    clearance = check_debit(working_set, transaction, debtor, code, attempt, may_hold)
     credit = Credit(payer_id, transaction.creditor, code, amount_minor)
     reason = clearance.get_reject_reason(may_hold)
     if reason is not None:
-        decision = rejected(reason)
+        decision = rejected_decision(reason)
     elif clearance.action == HOLD and isinstance(transaction, Payment):
-        decision = hold_payment(working, transaction, debtor)
+        decision = hold_payment(working_set, transaction, debtor)
         if decision.status == Status.HELD:
-            working.controls.get_or_create_profile(payer_id, code).count_held(attempt)
-    elif working.controls.admit_credits((credit,), digest):
-        debit_immediately(working, payer_id, debtor, code, attempt)
-        deliver_credit(working, credit)
+            working_set.controls.get_or_create_profile(payer_id, code).count_held_payment(attempt)
+    elif working_set.controls.admit_credits((credit,), digest):
+        debit_immediately(working_set, payer_id, debtor, code, attempt)
+        deliver_credit(working_set, credit)
         decision = outcomes.SETTLED
     else:
         decision = outcomes.DECLINED
@@ -142,4 +146,4 @@ def _pay_under_controls(
         decision.flag,
         clearance.row_findings,
     )
-    return apply_possible_matches(working, (clearance,), decision)
+    return apply_possible_matches(working_set, (clearance,), decision)

@@ -51,29 +51,29 @@ The margin lets the network survive one failure after the upgrade.
 """
 
 
-def raise_level(working: WorkingSet, upgrade: RaiseLevel, _: Account) -> Decision:
+def raise_level(working_set: WorkingSet, upgrade: RaiseLevel, _: Account) -> Decision:
     """Apply the governor's request to upgrade to the next protocol level.
 
     Rejects with the first that applies of NOT_PERMITTED, WRONG_LEVEL, OTHER_MEANING and
     TOO_FEW_READY.
     """
     membership = require_present(
-        decode_record(MEMBERSHIP, working.state.record(MEMBERS_KEY)),
+        decode_record(MEMBERSHIP, working_set.state.record(MEMBERS_KEY)),
         "the ledger has no validator set record",
     )
-    if not is_governor(working, upgrade.account):
+    if not is_governor(working_set, upgrade.account):
         return outcomes.NOT_PERMITTED
     level = LEVELS.get(upgrade.level)
-    if level is None or upgrade.level != working.level.number + 1:
+    if level is None or upgrade.level != working_set.level.number + 1:
         return outcomes.WRONG_LEVEL
     if upgrade.meaning != level_digest(level):
         return outcomes.OTHER_MEANING
-    if not _has_enough_ready(working, upgrade, membership):
+    if not _has_enough_ready(working_set, upgrade, membership):
         return outcomes.TOO_FEW_READY
-    working.written_records.update(build_upgrade_records(level, membership))
-    if level.controls and not working.level.controls:
-        controls_from = ControlsFrom(1, working.height + 1)
-        working.written_records[CONTROLS_FROM_KEY] = CONTROLS_FROM.encode(controls_from)
+    working_set.written_records.update(build_upgrade_records(level, membership))
+    if level.controls and not working_set.level.controls:
+        controls_from = ControlsFrom(1, working_set.height + 1)
+        working_set.written_records[CONTROLS_FROM_KEY] = CONTROLS_FROM.encode(controls_from)
     return outcomes.SETTLED
 
 
@@ -97,16 +97,16 @@ def ready_count_required(members: MemberSet) -> int:
     return min(len(members), members.quorum + READY_BEYOND_QUORUM)
 
 
-def _has_enough_ready(working: WorkingSet, upgrade: RaiseLevel, membership: Membership) -> bool:
+def _has_enough_ready(working_set: WorkingSet, upgrade: RaiseLevel, membership: Membership) -> bool:
     """Return whether enough validators have signed that they are ready for the protocol upgrade.
     Every signed statement must be authentic and unexpired.
     """
-    members = MemberSet.of(membership.to_epoch_members(), working.engine)
+    members = MemberSet.of(membership.to_epoch_members(), working_set.engine)
     if len(upgrade.ready) < ready_count_required(members):
         return False
     for ready in upgrade.ready:
         key = members.vote_keys.get(ready.member)
-        if key is None or not is_readiness_valid(ready.until_ms, working.time_ms):
+        if key is None or not is_readiness_valid(ready.until_ms, working_set.time_ms):
             return False
         message = ready_message(
             upgrade.chain, upgrade.lane, upgrade.level, upgrade.meaning, ready.until_ms

@@ -36,21 +36,24 @@ NUMBER_RECORD: Final = Codec(NumberRecord, bytes_max=16)
 
 
 def retire_keys(
-    working: WorkingSet, departed: Sequence[MemberEntry], members: Sequence[MemberEntry], epoch: int
+    working_set: WorkingSet,
+    departed: Sequence[MemberEntry],
+    members: Sequence[MemberEntry],
+    epoch: int,
 ) -> None:
     """Record the keys of `departed` that the `members` of the new epoch no longer use."""
     record = NUMBER_RECORD.encode(NumberRecord(1, epoch))
     for entry in departed:
-        working.written_records[RETIRED_VOTE_KEY + entry.vote_key] = record
+        working_set.written_records[RETIRED_VOTE_KEY + entry.vote_key] = record
         if all(member.tls_key_hash != entry.tls_key_hash for member in members):
-            working.written_records[RETIRED_TLS_KEY + entry.tls_key_hash] = record
+            working_set.written_records[RETIRED_TLS_KEY + entry.tls_key_hash] = record
 
 
-def was_rekeyed_today(working: WorkingSet, member: int) -> bool:
-    record = decode_record(NUMBER_RECORD, working.record(REKEYED + b"%d" % member))
-    return record is not None and record.number == working.time_ms // _DAY_MS
+def was_rekeyed_today(working_set: WorkingSet, member: int) -> bool:
+    record = decode_record(NUMBER_RECORD, working_set.record(REKEYED + b"%d" % member))
+    return record is not None and record.number == working_set.time_ms // _DAY_MS
 
 
-def record_rekeying(working: WorkingSet, member: int) -> None:
-    today = NumberRecord(1, working.time_ms // _DAY_MS)
-    working.written_records[REKEYED + b"%d" % member] = NUMBER_RECORD.encode(today)
+def record_rekeying(working_set: WorkingSet, member: int) -> None:
+    today = NumberRecord(1, working_set.time_ms // _DAY_MS)
+    working_set.written_records[REKEYED + b"%d" % member] = NUMBER_RECORD.encode(today)

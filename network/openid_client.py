@@ -131,7 +131,7 @@ class Issuer:
         )
         return self.endpoints
 
-    async def keys(self) -> bytes:
+    async def fetch_keys(self) -> bytes:
         """Fetch the provider's JSON Web Key Set, without validating it."""
         return await self._send_request((await self.discover_endpoints()).keys)
 

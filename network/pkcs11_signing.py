@@ -56,7 +56,7 @@ class TokenSigningKey:
         self._curve = curve
         self._session = TokenSession(uri, self._find_private_key)
         self._overdue_call: threading.Thread | None = None
-        self._call_within(lambda _session, _key: None, LOGIN_TIMEOUT_S)
+        self._call_with_timeout(lambda _session, _key: None, LOGIN_TIMEOUT_S)
 
     def sign(self, data: bytes, timeout_s: float) -> bytes:
         """Return the token's signature of `data`, which for secp256k1 is a digest.
@@ -67,11 +67,11 @@ class TokenSigningKey:
         from pkcs11 import Mechanism
 
         mechanism = Mechanism[self._curve.mechanism]
-        return self._call_within(
+        return self._call_with_timeout(
             lambda _, key: bytes(key.sign(data, mechanism=mechanism)), timeout_s
         )
 
-    def _call_within(self, operation: Callable[[Any, Any], T], timeout_s: float) -> T:
+    def _call_with_timeout(self, operation: Callable[[Any, Any], T], timeout_s: float) -> T:
         """Run a token call on a daemon thread, because a call that hangs cannot be interrupted."""
         from pkcs11 import PKCS11Error
 

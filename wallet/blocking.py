@@ -136,7 +136,7 @@ class BlockingWallet:
         )
         blocking = cls(wallet)
         try:
-            blocking._run(wallet._greet())
+            blocking._run(wallet._check_network())
         except BaseException:
             blocking.close()
             raise

@@ -550,7 +550,7 @@ class Wallet(
                 else encode_signed(transaction, self.digester)
                 for transaction in transactions
             ]
-        height = await self._idempotency_check.height() if sent_before else 0
+        height = await self._idempotency_check.known_height() if sent_before else 0
         bulk = BulkSubmission(
             self.endpoints,
             self.checker,

@@ -53,7 +53,7 @@ class WalletError(Exception):
     def sentence(self, message: str) -> None:
         self.message = message
 
-    def about(self, reference: Reference) -> Self:
+    def with_reference(self, reference: Reference) -> Self:
         """Return a copy of this error that refers to a transaction.
 
         Args:
@@ -65,6 +65,9 @@ class WalletError(Exception):
         clone = type(self).__new__(type(self), *self.args)
         clone.__dict__.update(self.__dict__, reference=reference)
         return clone
+
+    # Earlier names, kept for compatibility.
+    about = with_reference
 
 
 class BadFile(WalletError):
@@ -196,14 +199,14 @@ class NotAccepted(WalletError):
     """The maximum number of transactions per request, if the node refused a larger request."""
 
     def __init__(self, reason: RejectReason, detail: str = "", *, hint: str = "") -> None:
-        sentence = f"{reason.code}: {detail or reason.sentence}"
-        super().__init__(sentence, hint=hint or HINTS.get(reason, ""))
+        message = f"{reason.code}: {detail or reason.sentence}"
+        super().__init__(message, hint=hint or HINTS.get(reason, ""))
         self.reason = reason
         self.detail = detail or reason.sentence
         self.code = reason.code
         self.retryable = reason.retryable
 
-    def of_this_request(self) -> "NotAccepted":
+    def scoped_to_request(self) -> "NotAccepted":
         """Return a copy of this error whose message says "This request was not accepted" instead of
         "Nothing was accepted".
 
@@ -217,6 +220,9 @@ class NotAccepted(WalletError):
         clone = clone_type(self.reason, detail, hint=self.hint)
         clone.reference, clone.transactions_max = self.reference, self.transactions_max
         return clone
+
+    # Earlier names, kept for compatibility.
+    of_this_request = scoped_to_request
 
 
 NotTaken = NotAccepted

@@ -401,7 +401,7 @@ def watch(
             async for line in lines:
                 typer.echo(line)
                 sys.stdout.flush()
-                if getattr(sys.stdout, "lost", None) is not None:
+                if getattr(sys.stdout, "write_error", None) is not None:
                     return  # standard output was closed
 
     wallet_options = replace(holder, account=which or holder.account)

@@ -22,7 +22,7 @@ audit_app = typer.Typer(no_args_is_help=True, help="Re-execute, export and verif
 
 
 @audit_app.callback()
-def _group() -> None:
+def _audit_group() -> None:
     pass
 
 

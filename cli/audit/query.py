@@ -16,7 +16,7 @@ ROWS_MAX: Final = 100_000
 """Maximum number of rows to print. `COPY` writes a result of any size to a file."""
 
 
-def connect(folder: Path) -> duckdb.DuckDBPyConnection:
+def connect_to_export(folder: Path) -> duckdb.DuckDBPyConnection:
     """Return an in-memory database in UTC, with one view per table of the export.
 
     The views are defined by this release, and not read from the folder, which may be untrusted.
@@ -37,7 +37,7 @@ def run_query(folder: Path, sql: str, as_json: bool) -> None:
             "which replaces the column NAME in every row. Rename or move the folder",
         )
     try:
-        with connect(folder) as connection:
+        with connect_to_export(folder) as connection:
             if not connection.extract_statements(sql):
                 fail(as_json, "the query is empty")
             result = connection.execute(sql)

@@ -97,10 +97,10 @@ def _print_event(message: str) -> None:
 
 
 def _report_to_json(report: ReplayReport, seconds: float) -> dict[str, object]:
-    verified = report.verified
+    verified = report.verified_height
     return {
         "sound": not report.problems,
-        "first": report.segments[0][0].first,
+        "first": report.segments[0][0].first_height,
         "last": report.segments[-1][0].last,
         "verified": {
             "height": verified.height,
@@ -112,7 +112,7 @@ def _report_to_json(report: ReplayReport, seconds: float) -> dict[str, object]:
         "problems": [asdict(problem) for problem in report.problems],
         "segments": [
             {
-                "first": segment.first,
+                "first": segment.first_height,
                 "last": segment.last,
                 "start": None if segment.start is None else segment.start.name,
                 "status": status,
@@ -130,8 +130,8 @@ def _report_to_json(report: ReplayReport, seconds: float) -> dict[str, object]:
 
 
 def _format_report(report: ReplayReport, seconds: float) -> Iterator[str]:
-    verified, segments, problems = report.verified, report.segments, report.problems
-    first = segments[0][0].first
+    verified, segments, problems = report.verified_height, report.segments, report.problems
+    first = segments[0][0].first_height
     transactions = sum(position.transactions for _, _, position in segments)
     yield (
         f"{transactions:,} transactions in {seconds:.1f} s; segments: {len(segments):,}, workers: "

@@ -95,7 +95,7 @@ def admit(
 
     async def admit_applicant(wallet: "Wallet") -> "Outcome":
         applicant = await check_applicant(wallet)
-        if not (yes or fingerprint or sender.who.approvals):
+        if not (yes or fingerprint or sender.wallet_options.approvals):
             confirm_signing()
         return await wallet.admit_bank(applicant.entry, id=sender.id, timeout_s=sender.timeout_s)
 
@@ -103,7 +103,7 @@ def admit(
         sender.send(admit_applicant)
         return
     with report_errors(sender.json):
-        sender.who.run(check_applicant, key=False)
+        sender.wallet_options.run(check_applicant, key=False)
     typer.echo("This was a dry run: nothing was signed or sent.", err=True)
 
 

@@ -195,7 +195,7 @@ def extend(
     Requires --approvals FILE. Either two keys of the sending account sign the file, or one key
     signs it and the cosigner endorses it.
     """
-    if sender.who.approvals is None:
+    if sender.wallet_options.approvals is None:
         raise typer.BadParameter("an extension needs two operators: pass --approvals FILE")
     if (duration := parse_duration(by)) is None:
         raise typer.BadParameter(f"--by must be a duration such as 90m or 2h, not {by!r}")
@@ -236,7 +236,7 @@ async def _show_and_sign(
     if dry_run:
         typer.echo("This was a dry run: nothing was signed or sent.")
         raise typer.Exit
-    if not yes and sender.who.approvals is None:
+    if not yes and sender.wallet_options.approvals is None:
         confirm_signing()
     return await wallet.set_calendar(planned, timeout_s=sender.timeout_s)
 

@@ -72,15 +72,15 @@ def change(
                 | replay_result
             )
             raise typer.Exit
-        for sentence in (
+        for message in (
             *planned.sentences,
             *(format_replay_lines(replay_result) if replay_result else ()),
         ):
-            typer.echo(escape_controls(sentence), err=sender.json)
+            typer.echo(escape_controls(message), err=sender.json)
         if dry_run:
             typer.echo("This was a dry run: nothing was signed or sent.")
             raise typer.Exit
-        if sender.who.approvals is not None:  # signing writes the approval file
+        if sender.wallet_options.approvals is not None:  # signing writes the approval file
             return await wallet.send(wallet.sign(planned.transaction))
         await _check_signer(wallet, planned)
         if not yes:

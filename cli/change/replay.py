@@ -9,7 +9,7 @@ from tallystick.wallet.core.change_description import FRAUD_SCORE
 from tallystick.wallet.core.replay_report import (
     build_replay_fields,
     format_payment_count,
-    result_lines,
+    format_result_lines,
 )
 from tallystick.wallet.errors import WalletError
 
@@ -44,7 +44,7 @@ def format_replay_lines(document: dict[str, Any]) -> Iterator[str]:
         return
     period = f"{'part of ' * replay['is_partial']}the last {replay['days']} days"
     yield f"Replay of the {format_payment_count(replay['payments'])} that your token may read, from {period}:"
-    yield from result_lines(replay)
+    yield from format_result_lines(replay)
     if not replay["payments"]:
         yield "  a bank's token reads only its own accounts; a supervisor's token reads all"
     if replay["omits_r28"]:

@@ -214,7 +214,7 @@ class BankSetup:
             return None
         workspace = Workspace(config)
         store = workspace.open_store(self._bank)
-        if (state := store.state()).authors:
+        if (state := store.read_state()).authors:
             return state.shadow
         path = self._options.config.with_name(RULES_FILE)
         if not path.exists():

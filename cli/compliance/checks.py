@@ -200,7 +200,7 @@ class _BankChecks:
             if settings.bank != self._bank:
                 continue
             store = RuleStore(self._config.rules, settings, genesis_decimals(self._genesis))
-            state = store.state()
+            state = store.read_state()
             if state.active and (rules := store.load(state.active).rules):
                 return ok_finding("monitoring", f"Active rules: {len(rules)}.")
             if state.shadow:

@@ -217,7 +217,7 @@ def seize(
     Requires --approvals FILE. The sender signs the file, and the cosigner endorses it. A root
     account or the freeze authority can instead sign with two keys.
     """
-    if sender.who.approvals is None:
+    if sender.wallet_options.approvals is None:
         raise typer.BadParameter("a seizure needs two signatures: pass --approvals FILE")
 
     async def prepare_seizure(wallet: "Wallet") -> "Outcome":

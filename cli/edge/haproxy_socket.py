@@ -25,7 +25,7 @@ class HaproxyAdmin:
 
     path: Path
 
-    def ask(self, command: str) -> str:
+    def send_command(self, command: str) -> str:
         """Send one command and return HAProxy's response. Raise `OSError` if the socket does not
         respond.
         """
@@ -40,7 +40,7 @@ class HaproxyAdmin:
         """Return the statistics of each backend server, keyed by the column names of `show
         stat`.
         """
-        header, *lines = self.ask("show stat").splitlines()
+        header, *lines = self.send_command("show stat").splitlines()
         columns = header.removeprefix("# ").split(",")
         rows = [dict(zip(columns, line.split(","), strict=False)) for line in lines]
         return [row for row in rows if row["svname"] not in {"FRONTEND", "BACKEND"}]
@@ -106,7 +106,7 @@ class HaproxyAdmin:
 
     def _send_server_command(self, server_paths: Sequence[str], command: str) -> None:
         for server_path in server_paths:
-            if response := self.ask(command.format(server_path)):
+            if response := self.send_command(command.format(server_path)):
                 raise OperationalError(
                     f"HAProxy rejected {command.format(server_path)!r}: {response}"
                 )

@@ -22,7 +22,7 @@ app = typer.Typer(
 
 
 @app.callback()
-def _evidence() -> None:
+def _evidence_group() -> None:
     """List and verify evidence of double-signing by validators."""
 
 

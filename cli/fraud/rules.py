@@ -225,7 +225,7 @@ def status(config: Config = DEFAULT_CONFIG, bank: Bank = None, as_json: Json = F
 
 
 def _print_status(as_json: bool, store: "RuleStore", *advice: str) -> None:
-    approval = store.state()
+    approval = store.read_state()
     document: dict[str, object] = {"bank": store.bank, "last": approval.last}
     lines = [] if approval.active else [f"Bank {store.bank} has no active monitoring rules."]
     for state, version in (("active", approval.active), ("proposed", approval.shadow)):

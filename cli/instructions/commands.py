@@ -108,7 +108,7 @@ def capture(
     amount: Amount = "",
     *,
     id_: DerivedId = "",
-    who: Payer,
+    wallet_options: Payer,
     timeout: Timeout = TIMEOUT_S,
     json: Json = False,
 ) -> None:
@@ -125,7 +125,7 @@ def capture(
         text = read_text_or_file(authorization)
         return await wallet.capture(text, amount or None, id=id_ or None, timeout_s=timeout)
 
-    send_and_report(who, call, json, id_)
+    send_and_report(wallet_options, call, json, id_)
 
 
 @expand_option_groups
@@ -133,7 +133,7 @@ def void(
     authorization: Which,
     *,
     id_: DerivedId = "",
-    who: Payer,
+    wallet_options: Payer,
     timeout: Timeout = TIMEOUT_S,
     json: Json = False,
 ) -> None:
@@ -148,7 +148,7 @@ def void(
             read_text_or_file(authorization), id=id_ or None, timeout_s=timeout
         )
 
-    send_and_report(who, call, json, id_)
+    send_and_report(wallet_options, call, json, id_)
 
 
 @expand_option_groups

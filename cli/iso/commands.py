@@ -28,7 +28,7 @@ app = typer.Typer(no_args_is_help=True, help="Validate ISO 20022 messages and ru
 
 
 @app.callback()
-def _root() -> None:
+def _iso_group() -> None:
     pass
 
 
@@ -137,7 +137,8 @@ def _build_message_document(message: "Message", schemas: "Schemas | None") -> di
         "line": message.line,
         "taken": not message.faults,
         "hash": None if message.faults else message.content_hash.hex(),
-        "unknown_to_schemas": schemas is not None and not schemas.knows(NAMESPACE + message.name),
+        "unknown_to_schemas": schemas is not None
+        and not schemas.has_namespace(NAMESPACE + message.name),
         "faults": [
             {
                 "element": error.element,

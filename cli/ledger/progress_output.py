@@ -44,7 +44,7 @@ class ProgressDisplay:
 
 def format_findings(findings: tuple[Finding, ...], omitted_count: int = 0) -> list[str]:
     """Format findings as lines of text, showing at most `FINDINGS_SHOWN_MAX`."""
-    lines = [f"  {finding.sentence()}" for finding in findings[:FINDINGS_SHOWN_MAX]]
+    lines = [f"  {finding.describe()}" for finding in findings[:FINDINGS_SHOWN_MAX]]
     hidden_count = len(findings) - FINDINGS_SHOWN_MAX + omitted_count
     if hidden_count > 0:
         lines.append(f"  … and {hidden_count:,} more")

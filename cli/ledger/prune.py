@@ -44,7 +44,7 @@ def prune_ledger(
         "first": result.first,
     }
     if restore:
-        document["lacking"] = list(result.lacking)
+        document["lacking"] = list(result.missing_ranges)
     action = f"restored from {archive}" if restore else f"archived in {archive}"
     reason = "their idempotency keys are still reserved, or they are within `keep_days`"
     note = "" if result.blocks or restore else f"; no blocks are old enough to archive: {reason}"
@@ -53,7 +53,7 @@ def prune_ledger(
         document,
         f"{settings.data}: {result.blocks:,} blocks {action} ({result.files:,} files)",
         f"  the first local block is {result.first:,}{note}",
-        *(f"  not restored: {problem}" for problem in result.lacking),
+        *(f"  not restored: {problem}" for problem in result.missing_ranges),
     )
-    if result.lacking:
+    if result.missing_ranges:
         raise typer.Exit(EXIT_FAILED)

@@ -104,7 +104,7 @@ async def _run_repair(
     try:
         return await repair(
             target,
-            peers.ask,
+            peers.request_blocks,
             progress,
             rebuild=rebuild,
             give_up_held=give_up_held,
@@ -122,8 +122,8 @@ def _repair_result_to_json(result: RepairResult) -> dict[str, object]:
         "link": result.link.hex(),
         "state_root": result.state_root.hex(),
         "findings": [finding.to_document() for finding in result.findings],
-        "fetched": list(result.fetched),
-        "kept": None if result.kept is None else str(result.kept),
+        "fetched": list(result.fetched_heights),
+        "kept": None if result.old_ledger_folder is None else str(result.old_ledger_folder),
         "lost_batches": list(result.lost_batches),
         "without_transactions": list(result.without),
         "only_in_kept": list(result.unarchived_heights),
@@ -156,19 +156,19 @@ def _format_repair_result(result: RepairResult, settings: NodeConfig) -> list[st
     lines.append(
         f"{settings.data}: rebuilt up to height {result.height:,}, state root {result.state_root.hex()}"
     )
-    if result.fetched:
+    if result.fetched_heights:
         lines.append(
-            f"  {len(result.fetched):,} blocks were fetched from peers, with their certificates"
+            f"  {len(result.fetched_heights):,} blocks were fetched from peers, with their certificates"
         )
     lines += [f"  {message}" for message in result.lost_batches]
     lines += [f"{line}: neither this node nor any validator has them" for line in incomplete_lines]
     if result.unarchived_heights:
         lines.append(
-            f"  {len(result.unarchived_heights):,} complete blocks starting at {result.unarchived_heights[0]:,} exist only in {result.kept}, below a block that no node has:"
+            f"  {len(result.unarchived_heights):,} complete blocks starting at {result.unarchived_heights[0]:,} exist only in {result.old_ledger_folder}, below a block that no node has:"
             " do not delete it"
         )
-    elif result.kept is not None:
+    elif result.old_ledger_folder is not None:
         lines.append(
-            f"  the previous ledger is in {result.kept}; delete it when you no longer need it"
+            f"  the previous ledger is in {result.old_ledger_folder}; delete it when you no longer need it"
         )
     return lines

@@ -114,17 +114,17 @@ def verify_archive(
 
 
 def _archive_exit_code(archive_report: ArchiveReport | None) -> int:
-    return EXIT_DAMAGED if archive_report is not None and archive_report.faults else 0
+    return EXIT_DAMAGED if archive_report is not None and archive_report.errors else 0
 
 
 def _archive_report_to_json(folder: Path, report: ArchiveReport) -> dict[str, object]:
     return {
         "folder": str(folder),
-        "sound": not report.faults,
+        "sound": not report.errors,
         "files": report.files,
         "first": report.first,
         "last": report.last if report.first else 0,
-        "faults": list(report.faults),
+        "faults": list(report.errors),
     }
 
 
@@ -134,12 +134,12 @@ def _format_archive_report(folder: Path, report: ArchiveReport) -> list[str]:
     else:
         blocks = "no blocks can be restored"
     lines = [f"{folder}: {report.files:,} archive files, {blocks}"]
-    if not report.faults:
+    if not report.errors:
         return [*lines, "the archive is sound"]
     return [
         *lines,
-        f"{len(report.faults):,} faults:",
-        *(f"  {problem}" for problem in report.faults),
+        f"{len(report.errors):,} faults:",
+        *(f"  {problem}" for problem in report.errors),
     ]
 
 

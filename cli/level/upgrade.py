@@ -122,7 +122,7 @@ async def upgrade_to_latest(
     current, latest = await _fetch_level_range(wallet)
     if current < latest:
         await warn_of_outdated_clients(wallet, latest)
-    if current < latest and sender.who.approvals is not None:
+    if current < latest and sender.wallet_options.approvals is not None:
         signed_levels = {answer.level for answer in answers}
         last = current + 1
         while last < latest and last + 1 in signed_levels:
@@ -131,7 +131,7 @@ async def upgrade_to_latest(
         typer.echo(f"preparing the upgrade to level {last} of {latest}{next_step}", err=True)
         if last > current + 1:
             levels = (await collect_latest_readiness(wallet, answers))[: last - current]
-            await _write_upgrade_approvals(wallet, levels, sender, sender.who.approvals)
+            await _write_upgrade_approvals(wallet, levels, sender, sender.wallet_options.approvals)
             return EXIT_OK
 
     async def send_level(level: int) -> "Outcome":
@@ -206,7 +206,7 @@ async def _send_in_order(
         if exit_code != EXIT_OK:
             break
         report["level"] = level
-    SENT_RECORD.end(exit_code)
+    SENT_RECORD.finish(exit_code)
     if json:
         show_json(report)
     return exit_code

@@ -46,7 +46,7 @@ liquidity_app = typer.Typer(
 
 
 @liquidity_app.callback()
-def _liquidity() -> None:
+def _liquidity_group() -> None:
     """Do nothing. This callback makes Typer keep `simulate` as a subcommand."""
 
 

@@ -152,7 +152,7 @@ def read_payment_day(
         for row in rows
         if normalize_bank_name(reader.get_cell(row, "asset")).upper() in ("", asset)
     ]
-    payments = sorted(reader.payments(rows, asset, day), key=lambda payment: payment.time_ms)
+    payments = sorted(reader.read_payments(rows, asset, day), key=lambda payment: payment.time_ms)
     if not payments:
         description = f"{asset} payments".strip() + (f" on {day}" if day else "")
         raise _bad_field_error("; ".join((f"the file has no {description}", *reader.warnings)))
@@ -237,14 +237,14 @@ class _RowReader:
 
     def is_payment(self, row: Row) -> bool:
         """Return False for a repeated header, and for a total or a note, which names no bank."""
-        if row.fault:
-            raise _bad_field_error(f"row {row.number}: {row.fault}")
+        if row.error:
+            raise _bad_field_error(f"row {row.number}: {row.error}")
         if list(row.cells) == list(self._header.cells):
             return False
         names_bank = any(self.get_cell(row, column) for column in ("payee", "counterparty"))
         return names_bank or any(map(str.isdigit, self.get_cell(row, "time")[:2]))
 
-    def payments(self, rows: Sequence[Row], asset: str, day: date | None) -> list[DayPayment]:
+    def read_payments(self, rows: Sequence[Row], asset: str, day: date | None) -> list[DayPayment]:
         """Return the payments of `day`, or of all days, in the order of the file."""
         sign = infer_decimal_separator(
             (row.number, _split_sign(self.get_cell(row, "amount"))[0]) for row in rows
@@ -326,8 +326,8 @@ class _RowReader:
                 text, asset, decimals, sign, prefers_point=self._table.prefers_point
             )
         else:
-            text = f"{abs(number.held):.{decimals}f}"
-            is_negative = number.held < 0
+            text = f"{abs(number.stored_value):.{decimals}f}"
+            is_negative = number.stored_value < 0
             if not is_negative:
                 text = read_cell_amount(number, asset, decimals)
         if self._is_single_bank:

@@ -161,7 +161,7 @@ def make_keys(
 
 
 @observer_app.callback()
-def _observers() -> None:
+def _observer_group() -> None:
     """Run an observer: a read-only node that verifies every block."""
 
 

@@ -160,7 +160,7 @@ async def _find_issuer_errors(settings: NodeConfig) -> list[str]:
 
     async def probe_issuer(entry: IdentityProviderConfig) -> str:
         try:
-            load_jwks(entry.keys.encode() or await entry.client().keys())
+            load_jwks(entry.keys.encode() or await entry.client().fetch_keys())
         except (OperationalError, ValueError) as error:
             return f"{entry.name}: {error}"
         return ""

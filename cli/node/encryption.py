@@ -175,7 +175,7 @@ def encrypt_keys(
     print_result(
         as_json,
         {"key": storage_key.id, "files": list(map(str, paths))},
-        f"{settings.name}: encrypted {_name_files(paths)} with {storage_key.source} (id "
+        f"{settings.name}: encrypted {_format_file_names(paths)} with {storage_key.source} (id "
         f"{storage_key.id}).",
     )
 
@@ -191,10 +191,10 @@ def decrypt_keys(config: Config, as_json: Json = False) -> None:
     except OperationalError as error:
         fail(as_json, str(error))
     document = {"files": list(map(str, paths))}
-    print_result(as_json, document, f"{settings.name}: decrypted {_name_files(paths)}.")
+    print_result(as_json, document, f"{settings.name}: decrypted {_format_file_names(paths)}.")
 
 
-def _name_files(paths: list[Path]) -> str:
+def _format_file_names(paths: list[Path]) -> str:
     return ", ".join(path.name for path in paths) or "no further files"
 
 

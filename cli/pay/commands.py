@@ -159,7 +159,7 @@ def pay(
                 valid_for_s=valid_for,
                 wait=wait,
                 timeout_s=sender.timeout_s,
-                keep=None if journal is None else lambda signed: journal.note([signed]),
+                keep=None if journal is None else lambda signed: journal.record_signed([signed]),
                 allow_hold=allow_hold,
                 review_until=review_period,
             )
@@ -217,7 +217,7 @@ def _pay_request(
         ) is not None:
             return earlier_outcome
         payment_id = id_or_random(id_) if request.several else id_
-        SENT_RECORD.again = rerun_hint(payment_id if request.several else "")
+        SENT_RECORD.rerun_hint = rerun_hint(payment_id if request.several else "")
         if not json:
             payee = f"to {request.name} ({_find_payee_bank_name(request, wallet)}), for {request.reference}"
             for line in _describe_conditions(request, wallet):
@@ -241,7 +241,7 @@ def _pay_request(
             )
         except WalletError as error:
             if error.reference is not None:  # the attempt's id cannot be passed as --id
-                error.hint = f"{error.hint} {SENT_RECORD.again}".strip()
+                error.hint = f"{error.hint} {SENT_RECORD.rerun_hint}".strip()
             raise
 
     send_and_report(options, call, json)

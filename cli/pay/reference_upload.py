@@ -37,4 +37,4 @@ async def upload_references(
     if references and wallet.books.known:
         with suppress(WalletError, TimeoutError):
             async with asyncio.timeout(NOTING_S):
-                await wallet.books.note_references(references)
+                await wallet.books.store_references(references)

@@ -28,7 +28,7 @@ from tallystick.wallet.transport.network_file import read_bounded
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core.payee_file import PayeeFile
-    from tallystick.wallet.core.payment_columns import Fault
+    from tallystick.wallet.core.payment_columns import LineError
     from tallystick.wallet.history.payees import AddedPayees, KnownPayee, Payees
 
 T = TypeVar("T")
@@ -224,12 +224,12 @@ def import_(
 
     with report_errors(json):
         payees = parse_payees(read_bounded(file, FILE_BYTES_MAX), encoding)
-        _exit_on_errors(file, payees.faults, json)
+        _exit_on_errors(file, payees.errors, json)
         for warning in payees.warnings:
             typer.secho(escape_controls(f"{file}: {warning}"), fg="yellow", err=True)
-        if payees.others and not json:
+        if payees.ignored_columns and not json:
             typer.secho(
-                f"ignored columns: {escape_controls(', '.join(payees.others))}",
+                f"ignored columns: {escape_controls(', '.join(payees.ignored_columns))}",
                 fg="yellow",
                 err=True,
             )
@@ -247,17 +247,17 @@ def import_(
         _show_added(result, json, dry_run)
 
 
-def _conflicts_to_line_errors(payees: "PayeeFile", result: "AddedPayees") -> "Sequence[Fault]":
+def _conflicts_to_line_errors(payees: "PayeeFile", result: "AddedPayees") -> "Sequence[LineError]":
     """Convert the errors that the books service reported for imported payees to errors that point
     to a line and column of the payee file.
     """
     return [
-        payees.fault(payees.lines[conflict.place].line, conflict.field, conflict.sentence)
+        payees.make_error(payees.lines[conflict.place].line, conflict.field, conflict.sentence)
         for conflict in result.wrong
     ]
 
 
-def _exit_on_errors(file: Path, errors: "Sequence[Fault]", json: bool) -> None:
+def _exit_on_errors(file: Path, errors: "Sequence[LineError]", json: bool) -> None:
     if not errors:
         return
     if json:

@@ -155,7 +155,7 @@ def erase(
     async def erase_or_hold(books: "Books", settings: "BooksConfig") -> None:
         person_id = await _find_person(books, person)
         if certificate is None:
-            books.keys.hold(person_id, hold, unix_ms())
+            books.keys.set_legal_hold(person_id, hold, unix_ms())
             message = (
                 f"this person may not be erased: {hold}"
                 if hold
@@ -186,14 +186,15 @@ def separate(
     """
     from tallystick.cli.operator_support.record_kinds import KINDS
     from tallystick.services.books.people import person_separation
-    from tallystick.services.personal_data.identifiers import NAME, marks_for_query
+    from tallystick.services.personal_data.identifiers import NAME, identifiers_for_query
 
     async def separate_person(books: "Books", _: "BooksConfig") -> None:
         person_ids = {await _find_person(books, identifier) for identifier in identifiers}
         ids, marks = books.keys.same(min(person_ids))
         unique_marks = {mark for mark in marks if not mark.startswith(NAME)}
         detached_marks = [
-            unique_marks.intersection(marks_for_query(identifier)) for identifier in identifiers
+            unique_marks.intersection(identifiers_for_query(identifier))
+            for identifier in identifiers
         ]
         if not all(detached_marks):
             raise CommandError(
@@ -203,7 +204,8 @@ def separate(
         await person_separation.separate_person(books, KINDS, ids[0], set().union(*detached_marks))
         sides = min(unique_marks.difference(*detached_marks)), min(detached_marks[0])
         remaining_marks, separated_marks = (
-            list(books.keys.same(books.keys.person(side_mark))[1]) for side_mark in sides
+            list(books.keys.same(books.keys.get_or_create_person(side_mark))[1])
+            for side_mark in sides
         )
         lines = (
             f"one person: {', '.join(remaining_marks)}",
@@ -281,7 +283,7 @@ async def _erase_person(
             "MAY_NOT_ERASE",
             *(f"this person may not be erased: {obstacle}" for obstacle in obstacles),
         )
-    _check_request_reference(request, data.subject.marks)
+    _check_request_reference(request, data.subject.identifiers)
     signing_credentials = settings.tls_key.read_bytes(), settings.tls_certificate.read_bytes()
     network = genesis_hash(books.genesis).hex()
     certificate = ErasureStatement(settings.name, network, request, "", settings.keep_years, 0, {})
@@ -302,7 +304,7 @@ async def _erase_person(
         certificate, erased_at=erased_at, keys=keys, records=deleted_records, key_ids=key_ids
     )
     content = sign_erasure_certificate(certificate, *signing_credentials)
-    namesakes = _find_namesakes(books, data.subject.marks)
+    namesakes = _find_namesakes(books, data.subject.identifiers)
     write_output(file, content, replace=False)
     if scrub_error is not None:
         raise CommandError(

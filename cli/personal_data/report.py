@@ -30,7 +30,7 @@ def subject_data_to_json(data: SubjectData, keep_years: int, today: date) -> dic
     """
     last_ms = data.last_activity_ms()
     return {
-        "marks": list(data.subject.marks),
+        "marks": list(data.subject.identifiers),
         "accounts": [
             {
                 "account": account.account.hex(),
@@ -58,7 +58,7 @@ def subject_data_to_json(data: SubjectData, keep_years: int, today: date) -> dic
 
 def format_subject_data(data: SubjectData, keep_years: int, today: date) -> list[str]:
     """Return the data about a person as lines of text, showing the newest records of each kind."""
-    lines = ["found by:", *(f"  {mark.replace(':', ' ', 1)}" for mark in data.subject.marks)]
+    lines = ["found by:", *(f"  {mark.replace(':', ' ', 1)}" for mark in data.subject.identifiers)]
     for account in data.accounts:
         balances = ", ".join(
             f"{format_money(balance.balance_minor, balance.asset.exponent)} {balance.asset.code}"

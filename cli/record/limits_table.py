@@ -34,7 +34,7 @@ def show_limits(record: "ProvenRecord", genesis: "Genesis") -> None:
             RULE_SCOPES.get(limit.rule, f"R{limit.rule:02}"),
             format_limit(limit.rule, limit.limit_minor, limit.asset, terms),
             f"{prefix} block {limit.from_height}",
-            names.short(limit.account) if limit.account else "the founders",
+            names.short_name(limit.account) if limit.account else "the founders",
         )
 
     visible_limits = [

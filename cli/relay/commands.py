@@ -32,7 +32,7 @@ Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 
 @relay_app.callback()
-def _installed() -> None:
+def _require_dependencies() -> None:
     for package, install_hint in (
         ("sqlalchemy", books_install_hint),
         ("aiokafka", relay_install_hint),

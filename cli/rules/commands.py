@@ -36,7 +36,7 @@ rules_app = typer.Typer(
 
 
 @rules_app.callback()
-def _rules() -> None:
+def _rules_group() -> None:
     """Do nothing. This callback makes Typer keep `replay` as a subcommand."""
 
 

@@ -34,7 +34,7 @@ from tallystick.wallet.core.change_description import (
 )
 from tallystick.wallet.core.change_file import Entry
 from tallystick.wallet.core.control_builder import build_change_policy
-from tallystick.wallet.core.replay_report import build_replay_fields, result_lines
+from tallystick.wallet.core.replay_report import build_replay_fields, format_result_lines
 from tallystick.wallet.core.rule_plan import RulePlanner
 from tallystick.wallet.core.tx_builder import ChangeParts, Terms
 from tallystick.wallet.history import limit_replay as reported
@@ -96,7 +96,7 @@ def replay_rows(
     timeline = LimitsReplayResult(start, end, history.time_ms(start), history.time_ms(end))
     timeline.minutes |= {Verdict.REFUSED: replay.stopped, Verdict.PASSES: replay.passed}
     document = {"from": start, "to": end, "sentences": descriptions} | fields
-    return RowReplay(document, [*descriptions, heading, *result_lines(fields)], timeline)
+    return RowReplay(document, [*descriptions, heading, *format_result_lines(fields)], timeline)
 
 
 def _resolve_bank(banks: Banks, name: str | None, for_bank: bool) -> int | None:

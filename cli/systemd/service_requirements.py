@@ -109,7 +109,7 @@ def build_node_service(settings: NodeConfig, name: str, join: bool | None) -> Se
         user=USER,
         command=(*_build_run_command(kind, config), *(["--join"] if join else [])),
         config=config,
-        code=code(),
+        code=installation_paths(),
         writable=tuple(resolve_safely(path) for path in writable_paths if path is not None),
         private=tuple(resolve_safely(path) for path in keys if path is not None),
         ports=(settings.peer_port, settings.api_port),
@@ -166,7 +166,7 @@ def build_books_service(settings: BooksConfig, config: Path, name: str) -> Servi
         user=BOOKS_USER,
         command=_build_run_command("books", config),
         config=config,
-        code=code(),
+        code=installation_paths(),
         writable=_list_books_writable_dirs(settings, config),
         private=(
             resolve_safely(settings.tls_key),
@@ -193,7 +193,7 @@ def build_web3_service(
         user=BOOKS_USER,
         command=(*_build_run_command("web3", config), "--host", host, "--port", str(port)),
         config=config,
-        code=code(),
+        code=installation_paths(),
         writable=_list_books_writable_dirs(settings, config),
         private=(resolve_safely(settings.tls_key), *_list_client_secret_files(settings)),
         ports=(port,),
@@ -213,7 +213,7 @@ def build_relay_service(settings: RelayConfig, config: Path, name: str) -> Servi
         user=BOOKS_USER,
         command=_build_run_command("relay", config),
         config=config,
-        code=code(),
+        code=installation_paths(),
         writable=_get_sqlite_dirs(load_books(books_config).database, books_config),
         private=tuple(resolve_safely(path) for path in secrets if path is not None),
         ports=(_parse_listen_port(settings.listen),),
@@ -245,7 +245,7 @@ def build_gateway_service(settings: IsoConfig, config: Path, name: str) -> Servi
         user=BOOKS_USER,
         command=_build_run_command("iso", config),
         config=config,
-        code=code(),
+        code=installation_paths(),
         writable=tuple(dict.fromkeys(folders)),
         private=tuple(resolve_safely(path) for path in (*secrets, *card_keys)),
         uses_pkcs11=isinstance(settings.keystore, ExternalKey),
@@ -292,7 +292,7 @@ def build_fraud_service(settings: "FraudConfig", config: Path, name: str) -> Ser
         user=BOOKS_USER,
         command=_build_run_command("fraud", config),
         config=config,
-        code=code(),
+        code=installation_paths(),
         writable=tuple(dict.fromkeys(folders)),
         private=tuple(map(resolve_safely, secrets)),
         readable=readable,
@@ -323,7 +323,7 @@ def find_executable() -> str:
     return str(executable)
 
 
-def code() -> tuple[Path, ...]:
+def installation_paths() -> tuple[Path, ...]:
     """Return the resolved paths of this installation's Python interpreter and package."""
     return Path(sys.executable).resolve(), Path(tallystick.__file__).resolve()
 

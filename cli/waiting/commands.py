@@ -220,7 +220,7 @@ async def _find_held_reference(wallet: "Wallet", digest: str) -> "Reference | No
     with convert_refusals():
         payment_digest = parse_digest(digest)
     with suppress(WalletError):
-        payment = (await wallet.books.case(payment_digest)).payment
+        payment = (await wallet.books.get_held_payment(payment_digest)).payment
         account = bytes.fromhex(payment.payer.account)
         id_ = bytes.fromhex(payment.id)
         return Reference(AccountId(account), PaymentId(id_), payment_digest, BodyId(b""))

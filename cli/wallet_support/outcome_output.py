@@ -275,10 +275,10 @@ def _show_outcome_text(document: dict[str, Any], advice: str) -> None:
         reason = ": INSUFFICIENT_FUNDS. The payment waits for incoming funds or for netting."
     if headline == "settled" and "action" in document:
         headline = ACTION_RESULTS[document["action"]]
-    if document.get("settled_before") and SENT_RECORD.again:
+    if document.get("settled_before") and SENT_RECORD.rerun_hint:
         verb = "paid" if document["paid"] else "done"
         headline = f"already {verb}, in block {document['height']}; nothing was {verb} now"
-    is_earlier_attempt = SENT_RECORD.again and (
+    is_earlier_attempt = SENT_RECORD.rerun_hint and (
         document.get("rejected_before") or document.get("expired_before")
     )
     if is_earlier_attempt:

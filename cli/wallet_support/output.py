@@ -137,7 +137,7 @@ def _report_error(error: BaseException, json: bool) -> NoReturn:
             exit_with_error(BadFile(message, hint="Choose another name, or pass --force."), json)
         case OSError():
             exit_with_error(convert_os_error(error), json)
-        case KeyboardInterrupt() if SENT_RECORD.again:
+        case KeyboardInterrupt() if SENT_RECORD.rerun_hint:
             message = "Interrupted. Nothing was sent."
             exit_with_error(
                 WalletError(message, hint="Run the same command again."), json, EXIT_INTERRUPTED
@@ -177,11 +177,11 @@ def _build_error_after_sending(error: BaseException) -> WalletError:
     outcome_message = outcome_messages.get(
         -1 if SENT_RECORD.exit_code is None else SENT_RECORD.exit_code
     )
-    reference = SENT_RECORD.one
+    reference = SENT_RECORD.single_transaction
     lookup_hint = "Look up its outcome"
     if reference is not None:
         lookup_hint += f": tallystick receipt show {reference.account.hex()} {reference.id.hex()}"
-    hint = " ".join(part for part in (f"{lookup_hint}.", SENT_RECORD.again) if part)
+    hint = " ".join(part for part in (f"{lookup_hint}.", SENT_RECORD.rerun_hint) if part)
     wallet_error = WalletError(f"{cause} {outcome_message or 'It may have been sent.'}", hint=hint)
     if outcome_message is None:
         wallet_error.code = OutcomeUnknown.code
@@ -197,7 +197,7 @@ def _warn_output_lost(output: SafeStream) -> bool:
         return False
     reason = getattr(output.write_error, "strerror", None) or output.write_error
     typer.secho(f"warning: standard output: {reason}", fg="yellow", err=True)
-    if reference := SENT_RECORD.one:
+    if reference := SENT_RECORD.single_transaction:
         typer.echo("         The exit code reflects the outcome of this transaction:", err=True)
         _print_identifiers(reference)
     return True

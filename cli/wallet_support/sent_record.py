@@ -16,17 +16,17 @@ class SentRecord:
     """The transactions that the current command has sent, and the exit code for their outcome."""
 
     references: list[Reference] = field(default_factory=list)
-    again: str = ""
+    rerun_hint: str = ""
     """Hint on how to rerun the command safely. Empty if the command sends nothing."""
     exit_code: int | None = None
     """Exit code for the outcome, or None while the outcome is unknown."""
 
     @property
-    def one(self) -> Reference | None:
+    def single_transaction(self) -> Reference | None:
         """The sent transaction if there is exactly one, otherwise None."""
         return self.references[0] if len(self.references) == 1 else None
 
-    def end(self, exit_code: int) -> None:
+    def finish(self, exit_code: int) -> None:
         """Record the command's final exit code and ignore interrupts from now on. Call this before
         printing the outcome.
         """
@@ -35,7 +35,7 @@ class SentRecord:
 
     def clear(self) -> None:
         """Reset the record for a new command."""
-        self.references, self.again, self.exit_code = [], "", None
+        self.references, self.rerun_hint, self.exit_code = [], "", None
 
 
 SENT_RECORD = SentRecord()

@@ -74,13 +74,13 @@ def send_and_report(
             return None
 
     with report_errors(json):
-        SENT_RECORD.again = rerun_hint(id_)
+        SENT_RECORD.rerun_hint = rerun_hint(id_)
         if options.approvals is not None:
             _check_approval_path(options.approvals)
         result = options.run(send_with_terms, key=needs_key)
         if result is not None:
             outcome, terms, decline = result
-            SENT_RECORD.end(exit_code_for_outcome(outcome))
+            SENT_RECORD.finish(exit_code_for_outcome(outcome))
             show_outcome(outcome, terms, json, decline)
 
 
@@ -108,7 +108,7 @@ def rerun_hint(id_: str) -> str:
 class Sender:
     """Options of a command that sends one transaction: signer, id, timeout and output format."""
 
-    who: WalletOptions
+    wallet_options: WalletOptions
     id: str
     """The transaction id. Never empty."""
     timeout_s: float | None
@@ -120,7 +120,7 @@ class Sender:
 
         The callback must use `self.id` as the transaction id.
         """
-        send_and_report(self.who, call, self.json, self.id)
+        send_and_report(self.wallet_options, call, self.json, self.id)
 
     def sign_and_send(self, build: "Callable[[Wallet], Transaction]") -> None:
         """Sign the transaction that `build` returns, send it, and wait for the final outcome."""
@@ -132,9 +132,13 @@ class Sender:
 
 
 def _build_sender(
-    *, id_: TransactionId = "", who: Payer, timeout: Timeout = TIMEOUT_S, json: Json = False
+    *,
+    id_: TransactionId = "",
+    wallet_options: Payer,
+    timeout: Timeout = TIMEOUT_S,
+    json: Json = False,
 ) -> Sender:
-    return Sender(who, id_or_random(id_), timeout, json)
+    return Sender(wallet_options, id_or_random(id_), timeout, json)
 
 
 Sending = Annotated[Sender, Group(_build_sender)]

@@ -40,7 +40,7 @@ def generation_of(view: int) -> int:
     return view // VIEWS_PER_GENERATION
 
 
-def first_view_of(generation: int) -> View:
+def first_view_in_generation(generation: int) -> View:
     """Return the lowest PBFT view or Raft term of a generation."""
     return View(generation * VIEWS_PER_GENERATION)
 
@@ -101,7 +101,7 @@ class DoubleSignGuard:
             now=epoch,
         )
         self._sequence = stored.sequence
-        self._floor = first_view_of(generation_of(stored.floor))
+        self._floor = first_view_in_generation(generation_of(stored.floor))
         if stored.epoch == epoch:
             self._floor, self._low, self._prepared = stored.floor, stored.low, stored.prepared
             self._slots = {(slot.kind, slot.height): slot for slot in stored.slots}
@@ -120,7 +120,7 @@ class DoubleSignGuard:
         """True if, in this epoch, the validator has signed in its generation or left the
         generation's first view.
         """
-        first_view = first_view_of(self.generation)
+        first_view = first_view_in_generation(self.generation)
         return self._floor > first_view or any(
             slot.view >= first_view for slot in self._slots.values()
         )
@@ -147,7 +147,7 @@ class DoubleSignGuard:
 
     def count_views_between(self, earlier: View, later: View) -> int:
         """Return the number of view changes between two views, without the jump of a recovery."""
-        return later - max(earlier, first_view_of(self.generation))
+        return later - max(earlier, first_view_in_generation(self.generation))
 
     def has_prepared_since(self, view: View) -> bool:
         """Return True if a PREPARE was signed in this view or a later one."""
@@ -243,7 +243,7 @@ class DoubleSignGuard:
 
     def enter_generation(self, generation: int) -> None:
         """Forbid signing in all generations before `generation`, in this and every later epoch."""
-        self._floor = max(self._floor, first_view_of(generation))
+        self._floor = max(self._floor, first_view_in_generation(generation))
 
     def prune_below(self, height: Height) -> None:
         """Forbid signing below the given block height, and delete the signing history below it.

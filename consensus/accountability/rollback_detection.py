@@ -130,16 +130,16 @@ class RollbackCheckHost(Protocol):
     setup: Setup
     crypto: Crypto
     guard: DoubleSignGuard
-    asking: RollbackCheck | None
+    pending_rollback_check: RollbackCheck | None
     """The check in progress, or None. The engine must not sign anything while this is set."""
-    asked: RollbackCheck | None
+    completed_rollback_check: RollbackCheck | None
     """The completed check, kept so that late replies are still verified."""
     stored_statements: dict[NodeId, Statement]
     """The contents of `PeerStatements`."""
     connected: set[NodeId]
     alarm: str | None
     halted: bool
-    out: list[Effect]
+    effects: list[Effect]
 
     def send(
         self, message: SignedStatementsRequest | SignedStatementsReply, to: NodeId | None = None
@@ -159,14 +159,14 @@ def start_check(state: RollbackCheckHost, quorum: int, record: bytes | None, now
         # A blank guard that took its generation from the ledger accounts for no earlier statement.
         guard = DoubleSignGuard(state.setup.epoch, None)
     if quorum > 1:
-        state.asking = RollbackCheck(quorum - 1, guard, now_ms)
+        state.pending_rollback_check = RollbackCheck(quorum - 1, guard, now_ms)
 
 
 def send_request(state: RollbackCheckHost, peer: NodeId) -> None:
     """Send the rollback check request to `peer`, unless it has already replied. Called as soon as
     the peer connects.
     """
-    check = state.asking
+    check = state.pending_rollback_check
     if check is not None and peer not in check.answered:
         state.send(SignedStatementsRequest(state.setup.epoch, check.round), peer)
 
@@ -185,12 +185,12 @@ def on_statements_reply(
     """Verify a peer's reply to the rollback check. Return True if it completes the check, so that
     the engine may now sign.
     """
-    check = state.asking or state.asked
+    check = state.pending_rollback_check or state.completed_rollback_check
     if check is None or state.halted or reply.round != check.round:
         return False
     if sender in check.answered or sender == state.setup.me:
         return False
-    if check is state.asked:
+    if check is state.completed_rollback_check:
         check.answered.add(sender)  # verify only one late reply per peer
     if not all(
         has_valid_signature(state, state.setup.me, statement) for statement in reply.statements
@@ -202,10 +202,10 @@ def on_statements_reply(
             _halt_on_rollback(state, sender, statement)
             return False
     check.answered.add(sender)
-    if check is state.asked or len(check.answered) < check.needed:
+    if check is state.completed_rollback_check or len(check.answered) < check.needed:
         return False
     check.guard = state.guard
-    state.asking, state.asked = None, check
+    state.pending_rollback_check, state.completed_rollback_check = None, check
     state.trace("peers-asked", answers=len(check.answered))
     return True
 
@@ -222,7 +222,7 @@ def _halt_on_rollback(state: RollbackCheckHost, sender: NodeId, statement: State
         " its bank comes back under its spare id (an ActivateSpare transaction)"
     )
     state.halted = True
-    state.out.append(Anomaly(state.alarm, halt=True))
+    state.effects.append(Anomaly(state.alarm, halt=True))
 
 
 def halt_if_superseded(state: RollbackCheckHost, view: int) -> bool:
@@ -235,7 +235,7 @@ def halt_if_superseded(state: RollbackCheckHost, view: int) -> bool:
         return False
     if not state.halted:
         state.alarm, state.halted = describe_missed_recovery(generation_of(view)), True
-        state.out.append(Anomaly(state.alarm, halt=True))
+        state.effects.append(Anomaly(state.alarm, halt=True))
     return True
 
 

@@ -11,7 +11,10 @@ from functools import partial
 from typing import assert_never
 
 from tallystick.consensus.accountability import rollback_detection
-from tallystick.consensus.accountability.double_sign_guard import DoubleSignGuard, first_view_of
+from tallystick.consensus.accountability.double_sign_guard import (
+    DoubleSignGuard,
+    first_view_in_generation,
+)
 from tallystick.consensus.accountability.rollback_detection import (
     SignedStatementsReply,
     SignedStatementsRequest,
@@ -73,7 +76,7 @@ class Pbft:
             final_certificate = None  # from the previous epoch: nothing is final in this one yet
         record = None if restored.record is None else RECORD.decode(restored.record)
         guard = DoubleSignGuard(setup.epoch, restored.guard)
-        first_view = first_view_of(guard.generation)
+        first_view = first_view_in_generation(guard.generation)
         state = PbftState(
             setup,
             crypto,
@@ -119,9 +122,9 @@ class Pbft:
     def handle(self, event: Event, now_ms: int) -> list[Effect]:
         """Process one event and return the effects that the replica must perform, in order."""
         state = self._state
-        state.out = []
+        state.effects = []
         if not self._dispatch(event, now_ms):
-            return state.out
+            return state.effects
         if not state.halted:
             if not isinstance(event, WorkWaiting):  # carries no vote or proposal
                 normal_case.tally_votes(state, now_ms)
@@ -131,7 +134,7 @@ class Pbft:
             if isinstance(event, Tick):
                 self._on_tick(now_ms)
         self.deadline_ms = self._next_tick_ms()
-        return state.out
+        return state.effects
 
     def _dispatch(self, event: Event, now_ms: int) -> bool:
         """Dispatch an event to its handler, and return whether the engine needs to check for
@@ -142,7 +145,7 @@ class Pbft:
             case MessageReceived(sender, message):
                 return self._dispatch_message(sender, message, now_ms)
             case WorkWaiting(ready, outstanding, arrived):
-                state.batching.record_load(ready, arrived, now_ms)
+                state.batcher.record_load(ready, arrived, now_ms)
                 state.outstanding = outstanding
                 state.view_timer.on_work_changed(outstanding > 0, now_ms)
             case BlockValidated():
@@ -195,7 +198,7 @@ class Pbft:
         epoch = get_message_epoch(decoded)
         if epoch is not None and epoch != state.setup.epoch:
             if epoch > state.setup.epoch:
-                state.out.append(EpochAhead(sender))
+                state.effects.append(EpochAhead(sender))
             return False
         match decoded:
             case Vote():
@@ -252,7 +255,7 @@ class Pbft:
         lost.
         """
         state = self._state
-        if state.asking is not None:
+        if state.pending_rollback_check is not None:
             pass  # a view change needs a signature, and we may not sign yet
         elif self._must_leave_initial_view:
             # A restarted leader may not remember what it proposed in this view, so it leaves the
@@ -281,7 +284,7 @@ class Pbft:
     def _next_tick_ms(self) -> int:
         state = self._state
         tick_ms = state.resend_at_ms
-        if state.asking is not None:
+        if state.pending_rollback_check is not None:
             return tick_ms
         if self._must_leave_initial_view:
             return 0
@@ -306,7 +309,7 @@ class Pbft:
             state.active,
             state.leader,
             state.final_height,
-            state.in_flight,
+            state.blocks_in_flight,
             describe_wait(state),
             state.alarm,
         )

@@ -56,7 +56,7 @@ def _report_equivocation(
         return False
     evidence = state.equivocation_detector.check_pair(signer, key, kind, view, height, pair)
     if evidence is not None:
-        state.out.append(ReportEvidence(evidence))
+        state.effects.append(ReportEvidence(evidence))
         state.trace("convicted", sender=signer, kind=kind.name, view=view, height=height)
     return state.equivocation_detector.has_evidence(signer, kind, view, height)
 

@@ -55,7 +55,7 @@ def maybe_propose(state: PbftState, now_ms: int) -> bool:
     Return True on the view's first step. There may then be a block to validate, so the caller must
     call `validate_next_block` again.
     """
-    if not state.leads or state.building_on is not None or state.halted:
+    if not state.is_leader or state.building_on is not None or state.halted:
         return False
     starts_view = state.head is None
     if starts_view and not _repropose_tip(state, now_ms):
@@ -69,7 +69,7 @@ def maybe_propose(state: PbftState, now_ms: int) -> bool:
     if proposal_ms is not None and now_ms >= proposal_ms:
         state.building_on = link
         is_empty = state.view_timer.failed >= EMPTY_AFTER_FAILED_VIEWS
-        state.out.append(MakeBlock(Height(height + 1), link, is_empty))
+        state.effects.append(MakeBlock(Height(height + 1), link, is_empty))
     return starts_view
 
 
@@ -77,7 +77,7 @@ def next_proposal_ms(state: PbftState) -> int | None:
     """Return the earliest time at which we may propose another block, or None if another event must
     happen first.
     """
-    if state.head is None or state.building_on is not None or not state.leads:
+    if state.head is None or state.building_on is not None or not state.is_leader:
         return None
     if state.is_last_in_epoch(state.head[1]):
         return None  # the epoch's last block: the next engine builds on it
@@ -85,7 +85,7 @@ def next_proposal_ms(state: PbftState) -> int | None:
     is_carried_over = tip is not None and tip.link == link and height > state.final_height
     if is_carried_over and state.own_prepares.get(height) != link:
         return None  # the replica must execute the tip before it can build on it
-    return state.batching.next_proposal_ms(state.in_flight, state.batching.last_proposal_ms)
+    return state.batcher.next_proposal_ms(state.blocks_in_flight, state.batcher.last_proposal_ms)
 
 
 def _repropose_tip(state: PbftState, now_ms: int) -> bool:
@@ -111,11 +111,11 @@ def on_block_made(state: PbftState, event: BlockMade, now_ms: int) -> None:
     if state.building_on != event.parent_link:
         return  # the view changed in the meantime
     state.building_on = None
-    if not state.leads or state.head is None or state.head[1] != event.parent_link:
+    if not state.is_leader or state.head is None or state.head[1] != event.parent_link:
         return
     block = event.block
     state.head = (block.height, block.link)
-    state.batching.waiting = max(0, state.batching.waiting - event.transactions)
+    state.batcher.waiting = max(0, state.batcher.waiting - event.transactions)
     _send_proposal(state, block, now_ms)
 
 
@@ -125,10 +125,10 @@ def _send_proposal(state: PbftState, block: Block, now_ms: int) -> None:
         state.trace("guard-refused", kind="proposal", height=block.height)
         state.may_lead = False
         return
-    state.batching.last_proposal_ms = now_ms
+    state.batcher.last_proposal_ms = now_ms
     state.blocks[block.link] = block
     state.proposals[block.height] = block.link
-    state.out.append(PersistBlock(block))
+    state.effects.append(PersistBlock(block))
     state.persist_guard()
     proposal = sign_proposal(state, block)
     if state.prepared_view == state.view:
@@ -171,7 +171,7 @@ def on_proposal(state: PbftState, sender: NodeId, proposal: Proposal) -> None:
         return None
     if view < state.view:
         # We have left that view, but the others may still finalize this block, so cache it.
-        state.out.append(CacheBlock(block))
+        state.effects.append(CacheBlock(block))
         return None
     known_link = state.proposals.get(block.height)
     if (
@@ -222,7 +222,7 @@ def validate_next_block(state: PbftState) -> None:
     state.validating = block.link
     is_carried_over = state.tip is not None and state.tip.link == block.link
     view_age = state.guard.count_views_between(state.final_view, state.view)
-    state.out.append(ValidateBlock(state.view, block, not is_carried_over, view_age))
+    state.effects.append(ValidateBlock(state.view, block, not is_carried_over, view_age))
     return None
 
 
@@ -288,7 +288,7 @@ def _vote_prepare(state: PbftState, block: Block) -> None:
         return state.trace("guard-refused", kind="prepare", height=block.height)
     state.last = (block.height, block.link)
     state.own_prepares[block.height] = block.link
-    state.out.append(PersistBlock(block))
+    state.effects.append(PersistBlock(block))
     _send_vote(state, Phase.PREPARE, block.height, block.link, block.parent_link)
     return None
 
@@ -389,12 +389,12 @@ def on_commit_certificate(state: PbftState, certificate: Certificate, now_ms: in
     while link != state.final_link:
         block = state.blocks.get(link)
         if block is None or state.own_prepares.get(block.height) != link:
-            state.out.append(Behind(certificate))
+            state.effects.append(Behind(certificate))
             return
         path.append(block)
         link = block.parent_link
     for block in reversed(path):
-        state.out.append(Final(block, certificate))
+        state.effects.append(Final(block, certificate))
     on_finalized(state, certificate, now_ms)
 
 
@@ -457,12 +457,12 @@ def on_disagree(state: PbftState, sender: NodeId, disagreement: Disagree) -> Non
         return None
     dissenters = state.disagreements.setdefault(disagreement.proposed, set())
     dissenters.add(sender)
-    if len(dissenters) == state.faults + 1:
+    if len(dissenters) == state.max_faulty + 1:
         tip = state.tip
         should_halt = tip is not None and tip.link == disagreement.proposed and not tip.commits
         state.alarm = f"{len(dissenters)} members executed the block proposed at height {disagreement.height} differently"
         state.halted = state.halted or should_halt
-        state.out.append(Anomaly(state.alarm, should_halt))
+        state.effects.append(Anomaly(state.alarm, should_halt))
     return None
 
 
@@ -472,7 +472,7 @@ def request_tip(state: PbftState) -> None:
     That block has a quorum certificate, so f+1 honest validators have it.
     """
     tip = state.tip
-    if tip is None or not state.leads or state.head is not None:
+    if tip is None or not state.is_leader or state.head is not None:
         return
     if tip.height > state.final_height and tip.link not in state.blocks:
         state.send(BlockRequest(tip.link))

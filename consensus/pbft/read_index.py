@@ -108,7 +108,7 @@ def _complete_if_quorum(state: PbftState, round_: int) -> None:
     """Complete a read index round, and all earlier rounds, once a quorum has replied."""
     heights = state.reads[round_]
     if len(heights) >= state.quorum:
-        state.out.append(IndexKnown(round_, max(heights.values())))
+        state.effects.append(IndexKnown(round_, max(heights.values())))
         state.reads = {
             pending_round: replies
             for pending_round, replies in state.reads.items()

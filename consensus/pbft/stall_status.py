@@ -32,8 +32,8 @@ def describe_wait(state: PbftState) -> WaitStatus:
             needed,
             f"a connection to {format_required_members(needed, disconnected)}",
         )
-    if state.asking is not None:
-        return _build_waiting(state, *state.asking.describe_wait(state.setup))
+    if state.pending_rollback_check is not None:
+        return _build_waiting(state, *state.pending_rollback_check.describe_wait(state.setup))
     return _describe_active_view_wait(state) if state.active else _describe_view_change_wait(state)
 
 
@@ -120,7 +120,7 @@ def _describe_proposal_wait(state: PbftState) -> WaitStatus:
     is_tip_missing = (
         tip is not None and tip.height > state.final_height and tip.link not in state.blocks
     )
-    if state.leads and is_tip_missing:
+    if state.is_leader and is_tip_missing:
         others = find_missing_nodes(state.members, {state.setup.me})
         return _build_waiting(
             state,
@@ -129,7 +129,7 @@ def _describe_proposal_wait(state: PbftState) -> WaitStatus:
             1,
             f"the contents of the certified block, from one of {format_members(others)}",
         )
-    if state.leads and state.building_on is not None:
+    if state.is_leader and state.building_on is not None:
         return _build_waiting(
             state, Phase.OWN_BLOCK, (leader,), 1, "the block that this node is building"
         )

@@ -85,7 +85,7 @@ RECORD = Codec(EngineRecord, bytes_max=64 * 1024)
 @dataclass(slots=True)
 class PbftState:
     """The complete state of one PBFT engine. The protocol rules mutate it and append effects to
-    `out`.
+    `effects`.
 
     Certificates are ranked by (view, height). The relations documented on the fields hold between
     any two events, and the unit tests check them after each event
@@ -96,7 +96,7 @@ class PbftState:
     crypto: Crypto
     guard: DoubleSignGuard
     view_timer: ViewTimer
-    batching: BlockBatcher
+    batcher: BlockBatcher
     final_height: Height
     final_link: Link
     final_certificate: Certificate | None
@@ -172,9 +172,9 @@ class PbftState:
     """For each of our read index rounds, the height that each validator reported."""
     latest_statements: dict[NodeId, dict[Kind, Vote | Statement]] = field(init=False)
     """The highest statement of each kind received from each other validator in this epoch."""
-    asking: RollbackCheck | None = None
+    pending_rollback_check: RollbackCheck | None = None
     """The rollback check in progress, or None. Nothing is signed while this is set."""
-    asked: RollbackCheck | None = None
+    completed_rollback_check: RollbackCheck | None = None
     """The completed rollback check, kept so that late replies are still verified."""
     stored_statements: dict[NodeId, Statement] = field(default_factory=dict)
     """One statement from each other validator, which survives a restart."""
@@ -185,18 +185,18 @@ class PbftState:
     alarm: str | None = None
     halted: bool = False
     resend_at_ms: int = 0
-    out: list[Effect] = field(default_factory=list)
+    effects: list[Effect] = field(default_factory=list)
     """The effects produced so far for the current event."""
     equivocation_detector: EquivocationDetector = field(init=False)
     members: tuple[NodeId, ...] = field(init=False)
-    """The ids of this epoch's validators, ascending. Cached, like `quorum` and `faults`, because
-    every event needs them.
+    """The ids of this epoch's validators, ascending. Cached, like `quorum` and `max_faulty`,
+    because every event needs them.
     """
     leader: NodeId = field(init=False)
     """The leader of `view`."""
     quorum: int = field(init=False)
     """Number of votes required for a certificate."""
-    faults: int = field(init=False)
+    max_faulty: int = field(init=False)
     """Number of faulty validators tolerated (f)."""
 
     def __post_init__(self) -> None:
@@ -206,7 +206,7 @@ class PbftState:
         )
         self.members = tuple(sorted(setup.vote_keys))
         self.quorum = pbft_quorum_size(len(self.members))
-        self.faults = max_byzantine_faults(len(self.members))
+        self.max_faulty = max_byzantine_faults(len(self.members))
         self.leader = self.get_leader(self.view)
         self.latest_statements = {member: {} for member in self.members}
 
@@ -235,7 +235,7 @@ class PbftState:
         return len(self.connected) + 1 >= self.quorum
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """True if we are the leader of this view and may propose."""
         return self.leader == self.setup.me and self.active and self.may_lead and self.may_sign
 
@@ -244,10 +244,10 @@ class PbftState:
         """True if this validator may sign: the engine has not halted, and peers have confirmed that
         the node was not restored from an old backup.
         """
-        return self.asking is None and not self.halted
+        return self.pending_rollback_check is None and not self.halted
 
     @property
-    def in_flight(self) -> int:
+    def blocks_in_flight(self) -> int:
         """Number of blocks that we have proposed and that are not final yet."""
         return max(0, self.head[0] - self.final_height) if self.head is not None else 0
 
@@ -294,7 +294,7 @@ class PbftState:
         """Send a message immediately. The message must not depend on state that is not durable
         yet.
         """
-        self.out.append(SendMessage(MESSAGE.encode(message), to))
+        self.effects.append(SendMessage(MESSAGE.encode(message), to))
 
     def send_after_sync(self, message: Message, to: NodeId | None = None) -> None:
         """Send a message once all earlier writes are durable, and also deliver it to this engine.
@@ -302,13 +302,13 @@ class PbftState:
         Use this for retransmissions too, because the record behind the original message may not be
         durable yet.
         """
-        self.out.append(SendMessage(MESSAGE.encode(message), to, after_sync=True))
+        self.effects.append(SendMessage(MESSAGE.encode(message), to, after_sync=True))
 
     def trace(self, name: str, **facts: object) -> None:
-        self.out.append(Trace(name, facts))
+        self.effects.append(Trace(name, facts))
 
     def persist(self) -> None:
-        self.out.append(
+        self.effects.append(
             PersistRecord(RECORD.encode(EngineRecord(self.view, self.high, self.change)))
         )
 
@@ -316,8 +316,8 @@ class PbftState:
         """Persist the double-sign guard, unless the rollback check is in progress. Catching up
         prunes the guard, so storing it then would hide a rollback from the next start's check.
         """
-        if self.asking is None:
-            self.out.append(PersistGuard(self.guard.record()))
+        if self.pending_rollback_check is None:
+            self.effects.append(PersistGuard(self.guard.record()))
 
     # -- Votes -------------------------------------------------------------------------------------
 

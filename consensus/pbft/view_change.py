@@ -68,7 +68,7 @@ def start_view_change(state: PbftState, view: View, now_ms: int) -> None:
     state.persist()
     state.persist_guard()
     state.send_after_sync(state.change)
-    state.out.append(ViewEntered(view))
+    state.effects.append(ViewEntered(view))
     state.view_timer.on_view_left(now_ms)
     state.trace("view-change", view=view, tip=state.high.rank if state.high is not None else None)
     return None
@@ -191,8 +191,8 @@ def _maybe_join_view_change(state: PbftState, now_ms: int) -> None:
     later_views = sorted(
         (change.view for change in state.changes.values() if change.view > state.view), reverse=True
     )
-    if len(later_views) > state.faults:
-        start_view_change(state, later_views[state.faults], now_ms)
+    if len(later_views) > state.max_faulty:
+        start_view_change(state, later_views[state.max_faulty], now_ms)
 
 
 def _maybe_join_leader_handover(state: PbftState, change: ViewChange, now_ms: int) -> None:
@@ -299,13 +299,13 @@ def enter_view(state: PbftState, new_view: NewView, now_ms: int) -> None:
     }
     state.persist()
     state.persist_guard()
-    state.out.append(ViewEntered(view))
+    state.effects.append(ViewEntered(view))
     state.view_timer.on_view_entered(now_ms)
     state.trace("new-view", view=view, tip=tip.rank if tip is not None else None)
     if tip is not None and tip.commits and tip.height > state.final_height:
         on_commit_certificate(state, tip, now_ms)
         if tip.height > state.final_height:
-            state.out.append(Behind(tip))
+            state.effects.append(Behind(tip))
     request_tip(state)
     for proposal in state.buffered_proposals.pop(view, []):
         on_proposal(state, state.get_leader(view), proposal)
@@ -357,7 +357,7 @@ def on_status(state: PbftState, sender: NodeId, report: StatusReport, now_ms: in
 def _retransmit(state: PbftState, to: NodeId) -> None:
     """Retransmit our proposals and votes for non-final blocks, unchanged, to one validator."""
     me = state.setup.me
-    if state.leads:
+    if state.is_leader:
         for height in sorted(state.proposals):
             block = state.blocks.get(state.proposals[height])
             if block is not None:

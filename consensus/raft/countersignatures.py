@@ -42,7 +42,7 @@ def sign_committed_entries(state: RaftState, now_ms: int) -> None:
             return  # it must be executed here before any later entry is signed
         if entry.term == state.term and _needs_countersignature(state, entry):
             _countersign(state, entry)
-            if not state.leads:
+            if not state.is_leader:
                 # `repeat` resends it at that time
                 state.next_heartbeat_ms = now_ms + state.clock.heartbeat_ms
 
@@ -109,7 +109,7 @@ def on_countersignature(state: RaftState, sender: NodeId, vote: Countersignature
 def tally_signatures(state: RaftState, now_ms: int) -> None:
     """Finalize the highest block that a majority has countersigned, if it is not final yet."""
     for position in sorted(state.ballots, key=lambda position: position[1], reverse=True):
-        if position[1] <= max(state.final_height, state.behind):
+        if position[1] <= max(state.final_height, state.catch_up_height):
             return None
         certificate = _build_certificate(state, *position)
         if certificate is not None:
@@ -217,12 +217,12 @@ def on_certificate(state: RaftState, certificate: Certificate, now_ms: int) -> N
             path.append(entry)
     is_complete = len(path) == certificate.height - state.final_height
     if not is_complete or path[-1].block.link != certificate.link:
-        if certificate.height > state.behind:
-            state.behind = certificate.height
-            state.out.append(Behind(certificate))
+        if certificate.height > state.catch_up_height:
+            state.catch_up_height = certificate.height
+            state.effects.append(Behind(certificate))
         return
     for entry in path:
-        state.out.append(Final(entry.block, certificate))
+        state.effects.append(Final(entry.block, certificate))
     on_finalized(state, certificate, now_ms)
 
 
@@ -235,7 +235,7 @@ def on_finalized(state: RaftState, certificate: Certificate, now_ms: int) -> Non
     state.final_height, state.final_link = height, certificate.link
     state.final_certificate = certificate
     state.commit = max(state.commit, height)
-    state.verified = max(state.verified, state.commit)
+    state.verified_height = max(state.verified_height, state.commit)
     state.log.compact_to(height - FINAL_BLOCKS_RETAINED)
     state.must_persist = True
     _prune_finalized(state, height)

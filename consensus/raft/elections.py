@@ -43,7 +43,7 @@ def become_follower(state: RaftState, now_ms: int) -> None:
     """Become a follower with no known leader, and discard the state associated with the previous
     leader.
     """
-    was_leader = state.leads
+    was_leader = state.is_leader
     state.role, state.leader = Role.FOLLOWER, None
     state.votes.clear()
     state.incoming.clear()
@@ -52,8 +52,8 @@ def become_follower(state: RaftState, now_ms: int) -> None:
     state.progress.clear()
     state.reads.clear()
     state.validating = state.building_on = state.transfer_to = None
-    state.opened = False
-    state.verified, state.leader_commit = state.commit, 0
+    state.has_opening_block = False
+    state.verified_height, state.leader_commit = state.commit, 0
     state.clock.clear_leader_contact()
     state.clock.restart(now_ms)
     if was_leader:
@@ -99,7 +99,7 @@ def _maybe_request_catch_up(state: RaftState) -> None:
     has_no_replies = set(state.votes) <= {state.me}
     if peers and has_no_replies and (state.clock.failed or not state.may_campaign):
         state.catch_up_requests += 1
-        state.out.append(EpochAhead(peers[state.catch_up_requests % len(peers)]))
+        state.effects.append(EpochAhead(peers[state.catch_up_requests % len(peers)]))
 
 
 def become_candidate(state: RaftState, now_ms: int, transfer: bool = False) -> None:
@@ -147,7 +147,7 @@ def on_request_vote(state: RaftState, sender: NodeId, request: RequestVote, now_
         return
     if request.final_height < state.final_height and state.final_certificate is not None:
         state.send(Decided(state.final_certificate), sender)
-    if not request.transfer and (state.leads or state.clock.has_recent_leader_contact(now_ms)):
+    if not request.transfer and (state.is_leader or state.clock.has_recent_leader_contact(now_ms)):
         # Leader stickiness (section 4.2.3): do not reply. A candidate that has merely lost contact
         # with the leader must not end the leader's term.
         state.trace("loyal", sender=sender, term=request.term)
@@ -267,7 +267,7 @@ def _become_leader(state: RaftState, now_ms: int) -> None:
         durable_height = Height(log.last_height - 1)
     state.role, state.leader = Role.LEADER, state.me
     state.votes.clear()
-    state.opened, state.own_match, state.validating = log.is_closed, durable_height, None
+    state.has_opening_block, state.own_match, state.validating = log.is_closed, durable_height, None
     state.block_due_since_ms = now_ms
     state.progress = {
         peer: Progress(next=next_height, last_reply_ms=now_ms) for peer in state.peers
@@ -275,7 +275,7 @@ def _become_leader(state: RaftState, now_ms: int) -> None:
     # The first `AppendEntries` carries the term's opening block. If we are still executing our own
     # log, send a heartbeat now instead.
     state.next_heartbeat_ms = now_ms + (state.clock.heartbeat_ms if state.is_tail_executed else 0)
-    state.out.append(ViewEntered(state.term))
+    state.effects.append(ViewEntered(state.term))
     return state.trace(
         "leader", term=state.term, last_height=log.last_height, last_term=log.last_term
     )

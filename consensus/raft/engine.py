@@ -111,7 +111,7 @@ class Raft:
             guard,
             ElectionTimer(setup.timing, jitter),
             BlockBatcher(setup.block_transactions_max, setup.pipeline, setup.timing),
-            Configuration.of(setup.vote_keys),
+            Configuration.from_voters(setup.vote_keys),
             tuning,
             restore_log(restored, record),
             restored.final_height,
@@ -119,7 +119,7 @@ class Raft:
             restored.final,
             guard.floor,
             commit=restored.final_height,
-            verified=restored.final_height,
+            verified_height=restored.final_height,
         )
         # The record and the guard are written together. If the record is nevertheless older, use
         # the guard's floor as our term.
@@ -139,14 +139,14 @@ class Raft:
     def handle(self, event: Event, now_ms: int) -> list[Effect]:
         """Process one event and return the effects that the replica must perform, in order."""
         state = self._state
-        state.out = []
+        state.effects = []
         if not state.halted:
             self._dispatch(event, now_ms)
             self._run_protocol_steps(now_ms)
             if isinstance(event, Tick):
                 self._on_tick(now_ms)
         state.flush()
-        return state.out
+        return state.effects
 
     def _run_protocol_steps(self, now_ms: int) -> None:
         """Run every protocol step that the last event may have enabled."""
@@ -172,9 +172,9 @@ class Raft:
             case BlockMade():
                 replication.on_block_made(state, event, now_ms)
             case WorkWaiting(ready, _, arrived):
-                if ready and not state.batching.waiting and not state.in_flight:
+                if ready and not state.batcher.waiting and not state.blocks_in_flight:
                     state.work_since_ms = now_ms
-                state.batching.record_load(ready, arrived, now_ms)
+                state.batcher.record_load(ready, arrived, now_ms)
             case CaughtUp(certificate):
                 if certificate.height > state.final_height:
                     self._on_caught_up(event, now_ms)
@@ -208,16 +208,20 @@ class Raft:
         epoch = get_message_epoch(decoded)
         if epoch != state.setup.epoch:
             if epoch > state.setup.epoch:
-                state.out.append(EpochAhead(sender))
+                state.effects.append(EpochAhead(sender))
             return None
         if not state.may_vote and isinstance(decoded, _NEEDS_DURABLE_REPLY):
             state.deferred_message = MessageReceived(sender, message)
             if state.pending_restore is not None:
-                state.out.append(EpochAhead(sender))  # it may have the blocks that we are missing
+                state.effects.append(
+                    EpochAhead(sender)
+                )  # it may have the blocks that we are missing
             return None
         term = 0 if isinstance(decoded, _WITHOUT_TERM) else decoded.term
         if generation_of(term) > state.guard.generation:
-            state.out.append(EpochAhead(sender))  # its blocks may prove that we missed a recovery
+            state.effects.append(
+                EpochAhead(sender)
+            )  # its blocks may prove that we missed a recovery
             return state.trace("later-generation", sender=sender, term=term)
         if term > state.term + TERMS_AHEAD_MAX:
             return state.trace("garbage", sender=sender, reason=f"term {term} is out of reach")
@@ -237,7 +241,7 @@ class Raft:
             case RequestVoteReply():
                 elections.on_request_vote_reply(state, sender, decoded, now_ms)
             case Decided(certificate):
-                is_newer = certificate.height > max(state.final_height, state.behind)
+                is_newer = certificate.height > max(state.final_height, state.catch_up_height)
                 if is_newer and countersignatures.is_valid_certificate(state, certificate):
                     countersignatures.on_certificate(state, certificate, now_ms)
             case TimeoutNow():
@@ -264,7 +268,7 @@ class Raft:
             return
         if certificate.view > state.term:
             elections.advance_term(state, certificate.view, now_ms)
-        elif state.leads and state.log.link_at(certificate.height) != certificate.link:
+        elif state.is_leader and state.log.link_at(certificate.height) != certificate.link:
             elections.step_down(state, "our log is not the certified one", now_ms)
         countersignatures.on_finalized(state, certificate, now_ms)
         if state.pending_restore is not None:
@@ -298,14 +302,14 @@ class Raft:
         if not had_quorum and state.has_quorum_connected and state.leader is None:
             state.clock.failed = 0
             state.clock.restart(now_ms)
-        if state.leads and peer in state.progress:
+        if state.is_leader and peer in state.progress:
             replication.probe_follower(state, peer, now_ms)
 
     # -- Timers ------------------------------------------------------------------------------------
 
     def _on_tick(self, now_ms: int) -> None:
         state = self._state
-        if state.leads:
+        if state.is_leader:
             replication.check_quorum(state, now_ms)
         elif state.clock.check_timeout(now_ms):
             elections.campaign(state, now_ms)
@@ -319,16 +323,16 @@ class Raft:
     def deadline_ms(self) -> int:
         """The time at which the next `Tick` is due."""
         state = self._state
-        if not state.leads:
+        if not state.is_leader:
             election_deadline_ms = state.clock.deadline_ms
-            must_retransmit = state.signed or state.asking is not None
+            must_retransmit = state.signed or state.pending_rollback_check is not None
             return (
                 min(election_deadline_ms, state.next_heartbeat_ms)
                 if must_retransmit
                 else election_deadline_ms
             )
         deadlines = [state.next_heartbeat_ms]
-        if state.opened and state.building_on is None and state.transfer_to is None:
+        if state.has_opening_block and state.building_on is None and state.transfer_to is None:
             due_ms = replication.next_proposal_ms(state)
             if due_ms is not None:
                 deadlines.append(due_ms)
@@ -345,7 +349,7 @@ class Raft:
             state.leader is not None,
             state.leader if state.leader is not None else state.me,
             state.final_height,
-            state.in_flight,
+            state.blocks_in_flight,
             describe_wait(state),
             state.alarm,
         )

@@ -59,10 +59,10 @@ def on_append_entries(state: RaftState, sender: NodeId, append: AppendEntries, n
     )
     if match_height is None:
         return None
-    state.verified = max(state.verified, match_height)
+    state.verified_height = max(state.verified_height, match_height)
     advance_commit(state)
     if append.round or (append.entries and match_height == last_height):
-        _send_append_ack(state, min(Height(last_height), state.verified), append.round)
+        _send_append_ack(state, min(Height(last_height), state.verified_height), append.round)
     return None
 
 
@@ -70,7 +70,7 @@ def _accept_leader(state: RaftState, sender: NodeId, now_ms: int) -> bool:
     """Accept the sender as the leader of this term. If the term already has another leader, which
     no crash can explain, raise an alert and return False.
     """
-    if state.leads or (state.leader is not None and state.leader != sender):
+    if state.is_leader or (state.leader is not None and state.leader != sender):
         state.raise_alert_once(
             f"members {state.leader} and {sender} both claim to be the leader of term {state.term}",
             True,
@@ -82,7 +82,7 @@ def _accept_leader(state: RaftState, sender: NodeId, now_ms: int) -> bool:
         state.votes.clear()
     if state.leader is None:
         state.leader, state.validating = sender, None
-        state.out.append(ViewEntered(state.term))
+        state.effects.append(ViewEntered(state.term))
         state.trace("follows", term=state.term, leader=sender)
     return True
 
@@ -150,11 +150,11 @@ def _queue_entries(state: RaftState, prev_match_height: int, entries: list[Entry
             continue
         if existing is not None and block.closes:
             # until it is in our log too
-            state.verified = min(state.verified, Height(block.height - 1))
+            state.verified_height = min(state.verified_height, Height(block.height - 1))
         if block.link in state.declined and not _handle_resent_declined_entry(state, entry):
             break
         state.incoming.append(entry)
-        state.out.append(CacheBlock(block))
+        state.effects.append(CacheBlock(block))
     return Height(match_height)
 
 
@@ -175,7 +175,7 @@ def _find_protocol_violation(state: RaftState, entry: Entry, existing: Entry | N
         )
     if existing is None or existing.term != entry.term:
         is_same_block = entry.carried and existing is not None and existing.block.link == block.link
-        is_settled = height <= max(state.commit, state.verified) or bool(state.incoming)
+        is_settled = height <= max(state.commit, state.verified_height) or bool(state.incoming)
         if existing is not None and is_settled and not is_same_block:
             return (
                 f"the leader of term {state.term} sent a block that contradicts the settled block "
@@ -242,7 +242,7 @@ def advance_commit(state: RaftState) -> None:
     """Advance our commit index to the leader's, but no further than our log is known to match the
     leader's.
     """
-    state.commit = Height(max(state.commit, min(state.leader_commit, state.verified)))
+    state.commit = Height(max(state.commit, min(state.leader_commit, state.verified_height)))
 
 
 # -- Validation ------------------------------------------------------------------------------------
@@ -269,7 +269,7 @@ def validate_next_entry(state: RaftState) -> None:
         return
     state.validating = validation
     term_age = state.guard.count_views_between(state.final_term, state.term)
-    state.out.append(ValidateBlock(state.term, block, validation[1], term_age))
+    state.effects.append(ValidateBlock(state.term, block, validation[1], term_age))
 
 
 def _find_next_unexecuted(state: RaftState) -> Entry | None:
@@ -331,9 +331,9 @@ def _append_entry(state: RaftState, entry: Entry) -> None:
         )
     state.log.append(entry)
     state.executed.add(block.link)
-    state.verified = block.height
+    state.verified_height = block.height
     state.must_persist = state.must_persist_guard = True
-    state.out.append(PersistBlock(block))
+    state.effects.append(PersistBlock(block))
     _send_append_ack(state, block.height, 0)
     advance_commit(state)
     state.trace("append", term=state.term, height=block.height, link=block.link)
@@ -356,7 +356,7 @@ def _decline_entry(state: RaftState, entry: Entry, validated: BlockValidated, in
     if in_log:
         # We acknowledged this block before the restart and now get a different result, so this
         # release must not become leader.
-        state.lost.add(block.link)
+        state.abandoned_blocks.add(block.link)
         state.raise_alert_once(
             f"the block at height {block.height} in this node's log gives a different "
             "execution result than before the restart"

@@ -5,9 +5,9 @@ A simple change adds or removes one voter, so every old majority overlaps every 
 changes go through a joint configuration, in which majorities of both the old and the new voters
 must agree.
 
-An engine keeps one non-joint configuration (`Configuration.of`) for its lifetime, because the
-validator set changes only between epochs (`DESIGN.md`, "The end of an epoch"). No engine uses the
-rest of this module, which is tested against the published tables of etcd-io/raft
+An engine keeps one non-joint configuration (`Configuration.from_voters`) for its lifetime, because
+the validator set changes only between epochs (`DESIGN.md`, "The end of an epoch"). No engine uses
+the rest of this module, which is tested against the published tables of etcd-io/raft
 (`confchange/testdata`). Vote counting is in `consensus.raft.quorums`.
 """
 
@@ -60,7 +60,7 @@ class Configuration:
     auto_leave: bool = False
 
     @classmethod
-    def of(cls, voters: Iterable[NodeId]) -> "Configuration":
+    def from_voters(cls, voters: Iterable[NodeId]) -> "Configuration":
         """Return a non-joint configuration with these voters. At least one voter is required."""
         members = frozenset(voters)
         invariant(bool(members), "a configuration must have at least one voter")

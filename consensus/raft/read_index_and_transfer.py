@@ -21,7 +21,7 @@ def start_read(state: RaftState, token: int, now_ms: int) -> None:
     """Start a read index request. A leader confirms its leadership with a majority, and a follower
     asks its leader.
     """
-    if state.leads:
+    if state.is_leader:
         _start_leader_read(state, state.me, token, now_ms)
     elif state.leader is not None:
         state.send(ReadIndexRequest(state.setup.epoch, state.term, token), state.leader)
@@ -35,7 +35,7 @@ def on_read_index_request(
     """Handle a follower's read index request. The follower's term is irrelevant, because leadership
     is confirmed after the request arrives.
     """
-    if request.epoch == state.setup.epoch and state.leads and sender != state.me:
+    if request.epoch == state.setup.epoch and state.is_leader and sender != state.me:
         _start_leader_read(state, sender, request.token, now_ms)
 
 
@@ -46,7 +46,7 @@ def on_read_index_reply(state: RaftState, reply: ReadIndexReply) -> None:
     leader after our request.
     """
     if reply.epoch == state.setup.epoch:
-        state.out.append(IndexKnown(reply.token, reply.index))
+        state.effects.append(IndexKnown(reply.token, reply.index))
 
 
 def _start_leader_read(state: RaftState, requester: NodeId, token: int, now_ms: int) -> None:
@@ -64,7 +64,7 @@ def _start_leader_read(state: RaftState, requester: NodeId, token: int, now_ms: 
 
 def confirm_reads(state: RaftState) -> None:
     """Respond to every pending read whose heartbeat round a majority has acknowledged."""
-    if not state.leads or not state.reads:
+    if not state.is_leader or not state.reads:
         return
     rounds = {peer: progress.round for peer, progress in state.progress.items()}
     rounds[state.me] = state.round
@@ -73,7 +73,7 @@ def confirm_reads(state: RaftState) -> None:
     state.reads = state.reads[len(confirmed) :]
     for confirmed_read in confirmed:
         if confirmed_read.requester == state.me:
-            state.out.append(IndexKnown(confirmed_read.token, confirmed_read.index))
+            state.effects.append(IndexKnown(confirmed_read.token, confirmed_read.index))
         else:
             state.send(
                 ReadIndexReply(state.setup.epoch, confirmed_read.token, confirmed_read.index),
@@ -93,7 +93,7 @@ def start_transfer(state: RaftState, to: NodeId | None, now_ms: int) -> None:
     candidates = [peer for peer in state.progress if peer in state.connected]
     if to is None and candidates:
         to = max(candidates, key=lambda peer: (state.progress[peer].match, -peer))
-    if not state.leads or to not in candidates:
+    if not state.is_leader or to not in candidates:
         return state.trace("transfer-refused", to=to)
     state.transfer_to, state.transfer_until_ms = to, now_ms + state.clock.timeout_max_ms
     state.timeout_now_sent = False
@@ -103,7 +103,7 @@ def start_transfer(state: RaftState, to: NodeId | None, now_ms: int) -> None:
 def maybe_send_timeout_now(state: RaftState) -> None:
     """Send `TimeoutNow` to the transfer target once it has our entire log."""
     target = state.transfer_to
-    if not state.leads or target is None or state.timeout_now_sent:
+    if not state.is_leader or target is None or state.timeout_now_sent:
         return
     progress = state.progress.get(target)
     if progress is not None and progress.match == state.log.last_height:
@@ -119,7 +119,7 @@ def force_election(state: RaftState, term: View, now_ms: int) -> None:
     """
     if (
         term == state.term
-        and not state.leads
+        and not state.is_leader
         and state.may_campaign
         and not state.is_campaign_blocked(now_ms)
     ):

@@ -39,26 +39,26 @@ def next_proposal_ms(state: RaftState) -> int | None:
     """
     if state.log.is_closed:
         return None  # the epoch's last block: the next engine builds on it
-    return state.batching.next_proposal_ms(state.in_flight, state.batching.last_proposal_ms)
+    return state.batcher.next_proposal_ms(state.blocks_in_flight, state.batcher.last_proposal_ms)
 
 
 def maybe_propose(state: RaftState, now_ms: int) -> None:
     """Ask the replica to build a block if one is due. The first block of a term is empty and
     ignores the pipeline limit.
     """
-    if not state.leads or state.building_on is not None or not state.is_tail_executed:
+    if not state.is_leader or state.building_on is not None or not state.is_tail_executed:
         return
-    is_empty = not state.opened
-    if state.opened:
+    is_empty = not state.has_opening_block
+    if state.has_opening_block:
         if state.transfer_to is not None:
             return
         proposal_ms = next_proposal_ms(state)
         if proposal_ms is None or now_ms < proposal_ms:
             return
-    if not state.in_flight:
+    if not state.blocks_in_flight:
         state.block_due_since_ms = now_ms
     state.building_on = state.log.last_link
-    state.out.append(MakeBlock(Height(state.log.last_height + 1), state.building_on, is_empty))
+    state.effects.append(MakeBlock(Height(state.log.last_height + 1), state.building_on, is_empty))
 
 
 def on_block_made(state: RaftState, event: BlockMade, now_ms: int) -> None:
@@ -69,16 +69,16 @@ def on_block_made(state: RaftState, event: BlockMade, now_ms: int) -> None:
         return None  # we lost leadership in the meantime
     state.building_on = None
     block = event.block
-    if not state.leads or state.log.last_link != event.parent_link:
+    if not state.is_leader or state.log.last_link != event.parent_link:
         return None
     if not guard_allows_entry(state, block):
         return step_down(state, "the guard refuses our block", now_ms)
     state.log.append(Entry(state.term, block))
     state.executed.add(block.link)
-    state.opened, state.must_persist = True, True
-    state.batching.waiting = max(0, state.batching.waiting - event.transactions)
-    state.batching.last_proposal_ms = now_ms
-    state.out.append(PersistBlock(block))
+    state.has_opening_block, state.must_persist = True, True
+    state.batcher.waiting = max(0, state.batcher.waiting - event.transactions)
+    state.batcher.last_proposal_ms = now_ms
+    state.effects.append(PersistBlock(block))
     epoch = state.setup.epoch
     state.send_after_sync(
         AppendAck(epoch, state.term, block.height, 0, state.final_height), state.me
@@ -104,7 +104,7 @@ def replicate(state: RaftState, now_ms: int) -> None:
     """Send each follower its missing entries, up to the pipeline limit, and the latest commit
     index.
     """
-    if not state.leads:
+    if not state.is_leader:
         return
     for peer, progress in state.progress.items():
         while progress.next <= state.log.last_height and not progress.paused:
@@ -120,7 +120,7 @@ def send_heartbeats(state: RaftState, now_ms: int) -> None:
     """Send a heartbeat to every follower, and retransmit anything that appears to have been
     lost.
     """
-    if not state.leads:
+    if not state.is_leader:
         return
     for peer, progress in state.progress.items():
         is_unacknowledged = (
@@ -229,7 +229,7 @@ def on_append_ack(state: RaftState, sender: NodeId, ack: AppendAck, now_ms: int)
     if ack.epoch != state.setup.epoch:
         return None
     if sender == state.me:
-        if state.leads and ack.term == state.term:
+        if state.is_leader and ack.term == state.term:
             state.own_match = max(state.own_match, ack.match)
         return None
     progress = _accept_reply(state, sender, ack, now_ms)
@@ -292,7 +292,7 @@ def _accept_reply(
     if reply.term > state.term:
         advance_term(state, reply.term, now_ms)
         return None
-    if reply.term < state.term or not state.leads:
+    if reply.term < state.term or not state.is_leader:
         return None
     progress = state.progress.get(sender)
     if progress is not None:
@@ -319,7 +319,7 @@ def on_declined(state: RaftState, sender: NodeId, declined: Declined, now_ms: in
     supporters = [node for node in (state.me, *state.peers) if node not in decliners]
     if not state.configuration.has_majority(supporters):
         if declined.own is not None:
-            state.lost.add(declined.link)
+            state.abandoned_blocks.add(declined.link)
         step_down(state, f"{len(decliners)} members decline our block", now_ms)
 
 
@@ -330,7 +330,7 @@ def advance_commit_index(state: RaftState) -> None:
     """Advance the commit index to the highest entry that a majority has acknowledged, provided that
     the entry is from the current term.
     """
-    if not state.leads:
+    if not state.is_leader:
         return
     matches = {peer: progress.match for peer, progress in state.progress.items()}
     matches[state.me] = state.own_match
@@ -352,7 +352,9 @@ def check_quorum(state: RaftState, now_ms: int) -> None:
     if not state.configuration.has_majority([state.me, *responsive]):
         return step_down(state, "no quorum answers", now_ms)
     # If our replica cannot build a block, a validator that runs a different release may be able to.
-    is_block_due = bool(state.in_flight) or not state.opened or state.building_on is not None
+    is_block_due = (
+        bool(state.blocks_in_flight) or not state.has_opening_block or state.building_on is not None
+    )
     if is_block_due and now_ms >= state.block_due_since_ms + state.clock.stall_timeout_ms:
         return step_down(state, "nothing became final", now_ms)
     if state.transfer_to is not None and now_ms >= state.transfer_until_ms:

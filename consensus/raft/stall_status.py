@@ -32,14 +32,14 @@ def describe_wait(state: RaftState) -> WaitStatus:
             needed,
             f"a connection to {format_required_members(needed, disconnected)}",
         )
-    if state.asking is not None:
-        return _build_waiting(state, *state.asking.describe_wait(state.setup))
+    if state.pending_rollback_check is not None:
+        return _build_waiting(state, *state.pending_rollback_check.describe_wait(state.setup))
     if state.pending_restore is not None:
         description = (
             "final blocks that this node's consensus record refers to but its ledger is missing"
         )
         return _build_waiting(state, Phase.CATCH_UP, tuple(sorted(state.connected)), 1, description)
-    if state.leads:
+    if state.is_leader:
         return _describe_leader_wait(state)
     if state.leader is not None:
         return _describe_follower_wait(state, state.leader)
@@ -62,14 +62,14 @@ def _build_waiting(
     state: RaftState, phase: Phase, awaited: tuple[NodeId, ...], needed: int, unblocks: str
 ) -> WaitStatus:
     since_ms = max(state.last_final_ms, state.work_since_ms)
-    if phase is Phase.PROPOSAL and not state.batching.waiting:
+    if phase is Phase.PROPOSAL and not state.batcher.waiting:
         since_ms = state.last_final_ms + state.setup.timing.idle_block_ms
     return WaitStatus(phase, awaited, needed, since_ms, state.final_height + 1, unblocks)
 
 
 def _describe_leader_wait(state: RaftState) -> WaitStatus:
     height = state.final_height + 1
-    if state.log.last_height < height or not state.opened:
+    if state.log.last_height < height or not state.has_opening_block:
         if state.building_on is not None:
             return _build_waiting(
                 state, Phase.OWN_BLOCK, (state.me,), 1, "the block that this node is building"

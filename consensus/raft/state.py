@@ -166,7 +166,7 @@ class PendingRead:
 @dataclass(slots=True)
 class RaftState:
     """The complete state of one Raft engine. The protocol rules mutate it and append effects to
-    `out`.
+    `effects`.
 
     Invariants: log.base_height ≤ final_height ≤ commit ≤ log.last_height, and log.last_term ≤ term.
     These and the relations documented on the fields hold between any two events, and the unit tests
@@ -177,7 +177,7 @@ class RaftState:
     crypto: Crypto
     guard: DoubleSignGuard
     clock: ElectionTimer
-    batching: BlockBatcher
+    batcher: BlockBatcher
     configuration: Configuration
     tuning: Tuning
     log: RaftLog
@@ -186,7 +186,7 @@ class RaftState:
     final_certificate: Certificate | None
     term: View
     commit: Height
-    verified: Height
+    verified_height: Height
     """The height up to which our log is known to match the current leader's, at most
     log.last_height.
     """
@@ -209,7 +209,7 @@ class RaftState:
     progress: dict[NodeId, Progress] = field(default_factory=dict)
     own_match: int = 0
     """The height up to which our own log is durable, at most log.last_height."""
-    opened: bool = False
+    has_opening_block: bool = False
     """True once the term's opening empty block is in the log. Entries from earlier terms are
     committed only through it (section 3.6.2).
     """
@@ -228,7 +228,7 @@ class RaftState:
     timeout_now_sent: bool = False
     decliners: dict[Link, set[NodeId]] = field(default_factory=dict)
     """For each of our blocks, the validators that declined it."""
-    lost: set[Link] = field(default_factory=set)
+    abandoned_blocks: set[Link] = field(default_factory=set)
     """Blocks that can never reach a majority. We do not campaign while one of them is in our
     log.
     """
@@ -237,11 +237,11 @@ class RaftState:
     ballots: dict[tuple[View, Height], dict[NodeId, Countersignature]] = field(default_factory=dict)
     latest_signatures: dict[NodeId, Countersignature] = field(default_factory=dict)
     """The highest countersignature received from each other validator."""
-    asking: RollbackCheck | None = None
+    pending_rollback_check: RollbackCheck | None = None
     """The rollback check in progress, or None. We do not vote, acknowledge or sign while this is
     set.
     """
-    asked: RollbackCheck | None = None
+    completed_rollback_check: RollbackCheck | None = None
     """The completed rollback check, kept so that late replies are still verified."""
     stored_statements: dict[NodeId, Statement] = field(default_factory=dict)
     """One statement from each other validator, which survives a restart."""
@@ -252,7 +252,7 @@ class RaftState:
     """
     deferred_message: MessageReceived | None = None
     """The latest message that was deferred until we may vote and acknowledge again."""
-    behind: int = 0
+    catch_up_height: int = 0
     """Height of the last certificate for which we asked the replica to fetch blocks."""
     connected: set[NodeId] = field(default_factory=set)
     catch_up_requests: int = 0
@@ -264,7 +264,7 @@ class RaftState:
     halted: bool = False
     must_persist: bool = False
     must_persist_guard: bool = False
-    out: list[Effect] = field(default_factory=list)
+    effects: list[Effect] = field(default_factory=list)
 
     # -- Queries -----------------------------------------------------------------------------------
 
@@ -273,7 +273,7 @@ class RaftState:
         return self.setup.me
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         return self.role is Role.LEADER
 
     @property
@@ -285,7 +285,7 @@ class RaftState:
         return raft_quorum_size(len(self.setup.vote_keys))
 
     @property
-    def in_flight(self) -> int:
+    def blocks_in_flight(self) -> int:
         """Number of blocks in the log that are not final yet."""
         return self.log.last_height - self.final_height
 
@@ -309,7 +309,7 @@ class RaftState:
         confirmed that it was not restored from an old backup, and it must have every block that it
         acknowledged earlier.
         """
-        return self.asking is None and self.pending_restore is None
+        return self.pending_rollback_check is None and self.pending_restore is None
 
     @property
     def may_campaign(self) -> bool:
@@ -333,7 +333,7 @@ class RaftState:
         """
         if now_ms < self.clock.no_campaign_until_ms:
             return True
-        return any(entry.block.link in self.lost for entry in self.log.entries)
+        return any(entry.block.link in self.abandoned_blocks for entry in self.log.entries)
 
     # -- Effects -----------------------------------------------------------------------------------
 
@@ -341,7 +341,7 @@ class RaftState:
         """Send a message immediately. The message must not depend on state that is not durable
         yet.
         """
-        self.out.append(SendMessage(MESSAGE.encode(message), to))
+        self.effects.append(SendMessage(MESSAGE.encode(message), to))
 
     def send_after_sync(self, message: Message, to: NodeId | None = None) -> None:
         """Send a message once all earlier writes are durable, and also deliver it to this
@@ -353,16 +353,16 @@ class RaftState:
             "completed",
             term=self.term,
         )
-        self.out.append(SendMessage(MESSAGE.encode(message), to, after_sync=True))
+        self.effects.append(SendMessage(MESSAGE.encode(message), to, after_sync=True))
 
     def trace(self, name: str, **facts: object) -> None:
-        self.out.append(Trace(name, facts))
+        self.effects.append(Trace(name, facts))
 
     def raise_alert_once(self, message: str, halt: bool = False) -> None:
         """Raise an alert, unless it repeats the previous one."""
         if self.alarm != message:
             self.alarm = message
-            self.out.append(Anomaly(message, halt))
+            self.effects.append(Anomaly(message, halt))
         self.halted = self.halted or halt
 
     def flush(self) -> None:
@@ -373,9 +373,9 @@ class RaftState:
         guard.
         """
         if self.must_persist:
-            self.out.append(PersistRecord(self._encode_record()))
-        if self.must_persist_guard and self.asking is None:
-            self.out.append(PersistGuard(self.guard.record()))
+            self.effects.append(PersistRecord(self._encode_record()))
+        if self.must_persist_guard and self.pending_rollback_check is None:
+            self.effects.append(PersistGuard(self.guard.record()))
             self.must_persist_guard = False
         self.must_persist = False
 

@@ -67,7 +67,7 @@ class ControlState(Struct, array_like=True, tag=1, gc=False):
                 if sent or received or held:
                     return None
                 # An expired counter needs a profile too, which drops it.
-                return 0 if deferred is None else deferred.day_minor(time_ms) or None
+                return 0 if deferred is None else deferred.daily_total_minor(time_ms) or None
         return 0
 
     def add_member(self, account_id: bytes, account: "ControlState", time_ms: int) -> None:

@@ -182,7 +182,7 @@ class Controls:
         profile = self.profiles[account_id, asset]
         return 0 if profile is None else profile.deferred_minor()
 
-    def link(self, name: bytes, pseudonym: bytes, assets: Iterable[str]) -> None:
+    def link_account(self, name: bytes, pseudonym: bytes, assets: Iterable[str]) -> None:
         """Add an unlinked account to a customer, with its counters and its funds in `assets`.
 
         Credits that the account has been promised are included in any asset.
@@ -254,7 +254,7 @@ class Controls:
             self._record_incoming(*report)
         return True
 
-    def admit_seized(self, credit: Credit, digest: bytes) -> bool:
+    def admit_seized_funds(self, credit: Credit, digest: bytes) -> bool:
         """Apply the network's rows to a bank's seizure into a blocked account, and count it.
 
         The bank's own rows and restrictions do not apply. The caller must then move the funds.
@@ -264,7 +264,7 @@ class Controls:
         reports: list[tuple[Profile, Credit, IncomingFinding]] = []
         if not self._check_incoming_rules(profile, rules, credit, digest, reports):
             return False
-        profile.count(RECEIVED, credit.amount_minor, 1)
+        profile.count_payment(RECEIVED, credit.amount_minor, 1)
         for report in reports:
             self._record_incoming(*report)
         return True
@@ -290,11 +290,11 @@ class Controls:
         if payee is not None:
             if not payee.can_receive_freely(Attempt(amount_minor, 1, debtor, digest)):
                 return None
-            payee.count(RECEIVED, amount_minor, 1)
+            payee.count_payment(RECEIVED, amount_minor, 1)
             if payee.customer is not None:
                 payee.customer.add_holdings(asset, amount_minor)
         if payer is not None:
-            payer.count(SENT, amount_minor, 1)
+            payer.count_payment(SENT, amount_minor, 1)
             if payer.customer is not None:
                 payer.customer.add_holdings(asset, -amount_minor)
         return findings
@@ -384,7 +384,7 @@ class Controls:
         self._adjust_promised(credit, sign * credit.amount_minor)
         profile = self.profiles[credit.creditor, credit.asset]
         if profile is not None:
-            profile.count(RECEIVED, sign * credit.amount_minor, sign)
+            profile.count_payment(RECEIVED, sign * credit.amount_minor, sign)
 
     def _adjust_promised(self, credit: Credit, change_minor: int) -> None:
         account_id, asset = credit.creditor, credit.asset

@@ -136,23 +136,23 @@ class RollingCounter(Struct, array_like=True, gc=False):
                     ring.amounts_minor[index] = max(0, ring.amounts_minor[index] - amount_minor)
         self._store_rings(rings, time_ms)
 
-    def since_ms(self, span: Span) -> int | None:
+    def ring_start_ms(self, span: Span) -> int | None:
         """Return when the ring of a period started, or None if it has not."""
         ring = _decode(self.rings)[span.ring]
         return None if ring is None else ring.since_ms
 
-    def hours(self, time_ms: int) -> list[tuple[int, int]]:
+    def hourly_totals(self, time_ms: int) -> list[tuple[int, int]]:
         """Return (hours since the Unix epoch, minor units) for the day up to `time_ms`."""
         ring = self._decode_current_rings()[_DAY.ring]
         oldest = time_ms // _DAY.bucket_ms - _DAY.buckets
         buckets = () if ring is None else zip(ring.indexes, ring.amounts_minor, strict=True)
         return [bucket for bucket in buckets if bucket[0] > oldest]
 
-    def day_minor(self, time_ms: int) -> int:
+    def daily_total_minor(self, time_ms: int) -> int:
         """Return the amount of the day up to `time_ms`. This needs no call of `advance`."""
         if self.slot * SLOT_MS // _DAY.bucket_ms == time_ms // _DAY.bucket_ms:
             return self.earlier[_DAY_MINOR] + self.amount_minor
-        return sum([amount_minor for _, amount_minor in self.hours(time_ms)])
+        return sum([amount_minor for _, amount_minor in self.hourly_totals(time_ms)])
 
     def _decode_current_rings(self) -> _Rings:
         """Return a copy of the rings that includes the current slot's payments."""

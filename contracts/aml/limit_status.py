@@ -137,7 +137,7 @@ def _build_row_status(profile: Profile, rule: Rule) -> RowStatus:
     used = None if measure.attested else profile.observe(rule, _NO_PAYMENT)
     headroom = None if used is None else max(0, rule.allowed_max - used)
     tally = profile.scopes[rule.scope][rule.flow] if rule.window_s else None
-    since_ms = None if tally is None else tally.since_ms(SPANS[row.period])
+    since_ms = None if tally is None else tally.ring_start_ms(SPANS[row.period])
     return RowStatus(profile.asset, rule.source, row, measure, used, headroom, since_ms)
 
 
@@ -146,4 +146,4 @@ def get_deferred_by_hour(
 ) -> tuple[tuple[int, int], ...]:
     """Return `Controls.deferred_minor` by hour, as (hours since the Unix epoch, minor units)."""
     tally = controls.get_account_state(account_id).flows(asset)[DEFERRED]
-    return () if tally is None else tuple(tally.hours(time_ms))
+    return () if tally is None else tuple(tally.hourly_totals(time_ms))

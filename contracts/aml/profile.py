@@ -218,11 +218,11 @@ class Profile:
     def deferred_minor(self) -> int:
         """Return the reserved and queued payments of the last day, which count towards rule R04."""
         tally = self.scopes[ACCOUNT][DEFERRED]
-        return 0 if tally is None else tally.day_minor(self._around.time_ms)
+        return 0 if tally is None else tally.daily_total_minor(self._around.time_ms)
 
     # -- Counting ----------------------------------------------------------------------------------
 
-    def count(self, flow: int, amount_minor: int, payments: int) -> None:
+    def count_payment(self, flow: int, amount_minor: int, payments: int) -> None:
         """Add to a flow's counters. Negative values take back what was just added."""
         for flows in self.scopes:
             if (tally := flows[flow]) is not None:
@@ -233,7 +233,7 @@ class Profile:
 
     def count_sent(self, attempt: Attempt) -> None:
         """Count an outgoing payment that has passed its limits."""
-        self.count(SENT, attempt.amount_minor, attempt.legs)
+        self.count_payment(SENT, attempt.amount_minor, attempt.legs)
 
     def count_deferred(self, attempt: Attempt) -> None:
         """Count an outgoing payment that has passed its limits, and is reserved or queued."""
@@ -242,7 +242,7 @@ class Profile:
             start_rings(self.scopes[ACCOUNT], DEFERRED, _DAY_RING, self._around.time_ms), attempt
         )
 
-    def count_held(self, attempt: Attempt) -> None:
+    def count_held_payment(self, attempt: Attempt) -> None:
         """Count an outgoing payment that is held for review, in every period that is counted."""
         for flows in self.scopes:
             if (sent := flows[SENT]) is not None:
@@ -266,5 +266,5 @@ def _expire_pending(flows: Flows, time_ms: int) -> None:
         held.advance(time_ms)
         if not any(held.earlier):
             flows[HELD] = None
-    if deferred is not None and not deferred.day_minor(time_ms):
+    if deferred is not None and not deferred.daily_total_minor(time_ms):
         flows[DEFERRED] = None

@@ -169,7 +169,7 @@ class RowSimulation:
         for bank, limit_set in sets:
             self._store_limit_set(bank, limit_set)
         for account_id, pseudonym in customers.items():
-            self._controls.link(account_id, pseudonym, ())
+            self._controls.link_account(account_id, pseudonym, ())
 
     def record(self, key: bytes) -> bytes | None:
         return self._records.get(key)
@@ -187,7 +187,7 @@ class RowSimulation:
         verdict = profile.evaluate_rules(profile.rules.outgoing, attempt)
         result = _select_most_severe(verdict.findings, profile.name, payment.unanswered)
         if result.action == HOLD and payment.may_wait:
-            profile.count_held(attempt)
+            profile.count_held_payment(attempt)
         if result.action >= HOLD:
             return result
         received = self._apply_incoming(payment.received)

@@ -9,7 +9,7 @@ from typing import Final
 
 from tallystick.contracts import pending
 from tallystick.contracts.aml.measures.definition import Attempt
-from tallystick.contracts.outcomes import Decision, interim, rejected
+from tallystick.contracts.outcomes import Decision, interim_decision, rejected_decision
 from tallystick.contracts.roles import is_bank_own_account
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.business_calendar import Phase
@@ -27,17 +27,17 @@ _CUTOFF_REASONS: Final = {
 }
 
 
-def find_timing_error(working: WorkingSet, instruction: Instruction) -> RejectReason | None:
+def find_timing_error(working_set: WorkingSet, instruction: Instruction) -> RejectReason | None:
     """Return why an instruction with MAY_QUEUE or FOR_CUSTOMER is not in time, or None.
 
     A timed payment is checked against the calendar at its earliest time.
     """
-    if not is_bank_own_account(working, instruction.account):
-        is_timed = instruction.earliest_ms > working.time_ms
+    if not is_bank_own_account(working_set, instruction.account):
+        is_timed = instruction.earliest_ms > working_set.time_ms
         return RejectReason.NOT_A_SETTLEMENT_ACCOUNT if is_timed else None
     for asset in instruction.totals_by_asset():
-        phase = working.queues.calendar(asset).phase_at(
-            max(working.time_ms, instruction.earliest_ms)
+        phase = working_set.queues.calendar(asset).phase_at(
+            max(working_set.time_ms, instruction.earliest_ms)
         )
         is_interbank = not instruction.options & InstructionOption.FOR_CUSTOMER
         if phase in _CUTOFF_REASONS and not (is_interbank and phase is Phase.AFTER_CUSTOMER_CUTOFF):
@@ -46,26 +46,26 @@ def find_timing_error(working: WorkingSet, instruction: Instruction) -> RejectRe
 
 
 def find_queue_reason(
-    working: WorkingSet, instruction: Instruction, debtor: Account, is_funded: bool
+    working_set: WorkingSet, instruction: Instruction, debtor: Account, is_funded: bool
 ) -> RejectReason | None:
     """Return what an instruction with MAY_QUEUE must wait for, or None if it does not queue."""
-    if not is_bank_own_account(working, instruction.account):
+    if not is_bank_own_account(working_set, instruction.account):
         return None
-    if instruction.earliest_ms > working.time_ms:
+    if instruction.earliest_ms > working_set.time_ms:
         return RejectReason.AWAITING_EARLIEST_TIME
     asset = instruction.legs[0].asset
-    if working.level.binding_business_day and working.queues.is_closing(asset):
+    if working_set.level.binding_business_day and working_set.queues.is_closing(asset):
         return RejectReason.AWAITING_EARLIEST_TIME
     if not is_funded:
         return RejectReason.INSUFFICIENT_FUNDS
-    is_behind = working.queues.must_wait(
+    is_behind = working_set.queues.must_wait(
         debtor.participant, asset, instruction.account, instruction.priority
     )
     return RejectReason.BEHIND_IN_QUEUE if is_behind else None
 
 
 def enqueue(
-    working: WorkingSet,
+    working_set: WorkingSet,
     instruction: Instruction,
     debtor: Account,
     attempt: Attempt,
@@ -73,22 +73,24 @@ def enqueue(
 ) -> Decision:
     """Queue a payment that has passed the payer's limits, or reject it with QUEUE_FULL."""
     (leg,) = instruction.legs
-    if not working.queues.has_capacity(debtor.participant, leg.asset, instruction.account):
-        return rejected(RejectReason.QUEUE_FULL)
-    working.controls.get_or_create_profile(instruction.account, leg.asset).count_deferred(attempt)
-    pending.store_pending(working, instruction, debtor, PendingState.QUEUED, reason)
+    if not working_set.queues.has_capacity(debtor.participant, leg.asset, instruction.account):
+        return rejected_decision(RejectReason.QUEUE_FULL)
+    working_set.controls.get_or_create_profile(instruction.account, leg.asset).count_deferred(
+        attempt
+    )
+    pending.store_pending(working_set, instruction, debtor, PendingState.QUEUED, reason)
     entry = QueueEntry(
         debtor=instruction.account,
         id=instruction.id,
         creditor=leg.creditor,
         amount_minor=leg.amount_minor,
         priority=instruction.priority,
-        from_ms=max(working.time_ms, instruction.earliest_ms),
+        from_ms=max(working_set.time_ms, instruction.earliest_ms),
         settle_by_ms=instruction.settle_by_ms,
         keys=key_fingerprint(debtor),
     )
-    working.queues.enqueue(debtor.participant, leg.asset, entry)
-    return interim(Status.QUEUED, reason)
+    working_set.queues.enqueue(debtor.participant, leg.asset, entry)
+    return interim_decision(Status.QUEUED, reason)
 
 
 def key_fingerprint(account: Account) -> bytes:

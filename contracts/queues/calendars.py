@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from tallystick.contracts import outcomes
 from tallystick.contracts.attestations import has_two_approvals
 from tallystick.contracts.authorization import is_issuer_root
-from tallystick.contracts.outcomes import Decision, rejected
+from tallystick.contracts.outcomes import Decision, rejected_decision
 from tallystick.contracts.reviewers import may_decide
 from tallystick.contracts.roles import is_governor
 from tallystick.contracts.state import Account, WorkingSet
@@ -25,64 +25,68 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.queues import ExtendDay, SetCalendar
 
 
-def set_calendar(working: WorkingSet, transaction: SetCalendar, sender: Account) -> Decision:
+def set_calendar(working_set: WorkingSet, transaction: SetCalendar, sender: Account) -> Decision:
     """Replace the days that have not opened yet.
 
     Rejects with the first that applies of UNKNOWN_ASSET, NOT_PERMITTED, STALE and
     CALENDAR_CONFLICT.
     """
-    asset = working.assets[transaction.asset]
+    asset = working_set.assets[transaction.asset]
     if asset is None:
         return outcomes.UNKNOWN_ASSET
-    if not (is_issuer_root(sender, asset) or is_governor(working, transaction.account)):
+    if not (is_issuer_root(sender, asset) or is_governor(working_set, transaction.account)):
         return outcomes.NOT_PERMITTED
-    current = working.queues.calendar(transaction.asset)
+    current = working_set.queues.calendar(transaction.asset)
     if transaction.replaces != calendar_digest(current):
         return outcomes.STALE
     return _store_calendar(
-        working, transaction, apply_calendar_days(current, transaction.days, working.time_ms)
+        working_set,
+        transaction,
+        apply_calendar_days(current, transaction.days, working_set.time_ms),
     )
 
 
-def extend_day(working: WorkingSet, transaction: ExtendDay, sender: Account) -> Decision:
+def extend_day(working_set: WorkingSet, transaction: ExtendDay, sender: Account) -> Decision:
     """Postpone the cut-offs and the close of a day that has not closed.
 
     An operator is the governor, or the root account or a reviewer of the asset's issuer. Rejects
     with the first that applies of UNKNOWN_ASSET, NOT_PERMITTED, ENDORSEMENT_MISSING and
     CALENDAR_CONFLICT.
     """
-    asset = working.assets[transaction.asset]
+    asset = working_set.assets[transaction.asset]
     if asset is None:
         return outcomes.UNKNOWN_ASSET
-    if not _is_operator(working, transaction.account, asset.issuer):
+    if not _is_operator(working_set, transaction.account, asset.issuer):
         return outcomes.NOT_PERMITTED
-    can_appoint = is_issuer_root(sender, asset) or is_governor(working, transaction.account)
-    may_cosign = _is_operator(working, transaction.cosigner, asset.issuer)
-    if not has_two_approvals(working, transaction, trusts_keys=can_appoint, may_cosign=may_cosign):
-        return rejected(RejectReason.ENDORSEMENT_MISSING)
-    current = working.queues.calendar(transaction.asset)
+    can_appoint = is_issuer_root(sender, asset) or is_governor(working_set, transaction.account)
+    may_cosign = _is_operator(working_set, transaction.cosigner, asset.issuer)
+    if not has_two_approvals(
+        working_set, transaction, trusts_keys=can_appoint, may_cosign=may_cosign
+    ):
+        return rejected_decision(RejectReason.ENDORSEMENT_MISSING)
+    current = working_set.queues.calendar(transaction.asset)
     return _store_calendar(
-        working, transaction, apply_day_extension(current, transaction, working.time_ms)
+        working_set, transaction, apply_day_extension(current, transaction, working_set.time_ms)
     )
 
 
-def _is_operator(working: WorkingSet, account_id: bytes, issuer: int) -> bool:
-    account = working.accounts[account_id]
+def _is_operator(working_set: WorkingSet, account_id: bytes, issuer: int) -> bool:
+    account = working_set.accounts[account_id]
     if account is None:
         return False
-    is_reviewer = account.participant == issuer and may_decide(working, account_id, account)
-    return is_reviewer or is_governor(working, account_id)
+    is_reviewer = account.participant == issuer and may_decide(working_set, account_id, account)
+    return is_reviewer or is_governor(working_set, account_id)
 
 
 def _store_calendar(
-    working: WorkingSet, transaction: SetCalendar | ExtendDay, calendar: CalendarRecord | None
+    working_set: WorkingSet, transaction: SetCalendar | ExtendDay, calendar: CalendarRecord | None
 ) -> Decision:
     if calendar is None:
-        return rejected(RejectReason.CALENDAR_CONFLICT)
+        return rejected_decision(RejectReason.CALENDAR_CONFLICT)
     record = replace(
-        calendar, height=working.height, account=transaction.account, id=transaction.id
+        calendar, height=working_set.height, account=transaction.account, id=transaction.id
     )
-    working.queues.calendars[transaction.asset] = record
-    working.queues.stopped_accounts_cache.clear()
-    working.written_records[calendar_key(transaction.asset)] = CALENDAR_RECORD.encode(record)
+    working_set.queues.calendars[transaction.asset] = record
+    working_set.queues.stopped_accounts_cache.clear()
+    working_set.written_records[calendar_key(transaction.asset)] = CALENDAR_RECORD.encode(record)
     return outcomes.SETTLED

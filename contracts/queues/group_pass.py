@@ -29,8 +29,8 @@ from tallystick.contracts.queues.cycles import (
 )
 from tallystick.contracts.queues.groups import (
     Queues,
-    drop_unfundable,
-    find_overtaking,
+    drop_unfundable_payments,
+    find_overtaking_payments,
     split_into_groups,
 )
 from tallystick.contracts.queues.netting import Obligation
@@ -69,17 +69,17 @@ class GroupPass(QueuePass):
 
     def __init__(
         self,
-        working: WorkingSet,
+        working_set: WorkingSet,
         asset: str,
         debtors: Sequence[QueuedDebtor2],
         steps_max: int,
         outcomes_max: int,
     ) -> None:
-        super().__init__(working, asset, outcomes_max)
+        super().__init__(working_set, asset, outcomes_max)
         self._debtors, self._steps_max = debtors, steps_max
-        self._depths: Counter[int] = Counter()
+        self._queue_depths: Counter[int] = Counter()
         for row in debtors:
-            self._depths[row.bank] += row.payments
+            self._queue_depths[row.bank] += row.payments
         self._entries: list[QueueEntry] = []
         """The payments that can settle now. `_payments` has each at the same position."""
         self._payments: list[Obligation] = []
@@ -91,7 +91,7 @@ class GroupPass(QueuePass):
         self._ending_work = 0
         self._waiting_for_funds: set[bytes] = set()
         """The debtors that a credit can help, including those with a blocked amount."""
-        self._unchecked: list[QueueEntry] = []
+        self._unchecked_entries: list[QueueEntry] = []
         """The payments that are overdue, or whose debtor has new keys."""
         self._settling: dict[int, Pending] = {}
         self.banks_rewritten: set[int] = set()
@@ -108,34 +108,34 @@ class GroupPass(QueuePass):
         return len(self._settling)
 
     def run_netting(
-        self, budget: PassBudget, due_ms: int, waiting: Sequence[int], number: int
+        self, budget: PassBudget, due_ms: int, waiting_debtors: Sequence[int], number: int
     ) -> None:
         """Settle payments that were due at `due_ms`, in pass `number` of the asset.
 
-        `waiting` has the debtors that need a turn. The first one gets it if the pass has its whole
-        budget.
+        `waiting_debtors` has the debtors that need a turn. The first one gets it if the pass has
+        its whole budget.
         """
         read_queue = partial(self._working.queues.get_entries, asset=self._asset)
         view = QueueView(self._debtors, read_queue, budget.reading_steps)
-        view.select([self._debtors[debtor] for debtor in waiting])
+        view.select([self._debtors[debtor] for debtor in waiting_debtors])
         self.steps += view.steps
         self.banks_read, self.is_final = view.banks, view.is_complete
         self._load_payments(due_ms)
-        first_debtor = waiting[0]
-        eligible = [
+        first_debtor = waiting_debtors[0]
+        eligible_debtors = [
             debtor
-            for debtor in waiting
+            for debtor in waiting_debtors
             if debtor == first_debtor or view.covers_cycles(self._debtors[debtor].bank)
         ]
-        rounds = self._serve_groups(budget, eligible)
+        rounds = self._serve_groups(budget, eligible_debtors)
         for position, payment in sorted(self._settling.items()):
             moved = (self._entries[position].amount_minor,)
             pending.settle(self._working, payment, Cause.FUNDED, moved)
-        unchecked = {entry.debtor for entry in self._unchecked}
+        unchecked_debtors = {entry.debtor for entry in self._unchecked_entries}
         for debtor, turns in rounds.items():
             row = self._debtors[debtor]
             windows = view.windows if debtor == first_debtor else 0
-            turns = max(turns, windows + 1, _RECHECK_TURNS * (row.account in unchecked))
+            turns = max(turns, windows + 1, _RECHECK_TURNS * (row.account in unchecked_debtors))
             self.served[row.account] = replace(
                 row,
                 last_pass=number,
@@ -156,20 +156,21 @@ class GroupPass(QueuePass):
         self._entries = [entry for queue in queues.values() for entry in queue]
         debtor_indexes = {queue[0].debtor: debtor for debtor, queue in queues.items() if queue}
         controls = self._working.controls
-        outside = len(self._debtors)
+        outside_payee = len(self._debtors)
         restricted_payees = [
             account for account in debtor_indexes if controls.can_refuse(account, self._asset)
         ]
         self._payee_rules = {
             debtor_indexes[account]: self._count_rules(account) for account in restricted_payees
         }
-        refused_from = self._find_refused_amounts(restricted_payees)
+        min_refused_amounts = self._find_refused_amounts(restricted_payees)
         self._payments = [
             Obligation(
                 debtor_indexes[entry.debtor],
-                outside
-                if refused_from and 0 < refused_from.get(entry.creditor, 0) <= entry.amount_minor
-                else debtor_indexes.get(entry.creditor, outside),
+                outside_payee
+                if min_refused_amounts
+                and 0 < min_refused_amounts.get(entry.creditor, 0) <= entry.amount_minor
+                else debtor_indexes.get(entry.creditor, outside_payee),
                 entry.amount_minor,
                 entry.priority > 0,
             )
@@ -178,23 +179,25 @@ class GroupPass(QueuePass):
 
     def _load_queue(self, debtor: int, due_ms: int) -> list[QueueEntry]:
         """Note a debtor's funds, and return its payments that can settle."""
-        working, row = self._working, self._debtors[debtor]
+        working_set, row = self._working, self._debtors[debtor]
         account = self._get_account(row.account)
-        now_ms = working.time_ms
+        now_ms = working_set.time_ms
         keys = key_fingerprint(account)
         due = []
         is_interrupted = False
-        for entry in working.queues.get_entries(row.bank, self._asset):
+        for entry in working_set.queues.get_entries(row.bank, self._asset):
             if entry.debtor != row.account:
                 continue
             if entry.settle_by_ms < now_ms:
-                self._unchecked.append(entry)
+                self._unchecked_entries.append(entry)
             elif entry.keys != keys:
-                self._unchecked.append(entry)
+                self._unchecked_entries.append(entry)
                 is_interrupted = True  # later payments must not overtake this one
             elif entry.from_ms <= due_ms and not is_interrupted:
                 due.append(entry)
-        if is_debit_stopped(working, row.account, self._asset, account.balance(self._asset), False):
+        if is_debit_stopped(
+            working_set, row.account, self._asset, account.balance(self._asset), False
+        ):
             self._waiting_for_funds.add(row.account)
             return []
         self._funds[debtor] = self._spendable_minor(row.account)
@@ -211,13 +214,13 @@ class GroupPass(QueuePass):
         for entry in self._entries if payees else ():
             if entry.creditor in amounts:
                 amounts[entry.creditor].add(entry.amount_minor)
-        refused_from = {}
+        min_refused_amounts = {}
         for payee, unsorted in amounts.items():
             ascending = sorted(unsorted)
             accepted = bisect_left(ascending, True, key=partial(self._is_refused, payee))
             if accepted < len(ascending):
-                refused_from[payee] = ascending[accepted]
-        return refused_from
+                min_refused_amounts[payee] = ascending[accepted]
+        return min_refused_amounts
 
     def _is_refused(self, payee: bytes, amount_minor: int) -> bool:
         credit = Credit(b"", payee, self._asset, amount_minor)
@@ -225,17 +228,19 @@ class GroupPass(QueuePass):
 
     # -- Turns -------------------------------------------------------------------------------------
 
-    def _serve_groups(self, budget: PassBudget, eligible: Sequence[int]) -> dict[int, int]:
+    def _serve_groups(self, budget: PassBudget, eligible_debtors: Sequence[int]) -> dict[int, int]:
         """Serve the first debtor's group, and then the others that fit, smallest first.
 
         Returns the debtors that have had their turn, each with the turns that show it to be stuck.
         """
-        queues = drop_unfundable(self._funds, self._payments)
+        queues = drop_unfundable_payments(self._funds, self._payments)
         self._waiting_for_funds.update([self._debtors[debtor].account for debtor in queues])
-        rounds = {debtor: 1 for debtor in eligible if debtor not in queues}
-        ranks = {debtor: rank for rank, debtor in enumerate(eligible)}
+        rounds = {debtor: 1 for debtor in eligible_debtors if debtor not in queues}
+        ranks = {debtor: rank for rank, debtor in enumerate(eligible_debtors)}
         groups = split_into_groups(self._payments, queues)
-        groups.sort(key=lambda group: (eligible[0] not in group, sum(map(len, group.values()))))
+        groups.sort(
+            key=lambda group: (eligible_debtors[0] not in group, sum(map(len, group.values())))
+        )
         outcomes_max, payee_work = self._outcomes_left, 0
         for group in groups:
             order = sorted(group.keys() & ranks.keys(), key=ranks.__getitem__)
@@ -259,7 +264,7 @@ class GroupPass(QueuePass):
         banks = {self._debtors[debtor].bank for debtor in group}
         return budget.compute_allowance(
             payments,
-            sum([self._depths[bank] for bank in banks]),
+            sum([self._queue_depths[bank] for bank in banks]),
             INDEX_STEPS * payments + estimate_debtor_steps(self._payments, group),
             max([self._payee_rules.get(debtor, 0) for debtor in group]),
         )
@@ -308,11 +313,11 @@ class GroupPass(QueuePass):
     def _load_payee(self, group: Queues, position: int) -> None:
         if self._payments[position].creditor not in group:
             payee = self._entries[position].creditor
-            self._payee_work_remaining -= self._preload(payee) + RULE_WORK * self._count_rules(
+            self._payee_work_remaining -= self._preload_payee_controls(
                 payee
-            )
+            ) + RULE_WORK * self._count_rules(payee)
 
-    def _preload(self, payee: bytes) -> int:
+    def _preload_payee_controls(self, payee: bytes) -> int:
         """Load a payee's controls, and return the metered work."""
         work_before = self._working.meter.work
         self._working.controls.preload(payee)
@@ -352,7 +357,7 @@ class GroupPass(QueuePass):
             payee = local_indexes[creditor] if position in certain else len(local_indexes)
             payments.append(Obligation(local_indexes[debtor], payee, amount_minor, is_ordered))
         funds = [*(self._funds[debtor] for debtor in group), 0]
-        overtaking = find_overtaking(self._payments, candidates)
+        overtaking = find_overtaking_payments(self._payments, candidates)
         choice = netting.choose_payments(funds, payments, steps_max, overtaking)
         self.steps += choice.steps
         return [candidates[index] for index in choice.payments], choice.is_final
@@ -373,7 +378,7 @@ class GroupPass(QueuePass):
         search = CycleSearch(self._funds, self._payments, remaining)
         banks = {self._debtors[debtor].bank for debtor in group} - self.banks_rewritten
         steps_end -= estimate_debtor_steps(self._payments, group)
-        steps_end -= REWRITE_STEPS * sum([self._depths[bank] for bank in banks])
+        steps_end -= REWRITE_STEPS * sum([self._queue_depths[bank] for bank in banks])
         self._payee_work_remaining = max(self._payee_work_remaining, 1)
         searched: list[int] = []
         outcomes = 0
@@ -434,7 +439,7 @@ class GroupPass(QueuePass):
     def _recheck_payments(self) -> None:
         """Check overdue and re-keyed payments with the steps that are left, the banks in turn."""
         by_bank: dict[int, list[QueueEntry]] = {}
-        for entry in self._unchecked:
+        for entry in self._unchecked_entries:
             by_bank.setdefault(self._get_account(entry.debtor).participant, []).append(entry)
         self.is_final &= not by_bank
         banks = sorted(by_bank)
@@ -470,7 +475,9 @@ class GroupPass(QueuePass):
                     self._reject(payment, Cause.DAY_CLOSED, RejectReason.UNSETTLED_AT_CLOSE)
 
     def _count_ending_steps(self, bank: int) -> int:
-        rewriting_steps = 0 if bank in self.banks_rewritten else REWRITE_STEPS * self._depths[bank]
+        rewriting_steps = (
+            0 if bank in self.banks_rewritten else REWRITE_STEPS * self._queue_depths[bank]
+        )
         return OUTCOME_STEPS + rewriting_steps
 
     def _can_end_payment(self, bank: int) -> bool:
@@ -482,7 +489,7 @@ class GroupPass(QueuePass):
     def _try_charge_ending(self, bank: int, entry: QueueEntry) -> bool:
         if not self._can_end_payment(bank) or self._ending_work >= _ENDING_WORK_MAX:
             return False
-        self._ending_work += self._preload(entry.creditor)
+        self._ending_work += self._preload_payee_controls(entry.creditor)
         self.steps += self._count_ending_steps(bank)
         self.banks_rewritten.add(bank)
         return True

@@ -15,7 +15,7 @@ Queues: TypeAlias = dict[int, list[int]]
 _Graph: TypeAlias = Mapping[int, Sequence[int]]
 
 
-def drop_unfundable(funds: Sequence[int], payments: Sequence[Obligation]) -> Queues:
+def drop_unfundable_payments(funds: Sequence[int], payments: Sequence[Obligation]) -> Queues:
     """Return the payments that their debtor could make if it received all the others that remain.
 
     Accounts that owe each other could otherwise pay any amount without having money. A payment that
@@ -92,7 +92,7 @@ def split_into_groups(payments: Sequence[Obligation], queues: Queues) -> list[Qu
     payees, payers = _build_graphs(payments, queues)
     neighbours = {debtor: [*payees[debtor], *payers[debtor]] for debtor in queues}
     groups = []
-    for connected in _traverse(neighbours, sorted(queues)):
+    for connected in _search_depth_first(neighbours, sorted(queues)):
         if sum([len(queues[debtor]) for debtor in connected]) <= SEARCH_PAYMENTS_MAX:
             groups.append(connected)
         else:
@@ -100,7 +100,7 @@ def split_into_groups(payments: Sequence[Obligation], queues: Queues) -> list[Qu
     return [{debtor: queues[debtor] for debtor in sorted(group)} for group in groups]
 
 
-def find_overtaking(payments: Sequence[Obligation], candidates: Sequence[int]) -> set[int]:
+def find_overtaking_payments(payments: Sequence[Obligation], candidates: Sequence[int]) -> set[int]:
     """Return the indexes of the candidates that follow a payment of their debtor that is left out.
 
     Releasing them first could use up the funds of a more valuable set. The result is empty if there
@@ -132,11 +132,11 @@ def _build_graphs(payments: Sequence[Obligation], queues: Queues) -> tuple[_Grap
 
 def _find_components(payees: _Graph, payers: _Graph, debtors: Iterable[int]) -> list[list[int]]:
     """Return the strongly connected components, each before those that it pays (Kosaraju)."""
-    finished = [debtor for tree in _traverse(payees, debtors) for debtor in tree]
-    return _traverse(payers, reversed(finished))
+    finished = [debtor for tree in _search_depth_first(payees, debtors) for debtor in tree]
+    return _search_depth_first(payers, reversed(finished))
 
 
-def _traverse(graph: _Graph, roots: Iterable[int]) -> list[list[int]]:
+def _search_depth_first(graph: _Graph, roots: Iterable[int]) -> list[list[int]]:
     """Search depth first from each root that is still unvisited. Return each tree in postorder."""
     visited: set[int] = set()
     trees = []

@@ -30,65 +30,69 @@ _PENDING_STOP_REASONS: Final = {Phase.CLOSED: RejectReason.BUSINESS_DAY_CLOSED}
 """A pending payment has met its cut-off. Like a queued one, it can settle until the close."""
 
 
-def find_entry_stop_reason(working: WorkingSet, instruction: Instruction) -> RejectReason | None:
+def find_entry_stop_reason(
+    working_set: WorkingSet, instruction: Instruction
+) -> RejectReason | None:
     """Return why a new instruction cannot enter now, or None if it can or may be queued."""
     if instruction.options & InstructionOption.MAY_QUEUE.value:
         return None
-    return _find_stop_reason(working, instruction, _ENTRY_STOP_REASONS)
+    return _find_stop_reason(working_set, instruction, _ENTRY_STOP_REASONS)
 
 
 def find_pending_stop_reason(
-    working: WorkingSet, payment: Payment | Instruction
+    working_set: WorkingSet, payment: Payment | Instruction
 ) -> RejectReason | None:
     """Return why a held payment, authorization or deal side cannot settle now, or None."""
-    return _find_stop_reason(working, payment, _PENDING_STOP_REASONS)
+    return _find_stop_reason(working_set, payment, _PENDING_STOP_REASONS)
 
 
-def find_plain_stop_reason(working: WorkingSet, payment: Transfer | Payment) -> RejectReason | None:
+def find_plain_stop_reason(
+    working_set: WorkingSet, payment: Transfer | Payment
+) -> RejectReason | None:
     """Return why a plain payment cannot enter now, or None if it can.
 
     The reason is one that every released verifier accepts in a plain payment's receipt.
     """
-    reason = _find_stop_reason(working, payment, _ENTRY_STOP_REASONS)
+    reason = _find_stop_reason(working_set, payment, _ENTRY_STOP_REASONS)
     if reason is RejectReason.BLOCKED_BY_QUEUE:
         return RejectReason.INSUFFICIENT_FUNDS
     return None if reason is None else RejectReason.NOT_PERMITTED
 
 
 def _find_stop_reason(
-    working: WorkingSet,
+    working_set: WorkingSet,
     payment: Transfer | Payment | Instruction,
     late_reasons: Mapping[Phase, RejectReason],
 ) -> RejectReason | None:
-    if not working.level.binding_business_day:
+    if not working_set.level.binding_business_day:
         return None
     priority = Priority.NORMAL if isinstance(payment, Transfer) else payment.priority
     for leg in own_legs(payment):
-        bank = _find_bank(working, leg.debtor)
-        if bank == _find_bank(working, leg.creditor):
+        bank = _find_bank(working_set, leg.debtor)
+        if bank == _find_bank(working_set, leg.creditor):
             continue
-        if leg.debtor not in _find_stopped_accounts(working, bank, leg.asset):
+        if leg.debtor not in _find_stopped_accounts(working_set, bank, leg.asset):
             continue
-        if reason := late_reasons.get(working.queues.get_phase(leg.asset)):
+        if reason := late_reasons.get(working_set.queues.get_phase(leg.asset)):
             return reason
-        if is_suspended(working, bank):  # its queue cannot move, and must not block a capture
+        if is_suspended(working_set, bank):  # its queue cannot move, and must not block a capture
             continue
-        if working.queues.must_wait(bank, leg.asset, leg.debtor, priority):
+        if working_set.queues.must_wait(bank, leg.asset, leg.debtor, priority):
             return RejectReason.BLOCKED_BY_QUEUE
     return None
 
 
-def _find_stopped_accounts(working: WorkingSet, bank: int, asset: str) -> frozenset[bytes]:
+def _find_stopped_accounts(working_set: WorkingSet, bank: int, asset: str) -> frozenset[bytes]:
     """Return the accounts of a bank whose interbank payments may be stopped now.
 
     The result is cached in `QueueBook.stopped_accounts_cache`, which plain payments read directly.
     """
-    queues = working.queues
+    queues = working_set.queues
     accounts = queues.stopped_accounts_cache.get((bank, asset))
     if accounts is None:
         is_late = queues.get_phase(asset) in _ENTRY_STOP_REASONS
-        root = account_id(working.chain, ParticipantId(bank), ROOT_SERIAL)
-        holder = get_bank_role_holder(working, bank, SETTLEMENT_ACCOUNT) or root
+        root = account_id(working_set.chain, ParticipantId(bank), ROOT_SERIAL)
+        holder = get_bank_role_holder(working_set, bank, SETTLEMENT_ACCOUNT) or root
         accounts = queues.stopped_accounts_cache[bank, asset] = frozenset(
             account
             for account in (root, holder)
@@ -97,5 +101,7 @@ def _find_stopped_accounts(working: WorkingSet, bank: int, asset: str) -> frozen
     return accounts
 
 
-def _find_bank(working: WorkingSet, account: bytes) -> int:
-    return require_present(working.accounts[account], "a party to a payment is missing").participant
+def _find_bank(working_set: WorkingSet, account: bytes) -> int:
+    return require_present(
+        working_set.accounts[account], "a party to a payment is missing"
+    ).participant

@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from tallystick.contracts import outcomes, pending
-from tallystick.contracts.outcomes import Decision, rejected
+from tallystick.contracts.outcomes import Decision, rejected_decision
 from tallystick.contracts.reviewers import may_decide
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.pending_records import PendingState, pending_key
@@ -11,25 +11,25 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.queues import ManageQueue, QueueAction
 
 
-def manage_queue(working: WorkingSet, transaction: ManageQueue, sender: Account) -> Decision:
+def manage_queue(working_set: WorkingSet, transaction: ManageQueue, sender: Account) -> Decision:
     """Reorder a queued payment.
 
     Rejects with NOT_PENDING both if there is no such payment and if the sender may not manage it.
     """
     bank = sender.participant
     key = pending_key(bank, transaction.payer, transaction.payment_id)
-    record = pending.read_pending_record(working, key)
+    record = pending.read_pending_record(working_set, key)
     if (
         record is None
         or (record.state, record.digest) != (PendingState.QUEUED, transaction.payment)
-        or record.until_ms < working.time_ms
+        or record.until_ms < working_set.time_ms
         or not (
             transaction.account == transaction.payer
-            or may_decide(working, transaction.account, sender)
+            or may_decide(working_set, transaction.account, sender)
         )
     ):
-        return rejected(RejectReason.NOT_PENDING)
-    queue = working.queues.get_queue_for_update(
+        return rejected_decision(RejectReason.NOT_PENDING)
+    queue = working_set.queues.get_queue_for_update(
         bank, pending.decode_pending(key, record).instruction.legs[0].asset
     )
     entry = queue.get(transaction.payer, transaction.payment_id)

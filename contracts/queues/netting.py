@@ -70,12 +70,12 @@ def choose_payments(
     for each payment. `overtaking` has the payments that follow one which the caller has left out.
     They are not at the front of their queue, so stage 1 stops at them.
     """
-    net = list(funds)
-    released = _settle_queue_heads(net, payments, overtaking)
+    net_positions = list(funds)
+    released = _settle_queue_heads(net_positions, payments, overtaking)
     remaining = _filter_fundable(
-        net, payments, [index for index in range(len(payments)) if index not in released]
+        net_positions, payments, [index for index in range(len(payments)) if index not in released]
     )
-    solver = _Solver(net, payments, remaining, steps_max - 3 * len(payments))
+    solver = _Solver(net_positions, payments, remaining, steps_max - 3 * len(payments))
     is_final = solver.solve()
     return NettingResult(sorted(released | solver.best), steps_max - solver.steps_left, is_final)
 
@@ -92,16 +92,16 @@ def _group_by_debtor(
 def _compute_net_positions(
     funds: Sequence[int], payments: Sequence[Obligation], indexes: Iterable[int]
 ) -> list[int]:
-    net = list(funds)
+    net_positions = list(funds)
     for index in indexes:
         debtor, creditor, amount_minor, _ = payments[index]
-        net[debtor] -= amount_minor
-        net[creditor] += amount_minor
-    return net
+        net_positions[debtor] -= amount_minor
+        net_positions[creditor] += amount_minor
+    return net_positions
 
 
 def _settle_queue_heads(
-    net: list[int], payments: Sequence[Obligation], overtaking: Container[int]
+    net_positions: list[int], payments: Sequence[Obligation], overtaking: Container[int]
 ) -> set[int]:
     """Settle payments one by one, strictly in queue order, and update `net`."""
     queues = {
@@ -109,17 +109,17 @@ def _settle_queue_heads(
         for account, indexes in _group_by_debtor(payments, range(len(payments))).items()
     }
     released = set()
-    credited = deque(queues)
-    while credited:
-        queue = queues.get(debtor := credited.popleft())
-        while queue and payments[queue[0]].amount_minor <= net[debtor]:
+    credited_accounts = deque(queues)
+    while credited_accounts:
+        queue = queues.get(debtor := credited_accounts.popleft())
+        while queue and payments[queue[0]].amount_minor <= net_positions[debtor]:
             if queue[0] in overtaking:
                 break
             released.add(index := queue.popleft())
             _, creditor, amount_minor, _ = payments[index]
-            net[debtor] -= amount_minor
-            net[creditor] += amount_minor
-            credited.append(creditor)
+            net_positions[debtor] -= amount_minor
+            net_positions[creditor] += amount_minor
+            credited_accounts.append(creditor)
     return released
 
 
@@ -127,16 +127,16 @@ def _filter_fundable(
     funds: Sequence[int], payments: Sequence[Obligation], indexes: list[int]
 ) -> list[int]:
     """Leave out the payments that their debtor could not pay even if it received everything."""
-    ceiling = list(funds)
+    funds_ceiling = list(funds)
     fundable = []
     for index in indexes:
-        ceiling[payments[index].creditor] += payments[index].amount_minor
+        funds_ceiling[payments[index].creditor] += payments[index].amount_minor
     for index in indexes:
         debtor, _, amount_minor, is_ordered = payments[index]
-        if amount_minor <= ceiling[debtor]:
+        if amount_minor <= funds_ceiling[debtor]:
             fundable.append(index)
         if is_ordered:
-            ceiling[debtor] -= amount_minor
+            funds_ceiling[debtor] -= amount_minor
     return fundable
 
 
@@ -147,18 +147,18 @@ def _drop_latest_until_funded(
 
     Returns the payments that remain, which are the same in any order of debtors, and the positions.
     """
-    net = _compute_net_positions(funds, payments, indexes)
+    net_positions = _compute_net_positions(funds, payments, indexes)
     queues = _group_by_debtor(payments, indexes)
-    short_debtors = [account for account in queues if net[account] < 0]
+    short_debtors = [account for account in queues if net_positions[account] < 0]
     while short_debtors:
         debtor = short_debtors.pop()
-        while net[debtor] < 0:
+        while net_positions[debtor] < 0:
             _, creditor, amount_minor, _ = payments[queues[debtor].pop()]
-            net[debtor] += amount_minor
-            net[creditor] -= amount_minor
-            if -amount_minor <= net[creditor] < 0:
+            net_positions[debtor] += amount_minor
+            net_positions[creditor] -= amount_minor
+            if -amount_minor <= net_positions[creditor] < 0:
                 short_debtors.append(creditor)
-    return {index for queue in queues.values() for index in queue}, net
+    return {index for queue in queues.values() for index in queue}, net_positions
 
 
 def _compute_shortfall_change(
@@ -188,24 +188,24 @@ class _LocalSearch:
     ) -> None:
         """`indexes` must list the payments by descending amount."""
         self._payments = payments
-        self.net = net = _compute_net_positions(funds, payments, indexes)
-        self._ordered = _group_by_debtor(
+        self.net = net_positions = _compute_net_positions(funds, payments, indexes)
+        self._ordered_payments = _group_by_debtor(
             payments, sorted([index for index in indexes if payments[index].is_ordered])
         )
         self._outgoing: list[list[_Move]] = [[] for _ in funds]
         self._dropped: list[list[_Move]] = [[] for _ in funds]
         """The dropped normal payments to each account."""
-        self._restored: Counter[int] = Counter()
-        self._blocked: set[int] = set()
+        self._restore_counts: Counter[int] = Counter()
+        self._blocked_debtors: set[int] = set()
         """The debtors that have lost an ordered payment, and so cannot pay normal ones."""
-        self._latest = -1
+        self._last_moved = -1
         for index in indexes:
             debtor, creditor, amount_minor, is_ordered = payments[index]
             if is_ordered:
                 continue
-            if amount_minor <= -net[debtor] and amount_minor <= net[creditor]:
-                net[debtor] += amount_minor
-                net[creditor] -= amount_minor
+            if amount_minor <= -net_positions[debtor] and amount_minor <= net_positions[creditor]:
+                net_positions[debtor] += amount_minor
+                net_positions[creditor] -= amount_minor
                 self._dropped[creditor].append((amount_minor, index, debtor))
             else:
                 self._outgoing[debtor].append((amount_minor, index, creditor))
@@ -214,7 +214,7 @@ class _LocalSearch:
 
     def get_kept_payments(self) -> set[int]:
         normal = {index for moves in self._outgoing for _, index, _ in moves}
-        return normal.union(*self._ordered.values())
+        return normal.union(*self._ordered_payments.values())
 
     def cover_shortfalls(self, width: int, power: int, moves_max: int) -> int | None:
         """Return the number of moves after which no account is short, or None if it takes more.
@@ -222,26 +222,28 @@ class _LocalSearch:
         Each move is chosen from the `width` payments whose amount is nearest to the shortfall.
         It minimizes the sum of the two accounts' shortfalls, each raised to `power` (1 or 2).
         """
-        net, moves = self.net, 0
-        shortfalls = [(position, account) for account, position in enumerate(net) if position < 0]
+        net_positions, moves = self.net, 0
+        shortfalls = [
+            (position, account) for account, position in enumerate(net_positions) if position < 0
+        ]
         heapify(shortfalls)
         while shortfalls:
             position, account = heappop(shortfalls)
-            if position != net[account]:
+            if position != net_positions[account]:
                 continue
             if moves == moves_max:
                 return None
             moves += 1
             amount_minor, _, other = self._apply_best_move(account, width, power)
-            net[account] += amount_minor
-            net[other] -= amount_minor
+            net_positions[account] += amount_minor
+            net_positions[other] -= amount_minor
             for affected in (account, other):
-                if net[affected] < 0:
-                    heappush(shortfalls, (net[affected], affected))
+                if net_positions[affected] < 0:
+                    heappush(shortfalls, (net_positions[affected], affected))
         return moves
 
     def _apply_best_move(self, account: int, width: int, power: int) -> _Move:
-        net, shortfall = self.net, -self.net[account]
+        net_positions, shortfall = self.net, -self.net[account]
         options = []
         for is_drop, moves in enumerate((self._dropped[account], self._outgoing[account])):
             # Of equal payments, drop the latest and restore the first.
@@ -249,7 +251,7 @@ class _LocalSearch:
             first = max(0, min(bisect_left(moves, (shortfall,)) - width // 2, len(moves) - width))
             options += [
                 (
-                    _compute_shortfall_change(shortfall, net[other], amount, power),
+                    _compute_shortfall_change(shortfall, net_positions[other], amount, power),
                     is_drop,
                     amount,
                     order_sign * index,
@@ -259,20 +261,20 @@ class _LocalSearch:
                 if is_drop or self._may_restore(index, other)
             ]
         if not options:
-            self._blocked.add(account)
-            payment = self._payments[index := self._ordered[account].pop()]
+            self._blocked_debtors.add(account)
+            payment = self._payments[index := self._ordered_payments[account].pop()]
             return payment.amount_minor, index, payment.creditor
         _, is_drop, _, _, slot = min(options)
         sides = self._dropped, self._outgoing
         amount_minor, index, other = move = sides[is_drop][account].pop(slot)
         insort(sides[not is_drop][other], (amount_minor, index, account))
-        self._restored[index] += not is_drop
-        self._latest = index
+        self._restore_counts[index] += not is_drop
+        self._last_moved = index
         return move
 
     def _may_restore(self, index: int, debtor: int) -> bool:
-        is_fresh = index != self._latest and self._restored[index] < _RESTORES_MAX
-        return is_fresh and debtor not in self._blocked
+        is_fresh = index != self._last_moved and self._restore_counts[index] < _RESTORES_MAX
+        return is_fresh and debtor not in self._blocked_debtors
 
 
 class _Solver:
@@ -297,62 +299,62 @@ class _Solver:
             return True
         by_size = sorted(self._indexes, key=lambda index: self._payments[index].amount_minor)[::-1]
         for width, power in _ATTEMPTS:
-            setup = _SETUP_STEPS * count + len(self._funds)
+            setup_steps = _SETUP_STEPS * count + len(self._funds)
             move_steps = _MOVE_STEPS + width // 2
-            moves_max = min(3 * count, (self.steps_left - setup) * 2 // 3 // move_steps)
+            moves_max = min(3 * count, (self.steps_left - setup_steps) * 2 // 3 // move_steps)
             if moves_max <= 0:
                 break
-            attempt = _LocalSearch(self._funds, self._payments, by_size)
-            moves = attempt.cover_shortfalls(width, power, moves_max)
-            self.steps_left -= setup + move_steps * (moves_max if moves is None else moves)
+            search = _LocalSearch(self._funds, self._payments, by_size)
+            moves = search.cover_shortfalls(width, power, moves_max)
+            self.steps_left -= setup_steps + move_steps * (moves_max if moves is None else moves)
             if moves is not None:
-                self._refill_and_update_best(attempt.get_kept_payments(), attempt.net)
+                self._refill_and_update_best(search.get_kept_payments(), search.net)
         self._refill_and_update_best(*in_order)
         if count > SEARCH_PAYMENTS_MAX:
             return False
-        net = _compute_net_positions(self._funds, self._payments, self._indexes)
+        net_positions = _compute_net_positions(self._funds, self._payments, self._indexes)
         return self._branch_and_bound(
-            set(self._indexes), net, set(), self._total_value(self._indexes)
+            set(self._indexes), net_positions, set(), self._total_value(self._indexes)
         )
 
-    def _total_value(self, chosen: Iterable[int]) -> int:
-        return sum([self._payments[index].amount_minor for index in chosen])
+    def _total_value(self, selected: Iterable[int]) -> int:
+        return sum([self._payments[index].amount_minor for index in selected])
 
-    def _update_best(self, chosen: set[int]) -> None:
-        value_minor = self._total_value(chosen)
+    def _update_best(self, selected: set[int]) -> None:
+        value_minor = self._total_value(selected)
         if value_minor > self._best_minor:
-            self.best, self._best_minor = set(chosen), value_minor
+            self.best, self._best_minor = set(selected), value_minor
 
-    def _refill_and_update_best(self, selected: set[int], net: list[int]) -> None:
-        self._refill(selected, net)
+    def _refill_and_update_best(self, selected: set[int], net_positions: list[int]) -> None:
+        self._refill(selected, net_positions)
         self._update_best(selected)
 
-    def _refill(self, selected: set[int], net: list[int]) -> None:
+    def _refill(self, selected: set[int], net_positions: list[int]) -> None:
         """Add dropped payments again, in queue order, while they fit and steps are left."""
         dropped = _group_by_debtor(
             self._payments, [index for index in self._indexes if index not in selected]
         )
-        credited = dict.fromkeys(dropped)
-        while credited:
-            del credited[debtor := next(iter(credited))]
+        credited_accounts = dict.fromkeys(dropped)
+        while credited_accounts:
+            del credited_accounts[debtor := next(iter(credited_accounts))]
             cost = 1 + len(dropped[debtor]) // 2
             if cost > self.steps_left:
                 return
             self.steps_left -= cost
             for index in dropped[debtor]:
                 _, creditor, amount_minor, is_ordered = self._payments[index]
-                if amount_minor <= net[debtor]:
+                if amount_minor <= net_positions[debtor]:
                     selected.add(index)
-                    net[debtor] -= amount_minor
-                    net[creditor] += amount_minor
+                    net_positions[debtor] -= amount_minor
+                    net_positions[creditor] += amount_minor
                     if creditor in dropped:
-                        credited[creditor] = None
+                        credited_accounts[creditor] = None
                 elif is_ordered:
                     break
             dropped[debtor] = [index for index in dropped[debtor] if index not in selected]
 
     def _branch_and_bound(
-        self, selected: set[int], net: list[int], fixed: set[int], value_minor: int
+        self, selected: set[int], net_positions: list[int], fixed: set[int], value_minor: int
     ) -> bool:
         """Try each way to cover the largest shortfall without dropping a `fixed` payment.
 
@@ -362,7 +364,11 @@ class _Solver:
         if self.steps_left < cost:
             return False
         self.steps_left -= cost
-        shortfalls = [(net[account], account) for account in self._queues if net[account] < 0]
+        shortfalls = [
+            (net_positions[account], account)
+            for account in self._queues
+            if net_positions[account] < 0
+        ]
         if value_minor + sum([position for position, _ in shortfalls]) <= self._best_minor:
             return True
         if not shortfalls:
@@ -377,12 +383,14 @@ class _Solver:
         for index in branches:
             _, creditor, amount_minor, _ = self._payments[index]
             selected.remove(index)
-            net[debtor] += amount_minor
-            net[creditor] -= amount_minor
-            if not self._branch_and_bound(selected, net, fixed, value_minor - amount_minor):
+            net_positions[debtor] += amount_minor
+            net_positions[creditor] -= amount_minor
+            if not self._branch_and_bound(
+                selected, net_positions, fixed, value_minor - amount_minor
+            ):
                 return False
-            net[debtor] -= amount_minor
-            net[creditor] += amount_minor
+            net_positions[debtor] -= amount_minor
+            net_positions[creditor] += amount_minor
             selected.add(index)
             fixed.add(index)
         fixed.difference_update(branches)

@@ -36,13 +36,13 @@ class NettingPass(QueuePass):
 
     def __init__(
         self,
-        working: WorkingSet,
+        working_set: WorkingSet,
         asset: str,
         record: NettingRecord,
         steps_max: int,
         outcomes_max: int,
     ) -> None:
-        super().__init__(working, asset, outcomes_max)
+        super().__init__(working_set, asset, outcomes_max)
         self._record, self._steps_max = record, steps_max
         depths: Counter[int] = Counter()
         for row in record.debtors:
@@ -63,7 +63,7 @@ class NettingPass(QueuePass):
         self.is_final = self._reads_all = len(self.bank_selection.banks) == len(depths)
         """Whether another pass over the same state is certain to do nothing."""
 
-    def net(self, due_ms: int) -> None:
+    def run_netting(self, due_ms: int) -> None:
         """Settle a set of the payments that were due at `due_ms`."""
         banks, reserved_outcomes, queues = self.bank_selection.banks, self._outcomes_left // 2, []
         for banks_served, bank in enumerate(banks):
@@ -145,9 +145,9 @@ class NettingPass(QueuePass):
 
     def _load_due_payments(self, bank: int, due_ms: int) -> list[list[QueueEntry]]:
         """Return the payments that can settle, for each of a bank's accounts that may pay."""
-        working, queues = self._working, []
-        entries = working.queues.get_entries(bank, self._asset)
-        now_ms = working.time_ms
+        working_set, queues = self._working, []
+        entries = working_set.queues.get_entries(bank, self._asset)
+        now_ms = working_set.time_ms
         for account_id in sorted({entry.debtor for entry in entries}):
             keys = key_fingerprint(self._get_account(account_id))
             due = []
@@ -164,7 +164,7 @@ class NettingPass(QueuePass):
                 if entry.from_ms <= due_ms:
                     due.append(entry)
             balance_minor = self._get_account(account_id).balance(self._asset)
-            if due and is_debit_stopped(working, account_id, self._asset, balance_minor, False):
+            if due and is_debit_stopped(working_set, account_id, self._asset, balance_minor, False):
                 self._stopped_debtors.add(account_id)
             elif due:
                 queues.append(due)

@@ -18,8 +18,8 @@ from tallystick.network.wire.reason_codes import RejectReason
 class QueuePass:
     """The base of a pass over one asset, which can end `outcomes_max` payments."""
 
-    def __init__(self, working: WorkingSet, asset: str, outcomes_max: int) -> None:
-        self._working, self._asset = working, asset
+    def __init__(self, working_set: WorkingSet, asset: str, outcomes_max: int) -> None:
+        self._working, self._asset = working_set, asset
         self._outcomes_left = outcomes_max
 
     def _recheck_payment(self, entry: QueueEntry) -> bool:

@@ -32,49 +32,53 @@ STEPS_PER_PAUSE_MS: Final = 100
 
 
 def run_rotation(
-    working: WorkingSet, block: BlockInput, assets: Collection[str], changes_controls: bool
+    working_set: WorkingSet, block: BlockInput, assets: Collection[str], changes_controls: bool
 ) -> tuple[dict[str, NettingRecord2], list[PassReport]]:
     """Run the passes that are due. Return each asset's new schedule, and a report of each pass."""
-    records = {asset: _refresh_schedule(working, asset, changes_controls) for asset in assets}
+    records = {asset: _refresh_schedule(working_set, asset, changes_controls) for asset in assets}
     budget = PassBudget.from_parameters(block.parameters)
     steps_left = budget.steps
     reports = []
-    for asset in _select_assets_for_pass(working, records):
-        outcomes_max = block.parameters.block_transactions_max - len(working.ended_payments)
+    for asset in _select_assets_for_pass(working_set, records):
+        outcomes_max = block.parameters.block_transactions_max - len(working_set.ended_payments)
         if outcomes_max <= 0 or steps_left < budget.steps // 2:
             break
-        netting_pass = GroupPass(working, asset, records[asset].debtors, steps_left, outcomes_max)
-        ended_before = len(working.ended_payments)
-        records[asset] = _run_pass(working, asset, records[asset], netting_pass, budget)
-        unsettled = len(working.ended_payments) - ended_before - netting_pass.settled_count
+        netting_pass = GroupPass(
+            working_set, asset, records[asset].debtors, steps_left, outcomes_max
+        )
+        ended_before = len(working_set.ended_payments)
+        records[asset] = _run_pass(working_set, asset, records[asset], netting_pass, budget)
+        unsettled = len(working_set.ended_payments) - ended_before - netting_pass.settled_count
         reports.append(PassReport(asset, netting_pass.steps, netting_pass.settled_count, unsettled))
         steps_left -= netting_pass.steps
     return records, reports
 
 
-def _refresh_schedule(working: WorkingSet, asset: str, changes_controls: bool) -> NettingRecord2:
+def _refresh_schedule(
+    working_set: WorkingSet, asset: str, changes_controls: bool
+) -> NettingRecord2:
     """Return an asset's schedule, updated with what has happened in this block."""
-    queues = working.queues
-    value = working.record(netting_key(asset))
+    queues = working_set.queues
+    value = working_set.record(netting_key(asset))
     calendar = queues.calendar(asset)
-    close_ms = calendar.last_close_ms(working.time_ms)
+    close_ms = calendar.last_close_ms(working_set.time_ms)
     if value is None:
         # An asset whose queues were empty waits behind those that are already due.
-        record = NettingRecord2(2, (), close_ms, not_before_ms=working.time_ms)
+        record = NettingRecord2(2, (), close_ms, not_before_ms=working_set.time_ms)
     else:
         record = _upgrade_record_format(decode_netting_record(value))
     if asset in queues.calendars:
         dates = find_shortened_dates(queues.get_parent_calendar(asset), calendar)
-        heights = dict(record.shortened_days) | dict.fromkeys(dates, working.height)
+        heights = dict(record.shortened_days) | dict.fromkeys(dates, working_set.height)
         days = tuple((day.date, heights[day.date]) for day in calendar.days if day.date in heights)
         record = replace(record, shortened_days=days)
     if asset in queues.changed:
-        record = _summarize_queues(working, asset, record, queues.changed[asset])
+        record = _summarize_queues(working_set, asset, record, queues.changed[asset])
     if _is_closing(record, close_ms):
         if record.closing_ms == close_ms:
             return record
         return _reset_turns(replace(record, closing_ms=close_ms))
-    has_changed = asset in queues.changed or has_debtor_changed(working, asset, record.debtors)
+    has_changed = asset in queues.changed or has_debtor_changed(working_set, asset, record.debtors)
     return _reset_turns(record) if has_changed or changes_controls else record
 
 
@@ -86,16 +90,16 @@ def _upgrade_record_format(record: NettingRecord | NettingRecord2) -> NettingRec
 
 
 def _summarize_queues(
-    working: WorkingSet, asset: str, record: NettingRecord2, banks: Collection[int]
+    working_set: WorkingSet, asset: str, record: NettingRecord2, banks: Collection[int]
 ) -> NettingRecord2:
     """Summarize the queues of `banks` again. A new debtor's turn comes after all the others."""
     rows = [row for row in record.debtors if row.bank not in banks]
     previous = {row.account: row for row in record.debtors}
     for bank in banks:
         ordered_debtors = {
-            entry.debtor for entry in working.queues.get_entries(bank, asset) if entry.priority
+            entry.debtor for entry in working_set.queues.get_entries(bank, asset) if entry.priority
         }
-        for summary in working.queues.summarize_debtors(bank, asset):
+        for summary in working_set.queues.summarize_debtors(bank, asset):
             row = previous.get(summary.account) or replace(
                 QueuedDebtor2(*astuple(summary)), last_pass=record.passes
             )
@@ -127,11 +131,13 @@ def _is_closing(record: NettingRecord2, close_ms: int) -> bool:
     return any(row.oldest_ms < close_ms for row in record.debtors)
 
 
-def _select_assets_for_pass(working: WorkingSet, records: dict[str, NettingRecord2]) -> list[str]:
+def _select_assets_for_pass(
+    working_set: WorkingSet, records: dict[str, NettingRecord2]
+) -> list[str]:
     """Return the assets that are closing, and one that is due, in the order of their pauses."""
-    now_ms, closing, due = working.time_ms, [], []
+    now_ms, closing, due = working_set.time_ms, [], []
     for asset, record in records.items():
-        calendar = working.queues.calendar(asset)
+        calendar = working_set.queues.calendar(asset)
         if _is_closing(record, calendar.last_close_ms(now_ms)):
             closing.append((record.not_before_ms, asset))
         elif (
@@ -144,15 +150,15 @@ def _select_assets_for_pass(working: WorkingSet, records: dict[str, NettingRecor
 
 
 def _run_pass(
-    working: WorkingSet,
+    working_set: WorkingSet,
     asset: str,
     record: NettingRecord2,
     netting_pass: GroupPass,
     budget: PassBudget,
 ) -> NettingRecord2:
     """Run one pass, and return the asset's new schedule."""
-    now_ms = working.time_ms
-    calendar = working.queues.calendar(asset)
+    now_ms = working_set.time_ms
+    calendar = working_set.queues.calendar(asset)
     close_ms = calendar.last_close_ms(now_ms)
     is_closing = _is_closing(record, close_ms)
     due_ms = close_ms - 1 if is_closing else now_ms
@@ -160,14 +166,14 @@ def _run_pass(
     is_served = True
     if waiting and not (is_closing and record.closed_ms == close_ms):
         first_account = record.debtors[waiting[0]].account
-        ended_before = len(working.ended_payments)
+        ended_before = len(working_set.ended_payments)
         netting_pass.run_netting(budget, due_ms, waiting, record.passes + 1)
         is_served = first_account in netting_pass.served
         debtors = tuple(netting_pass.served.get(row.account, row) for row in record.debtors)
         record = replace(record, debtors=debtors, passes=record.passes + 1)
         if netting_pass.is_final:
             record = _with_turns_left(record, 0)
-        elif len(working.ended_payments) > ended_before or (
+        elif len(working_set.ended_payments) > ended_before or (
             netting_pass.has_rechecked and not is_closing
         ):
             record = _reset_turns(record)
@@ -178,7 +184,9 @@ def _run_pass(
     woken_banks = {
         row.bank for row in record.debtors if row.wake_ms <= now_ms
     } & netting_pass.banks_read
-    record = _summarize_queues(working, asset, record, woken_banks | netting_pass.banks_rewritten)
+    record = _summarize_queues(
+        working_set, asset, record, woken_banks | netting_pass.banks_rewritten
+    )
     if is_closing and not _is_closing(record, close_ms):
         record = _reset_turns(record)
     if not is_served:

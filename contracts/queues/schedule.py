@@ -53,70 +53,75 @@ def compute_step_budget(block: BlockInput) -> int:
     return max(STEPS_MIN, block.parameters.block_work_max)
 
 
-def run_passes(working: WorkingSet, block: BlockInput) -> list[PassReport]:
+def run_passes(working_set: WorkingSet, block: BlockInput) -> list[PassReport]:
     """Run the passes that are due, and add the payments that they end to `working.ending`."""
-    assets_record = working.record(QUEUED_ASSETS_KEY)
-    if assets_record is None and not working.queues.changed:
+    assets_record = working_set.record(QUEUED_ASSETS_KEY)
+    if assets_record is None and not working_set.queues.changed:
         return []
     stored = () if assets_record is None else QUEUED_ASSETS.decode_trusted(assets_record).assets
-    assets = sorted({*stored, *working.queues.changed})
+    assets = sorted({*stored, *working_set.queues.changed})
     changes_controls = may_change_controls(block)
-    run_version = _run_v1_passes if working.level.netting == 1 else run_rotation
-    records, reports = run_version(working, block, assets, changes_controls)
-    _write_queue_state(working, records, stored)
+    run_version = _run_v1_passes if working_set.level.netting == 1 else run_rotation
+    records, reports = run_version(working_set, block, assets, changes_controls)
+    _write_queue_state(working_set, records, stored)
     return reports
 
 
 def _run_v1_passes(
-    working: WorkingSet, block: BlockInput, queued_assets: Collection[str], changes_controls: bool
+    working_set: WorkingSet,
+    block: BlockInput,
+    queued_assets: Collection[str],
+    changes_controls: bool,
 ) -> tuple[dict[str, NettingRecord], list[PassReport]]:
     records = {
-        asset: _refresh_schedule(working, asset, changes_controls) for asset in queued_assets
+        asset: _refresh_schedule(working_set, asset, changes_controls) for asset in queued_assets
     }
     reports = []
-    assets = _select_assets_for_pass(working, records)
+    assets = _select_assets_for_pass(working_set, records)
     for index, asset in enumerate(assets):
-        outcomes_left = block.parameters.block_transactions_max - len(working.ended_payments)
+        outcomes_left = block.parameters.block_transactions_max - len(working_set.ended_payments)
         if outcomes_left > 0:
             budget = (
                 compute_step_budget(block) // len(assets),
                 -(-outcomes_left // (len(assets) - index)),
             )
-            records[asset], report = _run_pass(working, asset, records[asset], *budget)
+            records[asset], report = _run_pass(working_set, asset, records[asset], *budget)
             reports.append(report)
     return records, reports
 
 
-def _refresh_schedule(working: WorkingSet, asset: str, changes_controls: bool) -> NettingRecord:
+def _refresh_schedule(working_set: WorkingSet, asset: str, changes_controls: bool) -> NettingRecord:
     """Return an asset's schedule, updated with what has happened in this block."""
-    value = working.record(netting_key(asset))
-    now_ms = working.time_ms
+    value = working_set.record(netting_key(asset))
+    now_ms = working_set.time_ms
     if value is None:
         # An asset whose queues were empty waits behind those that are already due.
-        closed_ms = working.queues.calendar(asset).last_close_ms(now_ms)
+        closed_ms = working_set.queues.calendar(asset).last_close_ms(now_ms)
         record = NettingRecord(1, (), closed_ms, not_before_ms=now_ms)
     else:
         record = cast("NettingRecord", decode_netting_record(value))
-    if asset in working.queues.changed:
-        record = _summarize_queues(working, asset, record, working.queues.changed[asset])
-    elif not changes_controls and not has_debtor_changed(working, asset, record.debtors):
+    if asset in working_set.queues.changed:
+        record = _summarize_queues(working_set, asset, record, working_set.queues.changed[asset])
+    elif not changes_controls and not has_debtor_changed(working_set, asset, record.debtors):
         return record
     return replace(record, is_due=True, quiet_rounds=0)
 
 
 def _summarize_queues(
-    working: WorkingSet, asset: str, record: NettingRecord, banks: set[int]
+    working_set: WorkingSet, asset: str, record: NettingRecord, banks: set[int]
 ) -> NettingRecord:
     rows = [row for row in record.debtors if row.bank not in banks]
-    rows += [row for bank in banks for row in working.queues.summarize_debtors(bank, asset)]
+    rows += [row for bank in banks for row in working_set.queues.summarize_debtors(bank, asset)]
     return replace(record, debtors=tuple(sorted(rows, key=lambda row: (row.bank, row.account))))
 
 
-def _select_assets_for_pass(working: WorkingSet, records: dict[str, NettingRecord]) -> list[str]:
+def _select_assets_for_pass(
+    working_set: WorkingSet, records: dict[str, NettingRecord]
+) -> list[str]:
     """Return the assets that are closing, or else the due one whose pause ended first."""
-    now_ms, closing, due = working.time_ms, [], []
+    now_ms, closing, due = working_set.time_ms, [], []
     for asset, record in records.items():
-        calendar = working.queues.calendar(asset)
+        calendar = working_set.queues.calendar(asset)
         close_ms = calendar.last_close_ms(now_ms)
         if close_ms and any(row.oldest_ms < close_ms for row in record.debtors):
             closing.append(asset)
@@ -127,23 +132,23 @@ def _select_assets_for_pass(working: WorkingSet, records: dict[str, NettingRecor
 
 
 def _run_pass(
-    working: WorkingSet, asset: str, record: NettingRecord, steps_max: int, outcomes_max: int
+    working_set: WorkingSet, asset: str, record: NettingRecord, steps_max: int, outcomes_max: int
 ) -> tuple[NettingRecord, PassReport]:
     """Run one pass, and return the asset's new schedule."""
-    now_ms = working.time_ms
-    ended_before = len(working.ended_payments)
-    close_ms = working.queues.calendar(asset).last_close_ms(now_ms)
+    now_ms = working_set.time_ms
+    ended_before = len(working_set.ended_payments)
+    close_ms = working_set.queues.calendar(asset).last_close_ms(now_ms)
     is_closing = any(row.oldest_ms < close_ms for row in record.debtors)
-    netting_pass = NettingPass(working, asset, record, steps_max, outcomes_max)
+    netting_pass = NettingPass(working_set, asset, record, steps_max, outcomes_max)
     if not is_closing:
-        netting_pass.net(now_ms)
+        netting_pass.run_netting(now_ms)
     else:
         if record.closed_ms < close_ms:
-            netting_pass.net(close_ms - 1)
+            netting_pass.run_netting(close_ms - 1)
         netting_pass.reject_leftovers(close_ms)
-    ended_count = len(working.ended_payments) - ended_before
+    ended_count = len(working_set.ended_payments) - ended_before
     woken_banks = {row.bank for row in record.debtors if row.wake_ms <= now_ms}
-    stale_banks = (woken_banks | working.queues.changed.get(asset, set())).intersection(
+    stale_banks = (woken_banks | working_set.queues.changed.get(asset, set())).intersection(
         netting_pass.bank_selection.banks
     )
     quiet_rounds = (
@@ -152,7 +157,7 @@ def _run_pass(
     rewritten_count = sum(row.payments for row in record.debtors if row.bank in stale_banks)
     pause_ms = (netting_pass.steps + REWRITE_STEPS * rewritten_count) // STEPS_PER_PAUSE_MS
     updated = replace(
-        _summarize_queues(working, asset, record, stale_banks),
+        _summarize_queues(working_set, asset, record, stale_banks),
         closed_ms=close_ms,
         is_due=is_closing
         or netting_pass.has_backlog
@@ -172,25 +177,27 @@ def _run_pass(
 
 
 def _write_queue_state(
-    working: WorkingSet,
+    working_set: WorkingSet,
     records: Mapping[str, NettingRecord | NettingRecord2],
     stored_assets: tuple[str, ...],
 ) -> None:
-    for asset, banks in working.queues.changed.items():
+    for asset, banks in working_set.queues.changed.items():
         for bank in sorted(banks):
-            entries = working.queues.get_entries(bank, asset)
+            entries = working_set.queues.get_entries(bank, asset)
             value = QUEUE_RECORD.encode(QueueRecord(1, entries)) if entries else None
-            _write_if_changed(working, queue_key(bank, asset), value)
+            _write_if_changed(working_set, queue_key(bank, asset), value)
     for asset, record in records.items():
         _write_if_changed(
-            working, netting_key(asset), NETTING_RECORD.encode(record) if record.debtors else None
+            working_set,
+            netting_key(asset),
+            NETTING_RECORD.encode(record) if record.debtors else None,
         )
     assets = tuple(asset for asset, record in records.items() if record.debtors)
     if assets != stored_assets:
         value = QUEUED_ASSETS.encode(QueuedAssets(1, assets)) if assets else None
-        _write_if_changed(working, QUEUED_ASSETS_KEY, value)
+        _write_if_changed(working_set, QUEUED_ASSETS_KEY, value)
 
 
-def _write_if_changed(working: WorkingSet, key: bytes, value: bytes | None) -> None:
-    if value != working.state.record(key):
-        working.written_records[key] = value
+def _write_if_changed(working_set: WorkingSet, key: bytes, value: bytes | None) -> None:
+    if value != working_set.state.record(key):
+        working_set.written_records[key] = value

@@ -17,17 +17,19 @@ def may_change_controls(block: BlockInput) -> bool:
     return not _CONTROL_CHANGE_TYPES.isdisjoint(types)
 
 
-def has_debtor_changed(working: WorkingSet, asset: str, debtors: Iterable[QueuedDebtor]) -> bool:
+def has_debtor_changed(
+    working_set: WorkingSet, asset: str, debtors: Iterable[QueuedDebtor]
+) -> bool:
     """Return whether a debtor has a new balance, new keys, or a newly due or overdue payment."""
     return any(
-        row.wake_ms <= working.time_ms or _has_account_changed(working, row.account, asset)
+        row.wake_ms <= working_set.time_ms or _has_account_changed(working_set, row.account, asset)
         for row in debtors
     )
 
 
-def _has_account_changed(working: WorkingSet, account_id: bytes, asset: str) -> bool:
-    after = working.changed_accounts.get(account_id)
-    before = None if after is None else working.accounts.before[account_id]
+def _has_account_changed(working_set: WorkingSet, account_id: bytes, asset: str) -> bool:
+    after = working_set.changed_accounts.get(account_id)
+    before = None if after is None else working_set.accounts.before[account_id]
     if after is None or before is None:
         return False
     has_new_keys = (after.keys, after.threshold) != (before.keys, before.threshold)

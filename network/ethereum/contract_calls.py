@@ -83,7 +83,7 @@ def check_order(reader: LedgerReader, order: Order) -> tuple[Holder | None, Hold
     payer = None
     if order.payer is not None and any(order.payer):
         payer = reader.find_address_holder(order.payer) or resolve_payer(reader, order.payer)
-    reason = reader.fault(payer, payee, order.asset, order.amount_minor)
+    reason = reader.find_rejection_reason(payer, payee, order.asset, order.amount_minor)
     if reason is not None:
         raise revert_error(f"{reason.sentence} ({reason.code})")
     return payer, payee
@@ -106,23 +106,25 @@ def execute_call(
     code, call = decoded
     match call.function:
         case Function.TOTAL_SUPPLY:
-            return erc20.number(reader.supply_minor(code, height))
+            return erc20.encode_uint(reader.supply_minor(code, height))
         case Function.BALANCE_OF:
             holder = resolve_address(reader, call.addresses[0])
-            return erc20.number(0 if holder is None else reader.balance_minor(holder, code, height))
+            return erc20.encode_uint(
+                0 if holder is None else reader.balance_minor(holder, code, height)
+            )
         case Function.ALLOWANCE:
-            return erc20.number(0)
+            return erc20.encode_uint(0)
         case Function.NAME | Function.SYMBOL | Function.DECIMALS:
             return encode_metadata_result(assets, code, call)
         case _:
             check_order(
                 reader, decode_transfer_order(assets, cast("Mapping[str, Any]", transaction))
             )
-            return erc20.number(True)
+            return erc20.encode_uint(True)
 
 
 def encode_metadata_result(assets: AssetRegistry, code: str, call: Call) -> bytes:
     """Return the ABI-encoded result of `name`, `symbol` or `decimals`, which never change."""
     if call.function is Function.DECIMALS:
-        return erc20.number(assets.exponents[code])
+        return erc20.encode_uint(assets.exponents[code])
     return erc20.encode_string(code)

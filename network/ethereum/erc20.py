@@ -157,10 +157,10 @@ def decode_call(content: bytes) -> Call:
 
 def encode_transfer_call(payee: bytes, amount_minor: int) -> bytes:
     """Return the ABI call data for `transfer(payee, amount)`."""
-    return Function.TRANSFER.selector + pad_address(payee) + number(amount_minor)
+    return Function.TRANSFER.selector + pad_address(payee) + encode_uint(amount_minor)
 
 
-def number(value: int) -> bytes:
+def encode_uint(value: int) -> bytes:
     """ABI-encode an integer or a boolean."""
     return int(value).to_bytes(_WORD_BYTES)
 
@@ -173,7 +173,12 @@ def pad_address(address: bytes) -> bytes:
 def encode_string(value: str) -> bytes:
     """ABI-encode a string as a function's only return value."""
     encoded = value.encode()
-    return number(_WORD_BYTES) + number(len(encoded)) + encoded + bytes(-len(encoded) % _WORD_BYTES)
+    return (
+        encode_uint(_WORD_BYTES)
+        + encode_uint(len(encoded))
+        + encoded
+        + bytes(-len(encoded) % _WORD_BYTES)
+    )
 
 
 def encode_revert_data(message: str) -> str:

@@ -78,7 +78,7 @@ def fetch_filter_changes(
             return FilterChanges(last, [header_to_json(block) for block in blocks])
         return FilterChanges(last, [encode_data(block.link) for block in blocks])
     log_query = parse_log_filter(reader, assets, query.filter)
-    last = reader.reach(after + 1, reader.height)
+    last = reader.last_scannable_height(after + 1, reader.height)
     while True:
         try:
             payments = reader.transfers(replace(log_query, first=after + 1, last=last))
@@ -143,7 +143,7 @@ class FilterRegistry:
             raise _filter_not_found_error()
         return decoded.question, cursor
 
-    def tell(self, id_: str, height: int) -> None:
+    def mark_delivered(self, id_: str, height: int) -> None:
         """Record that a filter's results were delivered up to `height`."""
         self._store_cursor(id_, height)
 
@@ -208,7 +208,7 @@ class FilterMethods:
     def _get_filter_changes(self, reader: LedgerReader, params: Sequence[Any]) -> list[Any]:
         query, after = self._filters.find(_first_param(params))
         changes = fetch_filter_changes(reader, self._assets, query, after)
-        self._filters.tell(_first_param(params), changes.height)
+        self._filters.mark_delivered(_first_param(params), changes.height)
         return changes.found
 
     def _get_filter_logs(self, reader: LedgerReader, params: Sequence[Any]) -> list[Any]:

@@ -12,7 +12,7 @@ from tallystick.network.ethereum.erc20 import (
     AssetRegistry,
     encode_revert_data,
     encode_transfer_call,
-    number,
+    encode_uint,
     pad_address,
 )
 from tallystick.network.ethereum.hex_encoding import encode_data, encode_quantity, format_address
@@ -148,7 +148,7 @@ def log_to_json(payment: EthereumPayment, assets: AssetRegistry) -> Document:
             encode_data(pad_address(payer)),
             encode_data(pad_address(payment.payee)),
         ],
-        "data": encode_data(number(payment.amount_minor)),
+        "data": encode_data(encode_uint(payment.amount_minor)),
         "blockNumber": encode_quantity(payment.height),
         "blockHash": encode_data(payment.link),
         "blockTimestamp": encode_quantity(payment.time_ms // 1000),

@@ -97,7 +97,7 @@ class LedgerReader(Directory, Protocol):
         """Return the payment with this digest, or None if it has no final outcome."""
         ...
 
-    def opened(self, account: bytes) -> tuple[int, int] | None:
+    def find_opening_position(self, account: bytes) -> tuple[int, int] | None:
         """Return the height and index of the transaction that opened an account.
 
         Returns None if there is no such transaction, as for accounts created at genesis.
@@ -119,7 +119,7 @@ class LedgerReader(Directory, Protocol):
         """
         ...
 
-    def reach(self, first: int, last: int) -> int:
+    def last_scannable_height(self, first: int, last: int) -> int:
         """Return the last block that one log query can cover without scanning too many payments.
 
         The query (`transfers`) starts at block `first`. The result is at most `last`.
@@ -134,7 +134,7 @@ class LedgerReader(Directory, Protocol):
         """Return the total issued less the total redeemed up to block `height`, in minor units."""
         ...
 
-    def fault(
+    def find_rejection_reason(
         self, payer: Holder | None, payee: Holder, asset: str, amount_minor: int
     ) -> RejectReason | None:
         """Return the reason why the ledger would reject this payment now.

@@ -259,7 +259,7 @@ def _get_account_opening(reader: LedgerReader, params: Params) -> object:
 
     Takes [account]. A position has the form 48210-17.
     """
-    position = reader.opened(parse_data(_get_param(params, 0), "The account", 20))
+    position = reader.find_opening_position(parse_data(_get_param(params, 0), "The account", 20))
     return None if position is None else f"{position[0]}-{position[1]}"
 
 

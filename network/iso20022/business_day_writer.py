@@ -13,8 +13,8 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import BusinessDayRequest
 from tallystick.network.iso20022.xml_writer import (
     build_file,
+    date_element,
     datetime_element,
-    day,
     document_element,
     parent_element,
     text_element,
@@ -101,7 +101,7 @@ def _build_day_report(report: DayReport | DayError, now: datetime) -> str:
     )
     return parent_element(
         "BizDayInf",
-        parent_element("SysDt", day("Dt", report.day)),
+        parent_element("SysDt", date_element("Dt", report.day)),
         parent_element("SysSts", parent_element("Sts", text_element("Cd", report.status))),
         parent_element("SysInfPerCcy", text_element("SysCcy", report.currency), *events),
     )

@@ -13,12 +13,12 @@ from typing import Final
 from tallystick.network.iso20022.entry_details import Details
 from tallystick.network.iso20022.values import Account, Agent, Remittance
 from tallystick.network.iso20022.xml_writer import (
-    account,
+    account_element,
     agent_element,
     build_file,
-    code,
+    code_element,
+    date_element,
     datetime_element,
-    day,
     document_element,
     parent_element,
     party_or_agent_element,
@@ -169,7 +169,7 @@ def _build_report_account(servicer: Agent, report: Report) -> str:
 
     The other account elements of a report omit the servicer.
     """
-    account_xml = account("Acct", report.account).removesuffix("</Acct>")
+    account_xml = account_element("Acct", report.account).removesuffix("</Acct>")
     return f"{account_xml}{agent_element('Svcr', servicer)}</Acct>"
 
 
@@ -194,7 +194,9 @@ def _build_balance(money: Money, balance: Balance) -> str:
         _build_amount(money, balance.minor),
         parent_element(
             "Dt",
-            datetime_element("DtTm", as_of) if isinstance(as_of, datetime) else day("Dt", as_of),
+            datetime_element("DtTm", as_of)
+            if isinstance(as_of, datetime)
+            else date_element("Dt", as_of),
         ),
     )
 
@@ -235,8 +237,8 @@ def _build_entry(money: Money, entry: Entry) -> str:
         text_element("NtryRef", entry.reference),
         amount,
         parent_element("Sts", text_element("Cd", "PDNG" if entry.is_pending else "BOOK")),
-        parent_element("BookgDt", day("Dt", booked_on)),
-        parent_element("ValDt", day("Dt", booked_on)),
+        parent_element("BookgDt", date_element("Dt", booked_on)),
+        parent_element("ValDt", date_element("Dt", booked_on)),
         reference,
         parent_element(
             "BkTxCd",
@@ -277,29 +279,29 @@ def _build_references(details: Details, servicer_reference: str) -> str:
 
 def _build_transaction_details(details: Details, booked: datetime) -> str:
     """Return an entry's parties, agents, purpose, remittance information and return reason."""
-    return_reason = details.returned
+    return_reason = details.return_reason
     return "".join(
         (
             parent_element(
                 "RltdPties",
                 party_or_agent_element("Dbtr", details.debtor),
-                account("DbtrAcct", details.debtor_account),
+                account_element("DbtrAcct", details.debtor_account),
                 party_or_agent_element("Cdtr", details.creditor),
-                account("CdtrAcct", details.creditor_account),
+                account_element("CdtrAcct", details.creditor_account),
             ),
             parent_element(
                 "RltdAgts",
                 agent_element("DbtrAgt", details.debtor_agent),
                 agent_element("CdtrAgt", details.creditor_agent),
             ),
-            code("Purp", details.purpose),
+            code_element("Purp", details.purpose),
             _build_remittance(details.remittance),
             parent_element("RltdDts", datetime_element("TxDtTm", booked)),
             ""
             if return_reason is None
             else parent_element(
                 "RtrInf",
-                code("Rsn", return_reason.code),
+                code_element("Rsn", return_reason.code),
                 *(text_element("AddtlInf", text, 105) for text in return_reason.texts),
             ),
         )

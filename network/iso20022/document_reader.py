@@ -56,7 +56,7 @@ class DocumentReader:
             tag = name[len(self._prefix) :]
         else:
             namespace, _, tag = name.rpartition(" ")
-        element = Element(tag, FREE, line, namespace=namespace, misfits_before=self._schema_errors)
+        element = Element(tag, FREE, line, namespace=namespace, errors_before=self._schema_errors)
         self._stack.append(element)
         if isinstance(parent.content, FieldFormat):
             self._record_schema_error("is not allowed inside a text element")
@@ -69,7 +69,7 @@ class DocumentReader:
             else:
                 element.content = part.content
                 self._check_position(parent, part)
-                element.number = parent.times if part.most > 1 else 0
+                element.number = parent.times if part.max_occurs > 1 else 0
         if self.orders is not None and (group := _get_split_group(element)):
             self.orders.start_group(group)
         if element.content is FREE:
@@ -169,8 +169,8 @@ class DocumentReader:
             return
         if part.place == parent.place:
             parent.times += 1
-            if parent.times > part.most:
-                self._record_schema_error(f"occurs more than {_format_times(part.most)}")
+            if parent.times > part.max_occurs:
+                self._record_schema_error(f"occurs more than {_format_times(part.max_occurs)}")
             return
         previous_position, parent.times = parent.place, 1
         if group.choice:
@@ -246,7 +246,7 @@ class DocumentReader:
         if schema_error is not None:
             self._record_schema_error(schema_error, text)
             return
-        error = None if field_format.fault is None else field_format.fault(text)
+        error = None if field_format.find_error is None else field_format.find_error(text)
         if field_format.is_amount and element.currency:
             amount = amounts.parse_amount(text, element.currency, field_format)
             if isinstance(amount, str):
@@ -282,7 +282,7 @@ class DocumentReader:
         message = self._stack[1] if len(self._stack) > 1 else element
         if (
             name in RULES
-            and self._schema_errors == element.misfits_before
+            and self._schema_errors == element.errors_before
             and not self._is_original_address(name)
         ):
             for path, value, rule in RULES[name](element, message):

@@ -25,7 +25,7 @@ class Details:
     creditor_agent: Agent | None = None
     purpose: str | None = None
     remittance: Remittance | None = None
-    returned: Reason | None = None
+    return_reason: Reason | None = None
     """The return reason, if the payment is a return."""
     family: str = "DMCT"
     """The sub-family of the bank transaction code: DMCT (customer transfer), FICT (bank transfer),
@@ -62,7 +62,7 @@ def extract_details(message: Message, order_number: int = 1) -> Details:
                 content.message_id,
                 debtor_agent=content.instructing,
                 creditor_agent=content.instructed,
-                returned=content.reasons[0] if content.reasons else Reason(None, ()),
+                return_reason=content.reasons[0] if content.reasons else Reason(None, ()),
                 family="RRTN",
             )
         case values.Initiation():

@@ -1,7 +1,8 @@
 """Validation rules for the text fields of ISO 20022 messages.
 
-Each format has a schema-level check (`misfit`) and a semantic one (`fault`). `plain` normalizes a
-value for the canonical form. Amounts depend on their currency, so `amounts` validates them.
+Each format has a schema-level check (`misfit`) and a semantic one (`find_error`). `plain`
+normalizes a value for the canonical form. Amounts depend on their currency, so `amounts` validates
+them.
 """
 
 import re
@@ -33,7 +34,7 @@ class FieldFormat:
     """The validation rules for one type of text field. Each returns an error text or None."""
 
     misfit: Rule
-    fault: Rule | None = None
+    find_error: Rule | None = None
     plain: Callable[[str], str] | None = None
     is_amount: bool = False
     past_currencies: bool = False

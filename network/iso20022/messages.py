@@ -66,7 +66,7 @@ def read(pieces: Iterable[bytes], schemas: "Schemas | None" = None) -> tuple[Mes
     """
     finder = _MessageFinder(schemas)
     parse(pieces, finder)
-    return finder.all()
+    return finder.take_remaining_messages()
 
 
 def iter_messages(chunks: Iterable[bytes], schemas: "Schemas | None" = None) -> Iterator[Message]:
@@ -81,7 +81,7 @@ def iter_messages(chunks: Iterable[bytes], schemas: "Schemas | None" = None) -> 
     finder = _MessageFinder(schemas, split_orders=True)
     for _ in parse_incrementally(chunks, finder):
         yield from finder.take_messages()
-    yield from finder.all()
+    yield from finder.take_remaining_messages()
 
 
 class _MessageFinder:
@@ -193,7 +193,7 @@ class _MessageFinder:
         orders = reader.orders.take_orders() if reader.orders is not None else []
         header_reader = self._header_reader
         header = (
-            value_builder.header(header_reader.root)
+            value_builder.build_header(header_reader.root)
             if orders and header_reader and not header_reader.errors
             else None
         )
@@ -213,7 +213,7 @@ class _MessageFinder:
         self._messages.append(message)
         self._message_count += 1
 
-    def all(self) -> tuple[Message, ...]:
+    def take_remaining_messages(self) -> tuple[Message, ...]:
         """Return the remaining parsed messages. Call this at the end of the file."""
         self._report_orphan_header()
         if not self._message_count:
@@ -266,7 +266,7 @@ def _build_message(
         if isinstance(body.content, Group):
             content = value_builder.MESSAGE_BUILDERS[body.content.name](body, body)
     if header_reader is not None and not header_reader.errors:
-        header = value_builder.header(header_reader.root)
+        header = value_builder.build_header(header_reader.root)
         for path, value, rule in business_rules.find_header_mismatches(header, name, content):
             element = header_reader.root.find(path)
             header_reader.record_error(

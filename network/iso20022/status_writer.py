@@ -26,7 +26,7 @@ from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.network.iso20022.xml_writer import (
     agent_element,
     build_file,
-    code,
+    code_element,
     datetime_element,
     document_element,
     parent_element,
@@ -502,7 +502,7 @@ def _build_reason(
         text_element("AddtlInf", line, _LINE_LENGTH_MAX)
         for line in _wrap_text(text or "", lines_max)
     )
-    return parent_element(tag, originator, code("Rsn", reason), *lines)
+    return parent_element(tag, originator, code_element("Rsn", reason), *lines)
 
 
 def _wrap_text(text: str, lines_max: int) -> list[str]:

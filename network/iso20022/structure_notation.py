@@ -45,8 +45,8 @@ class Part:
 
     tag: str
     place: int
-    least: int
-    most: int
+    min_occurs: int
+    max_occurs: int
     content: Group | FieldFormat
 
 
@@ -91,7 +91,7 @@ def _populate_group(group: Group, parts: str, groups: dict[str, Group]) -> None:
         group.parts[tag] = Part(
             tag, position, min_occurs, max_occurs, _resolve_content_type(type_spec, groups)
         )
-    group.required = tuple(part for part in group.parts.values() if part.least)
+    group.required = tuple(part for part in group.parts.values() if part.min_occurs)
 
 
 def _resolve_content_type(type_spec: str, groups: dict[str, Group]) -> Group | FieldFormat:

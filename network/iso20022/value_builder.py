@@ -29,7 +29,7 @@ from tallystick.network.wire.errors import invariant
 _T = TypeVar("_T")
 
 
-def header(element: Element) -> values.Header:
+def build_header(element: Element) -> values.Header:
     """Build a `Header` from an AppHdr element."""
 
     def build_endpoint(tag: str) -> values.Agent | None:

@@ -42,7 +42,7 @@ class Element:
     """The position of the last child in the group's sequence."""
     times: int = 0
     """The number of consecutive occurrences of the last child."""
-    misfits_before: int = 0
+    errors_before: int = 0
 
     def find(self, path: str) -> "Element | None":
         """Return the first element at a path such as `PmtId/UETR`, or None."""

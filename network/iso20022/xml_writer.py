@@ -55,17 +55,17 @@ def datetime_element(tag: str, timestamp: datetime | None) -> str:
     return f"<{tag}>{timestamp.isoformat(timespec='milliseconds' if timestamp.microsecond else 'seconds')}</{tag}>"
 
 
-def day(tag: str, on: date | None) -> str:
+def date_element(tag: str, on: date | None) -> str:
     return "" if on is None else f"<{tag}>{on.isoformat()}</{tag}>"
 
 
-def amount(tag: str, money: Amount | None) -> str:
+def amount_element(tag: str, money: Amount | None) -> str:
     if money is None:
         return ""
     return f'<{tag} Ccy="{money.currency}">{amounts.format_canonical_amount(money)}</{tag}>'
 
 
-def code(tag: str, text: str | None) -> str:
+def code_element(tag: str, text: str | None) -> str:
     """Return an element with a four-character external code in `Cd`, or other text in `Prtry`."""
     if not text:
         return ""
@@ -114,7 +114,7 @@ def party_or_agent_element(tag: str, entity: Agent | Party | None) -> str:
     return parent_element(tag, agent_element("Agt", entity))
 
 
-def account(tag: str, value: Account | None) -> str:
+def account_element(tag: str, value: Account | None) -> str:
     if value is None:
         return ""
     number = text_element("IBAN", value.iban) or parent_element(

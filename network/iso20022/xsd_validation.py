@@ -45,13 +45,16 @@ class Schemas:
                 )
             self._schemas[namespace] = schema
 
-    def knows(self, namespace: str) -> bool:
+    def has_namespace(self, namespace: str) -> bool:
         return namespace in self._schemas
 
     def create_validator(self, namespace: str) -> "SchemaValidator | None":
         """Return a validator for one message in this namespace, or None if it has no schema."""
         schema = self._schemas.get(namespace)
         return None if schema is None else SchemaValidator(schema)
+
+    # Earlier names, kept for compatibility.
+    knows = has_namespace
 
 
 class SchemaValidator:

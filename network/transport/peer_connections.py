@@ -88,7 +88,7 @@ class Peer:
     certificate_pem: str
     host: str = ""
     port: int = 0
-    fault: str = ""
+    certificate_error: str = ""
     """The reason why `certificate_pem` is empty, if it is. Such a peer is never connected."""
 
 
@@ -507,8 +507,8 @@ def find_pin_error(peer: Peer) -> str | None:
     """Return an error message if a peer's certificate is unusable or has the wrong key, else
     None.
     """
-    if peer.fault:
-        return peer.fault
+    if peer.certificate_error:
+        return peer.certificate_error
     try:
         key_hash = spki_hash(peer.certificate_pem.encode())
         trust_certificates(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), (peer.certificate_pem,))

@@ -250,7 +250,9 @@ class Digester:
         hashed = _get_struct_hasher(type(transaction))(transaction)
         return TxDigest(keccak_256(self._prefix + hashed).digest())
 
-    def badge(self, account: bytes, bank: int, name: str, until_ms: int) -> TxDigest:
+    def payee_credential_digest(
+        self, account: bytes, bank: int, name: str, until_ms: int
+    ) -> TxDigest:
         """Return the 32-byte digest that a bank signs to certify the name of an account's owner.
 
         The signed statement is a payee credential.
@@ -273,7 +275,7 @@ class Digester:
         values = bank, made_ms, url, tls_key_hash, sealing_key, signing_key
         return TxDigest(keccak_256(self._prefix + _hash_hub_card(values)).digest())
 
-    def of_transfers(self, raws: list[bytes]) -> list[TxDigest | None]:
+    def digest_transfers(self, raws: list[bytes]) -> list[TxDigest | None]:
         """Compute the digests of many encoded payments, three times as fast as calling `digest`.
 
         The result is None for each input that is not a canonical `Transfer` or `Payment`.
@@ -287,6 +289,10 @@ class Digester:
                 first or second for first, second in zip(digests, fallback_digests, strict=True)
             ]
         return cast("list[TxDigest | None]", digests)
+
+    # Earlier names, kept for compatibility.
+    badge = payee_credential_digest
+    of_transfers = digest_transfers
 
 
 def build_typed_data(domain: Domain, transaction: Transaction) -> dict[str, Any]:

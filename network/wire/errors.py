@@ -35,11 +35,11 @@ class OperationalError(Exception):
 class InvariantError(Exception):
     """An internal invariant was violated. The node halts before it signs anything."""
 
-    def __init__(self, sentence: str, **facts: object) -> None:
-        self.sentence = sentence
+    def __init__(self, message: str, **facts: object) -> None:
+        self.sentence = message
         self.facts = facts
         super().__init__(
-            sentence + "".join(f" {name}={value!r}" for name, value in sorted(facts.items()))
+            message + "".join(f" {name}={value!r}" for name, value in sorted(facts.items()))
         )
 
 
@@ -49,9 +49,9 @@ def invariant(condition: bool, message: str, **facts: object) -> None:
         raise InvariantError(message, **facts)
 
 
-def fail_invariant(sentence: str, **facts: object) -> NoReturn:
+def fail_invariant(message: str, **facts: object) -> NoReturn:
     """Raise `InvariantError` unconditionally."""
-    raise InvariantError(sentence, **facts)
+    raise InvariantError(message, **facts)
 
 
 def require_present(value: T | None, message: str, **facts: object) -> T:

@@ -17,8 +17,8 @@ def refusal(number: int, message: str, retryable: bool = False) -> _Reason:
     return _Reason(number, False, retryable, message)
 
 
-def outcome(number: int, sentence: str) -> _Reason:
-    return _Reason(number, True, False, sentence)
+def outcome(number: int, message: str) -> _Reason:
+    return _Reason(number, True, False, message)
 
 
 class ReasonFields(Enum):

@@ -34,7 +34,7 @@ def discard_epoch_state(
     validator.on_view_entered()
     pool.requeue_proposed()
     unchanged = dict(previous.vote_keys.items() & ledger.members.vote_keys.items())
-    for batch in forwarding.out.values():
+    for batch in forwarding.sent_batches.values():
         for signatures in (batch.claims, batch.holders):
             for member in [signer for signer in signatures if signer not in unchanged]:
                 del signatures[member]

@@ -143,12 +143,14 @@ class ObserverReplica:
     def _request_blocks(self, now_ms: int, step: Step) -> None:
         if now_ms < self._next_poll_ms:
             return
-        request = self.catch_up.ask(now_ms, sorted(self.peers_up & set(self.ledger.members.ids)))
+        request = self.catch_up.next_request(
+            now_ms, sorted(self.peers_up & set(self.ledger.members.ids))
+        )
         if request is not None:
             step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(request[1]), request[0])
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """Always False, because an observer is never the leader."""
         return False
 

@@ -29,7 +29,7 @@ class Store(Protocol):
         """
         ...
 
-    def found(self, keys: set[bytes]) -> dict[bytes, bytes]:
+    def get_many(self, keys: set[bytes]) -> dict[bytes, bytes]:
         """Fetch several rows with one fast, best-effort bulk read. A key that is missing from the
         result may still exist in the database.
 

@@ -18,7 +18,7 @@ from tallystick.consensus import engine_api
 from tallystick.consensus.accountability.double_sign_guard import (
     GUARD_RECORD,
     DoubleSignGuard,
-    first_view_of,
+    first_view_in_generation,
     generation_of,
 )
 from tallystick.consensus.accountability.double_sign_guard import GuardRecord as StoredGuard
@@ -95,7 +95,7 @@ def load_engine_state(
                 f"to vote on it: {error}"
             ) from None
         if data.header.height > ledger.height and data.header.epoch == ledger.members.epoch:
-            validator.hold(Link(key[1:]), data, needed=True)
+            validator.cache(Link(key[1:]), data, needed=True)
             blocks.append(encode_block(data))
     return engine_api.Restored(
         record,
@@ -217,7 +217,7 @@ def _adopt_generation(ledger: Ledger, record: bytes | None) -> bytes | None:
     generation = find_ledger_generation(ledger)
     if record is not None or not generation:
         return record
-    floor = first_view_of(generation)
+    floor = first_view_in_generation(generation)
     return GUARD_RECORD.encode(StoredGuard(0, ledger.members.epoch, floor, 0, (), None))
 
 

@@ -190,7 +190,7 @@ class Replica:
                 self.intake.clients.on_client_gone(token)
                 self.reads.remove_reader(token)
             case events.ReadAtQuorum(token):
-                self.reads.ask(token)
+                self.reads.register_read(token)
             case events.PruneRows(pairs, read_at):
                 self.ledger.prune_rows(pairs, read_at)
             case events.HandOver(to):
@@ -219,7 +219,7 @@ class Replica:
         if batches.arrived:
             validator.on_bodies_arrived(batches.arrived)
             batches.arrived.clear()
-            if validator.waits or self.catch_up.is_behind:
+            if validator.has_deferred or self.catch_up.is_behind:
                 self._retry_validation(now_ms)
         target = self.catch_up.target
         if target is not None and self.catch_up.is_behind and target.link in self.ledger.layers:
@@ -229,7 +229,7 @@ class Replica:
             self._drive_engine(engine_api.WorkWaiting(*work), now_ms)
         if batches.forwarding.outgoing:
             batches.flush(now_ms, self._step)
-        if self.reads.waits:
+        if self.reads.has_waiting_readers:
             self._serve_readers(now_ms)
         if not self.is_voter and not self.catch_up.needs_request:
             self.catch_up.schedule_poll(now_ms + epoch_change.NON_VOTER_POLL_MS)
@@ -251,7 +251,7 @@ class Replica:
             self._step.signal_readable(token)
 
     def _on_tick(self, now_ms: int) -> None:
-        if self.proposal_validator.waits or self.catch_up.is_behind:
+        if self.proposal_validator.has_deferred or self.catch_up.is_behind:
             self._retry_validation(now_ms)
         self._drive_engine(engine_api.Tick(), now_ms)
         if now_ms >= self._next_resend_ms:
@@ -407,7 +407,7 @@ class Replica:
                 # A vote implies that we store the block's transactions too, and a client may have
                 # only just submitted one of them.
                 self._batches.flush(now_ms, step, force=True)
-                self.proposal_validator.hold(block.link, get_block_content(block), needed=True)
+                self.proposal_validator.cache(block.link, get_block_content(block), needed=True)
                 if block.height > self.ledger.height:
                     self._saved_proposals.save(block, step.pairs)
             case engine_api.ValidateBlock():
@@ -415,7 +415,7 @@ class Replica:
             case engine_api.Final(block, certificate):
                 return self._apply_final_block(block.link, certificate, now_ms)
             case engine_api.CacheBlock(block):
-                self.proposal_validator.hold(block.link, get_block_content(block), needed=False)
+                self.proposal_validator.cache(block.link, get_block_content(block), needed=False)
             case engine_api.MakeBlock():
                 self._batches.flush(now_ms, step, force=True)
                 return self.block_builder.build_block(effect, now_ms, step)
@@ -498,7 +498,7 @@ class Replica:
         deadlines = (
             self._next_resend_ms,
             self._batches.forwarding.deadline_ms,
-            self.reads.deadline_ms if self.reads.waits else None,
+            self.reads.deadline_ms if self.reads.has_waiting_readers else None,
             # only if there is a peer to ask
             self.proposal_validator.deadline_ms if self.peers.members else None,
             self.catch_up.deadline_ms if is_catching_up else None,
@@ -511,7 +511,7 @@ class Replica:
         return self.is_voter and self.intake.clients.has_capacity
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """True if this node is the leader or may become it.
 
         False while it follows another leader, and False without a quorum, because no other

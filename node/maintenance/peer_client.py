@@ -169,7 +169,7 @@ class PeerBlockFetcher:
         self.client = CatchUpClient(open_links)
         self._request_count = 0
 
-    async def ask(self, height: int) -> Blocks | None:
+    async def request_blocks(self, height: int) -> Blocks | None:
         """Request blocks from the next validator, starting at `height`. Return None if no validator
         is connected, the request times out, or the validator lacks the full blocks.
         """

@@ -117,7 +117,7 @@ class ReplicaPort(Protocol[ReaderT_co, StatusT_co]):
         ...
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """True while this validator is the leader, and False once it follows another."""
         ...
 
@@ -189,7 +189,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self._tokens = count(1)
         self._submissions = Submissions(self._handle_event, self._tokens)
         self.leadership = Leadership(
-            self._handle_event, lambda: replica.leads, self._tokens, self._not_running_reason
+            self._handle_event, lambda: replica.is_leader, self._tokens, self._not_running_reason
         )
         self.final_blocks = FinalBlockNotifier()
         self.rebind_logger()

@@ -126,7 +126,7 @@ class EncryptedStore:
         """Return the given keys that are definitely not in the store, according to its Bloom
         filter.
 
-        Implements `Store.find_missing_keys`. For the in-memory table, use `found` instead.
+        Implements `Store.find_missing_keys`. For the in-memory table, use `get_many` instead.
         """
         hashed_keys = self._key_hasher.to_stored_keys(keys)
         absent = self._backing.find_missing_keys(hashed_keys)
@@ -137,11 +137,11 @@ class EncryptedStore:
             {key for key, hashed_key in pairs if hashed_key in absent}
         )
 
-    def found(self, keys: set[bytes]) -> dict[bytes, bytes]:
+    def get_many(self, keys: set[bytes]) -> dict[bytes, bytes]:
         """Look up several keys at once in the table that is held in memory (the accounts), and
         return the rows found.
 
-        Implements `Store.found`. Keys with a newer value that is not yet on disk are omitted.
+        Implements `Store.get_many`. Keys with a newer value that is not yet on disk are omitted.
         """
         if not keys or next(iter(keys))[:1] != self._resident_prefix:
             return {}
@@ -219,7 +219,9 @@ class EncryptedStore:
         )
         with self._table_lock:
             try:
-                batch = self._encryptor.sealed(pairs if table is None else table.write(pairs))
+                batch = self._encryptor.encrypt_batch(
+                    pairs if table is None else table.write(pairs)
+                )
                 scan_complete = (
                     self._reencrypt_next_rows(batch, retire_below, rows_max) if rewriting else False
                 )
@@ -328,7 +330,7 @@ class EncryptedStore:
                 key, value = self._decryptor.decrypt_row(hashed_key, row)
                 stale_rows[key] = value
                 size += len(row)
-        batch.update(self._encryptor.sealed(stale_rows))
+        batch.update(self._encryptor.encrypt_batch(stale_rows))
         self._rewritten += len(stale_rows)
         return is_complete
 

@@ -37,13 +37,13 @@ class KeyRotationService:
         self._rotation_requested = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
-    def ask(self) -> None:
+    def request_rotation(self) -> None:
         """Request a key rotation. This is the SIGUSR1 handler."""
         self._rotation_requested.set()
 
     async def start(self) -> None:
         if _is_main_thread():
-            asyncio.get_running_loop().add_signal_handler(REKEY_SIGNAL, self.ask)
+            asyncio.get_running_loop().add_signal_handler(REKEY_SIGNAL, self.request_rotation)
         self._task = start_background_task(self._rotation_loop(), "rekeying")
 
     async def stop(self) -> None:
@@ -91,6 +91,6 @@ def ignore_rekey_signal() -> None:
 
 def _is_main_thread() -> bool:
     """Return whether this is the main thread, the only one that receives signals. Nodes that run on
-    other threads are rotated by calling `ask` directly.
+    other threads are rotated by calling `request_rotation` directly.
     """
     return threading.current_thread() is threading.main_thread()

@@ -136,11 +136,11 @@ class LevelStore:
             else self._overlay.filter_unstaged(self._filter.find_missing_keys(keys))
         )
 
-    def found(self, keys: Collection[bytes]) -> dict[bytes, bytes]:
+    def get_many(self, keys: Collection[bytes]) -> dict[bytes, bytes]:
         """Skip the optional bulk lookup and return no rows, so that the caller reads each key
         individually. In LevelDB, bulk reads are no faster.
 
-        Implements `Store.found`.
+        Implements `Store.get_many`.
         """
         return {}
 

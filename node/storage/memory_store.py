@@ -33,7 +33,7 @@ class MemoryStore:
     def find_missing_keys(self, keys: AbstractSet[bytes]) -> set[bytes]:
         return self._overlay.filter_unstaged(set(keys).difference(self._durable))
 
-    def found(self, keys: set[bytes]) -> dict[bytes, bytes]:
+    def get_many(self, keys: set[bytes]) -> dict[bytes, bytes]:
         return {key: row for key in keys if (row := self.get(key)) is not None}
 
     def scan(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:

@@ -116,7 +116,7 @@ class RowEncryptor:
         """Stop using the current data key, so that the next row gets a new one."""
         self._rows_left = 0
 
-    def sealed(self, pairs: Mapping[bytes, bytes | None]) -> dict[bytes, bytes | None]:
+    def encrypt_batch(self, pairs: Mapping[bytes, bytes | None]) -> dict[bytes, bytes | None]:
         """Encrypt a batch for the database, hashing its keys. A value of None remains a
         deletion.
         """

@@ -43,7 +43,7 @@ class Balancer:
         does.
         """
         try:
-            lines = self.admin.ask("show info").splitlines()
+            lines = self.admin.send_command("show info").splitlines()
         except OSError:
             return ""
         return next((line.partition(": ")[2] for line in lines if line.startswith("Pid:")), "")

@@ -8,7 +8,7 @@ from msgspec.structs import asdict, replace
 
 from tallystick.network.proofs.payment_refs import encode_refund_reference
 from tallystick.network.wire.ids import AccountId
-from tallystick.wallet.core.payee_credential import PayeeCredential, badge_digest
+from tallystick.wallet.core.payee_credential import PayeeCredential, credential_digest
 from tallystick.wallet.core.payment_request import PaymentRequest, PaymentRequest2, Share
 from tallystick.wallet.core.refund_ids import refund_id, refund_label
 from vectors.examples import CREATED_MS, ExampleNetwork, sign_digest
@@ -24,7 +24,7 @@ def build_request_vectors(network: ExampleNetwork) -> dict[str, Any]:
     unsigned_badge = PayeeCredential(
         account, 2, "Corner Shop", created_s + 31_536_000, (bytes(64),)
     )
-    digest = badge_digest(
+    digest = credential_digest(
         network.digester, account, unsigned_badge.bank, unsigned_badge.name, unsigned_badge.until_s
     )
     badge = replace(

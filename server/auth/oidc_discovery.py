@@ -93,7 +93,7 @@ class ProviderKeyCache:
         """
         return self._endpoints if self.unreachable_since_s is None else None
 
-    def change(self, entry: IdentityProviderConfig) -> None:
+    def reconfigure(self, entry: IdentityProviderConfig) -> None:
         """Apply a new configuration for the same provider URL."""
         self.entry, self.issuer, self._endpoints = entry, entry.client(), None
         self._use_fixed_keys()
@@ -147,7 +147,7 @@ class ProviderKeyCache:
     async def _refresh_keys(self) -> None:
         issuer = self.issuer
         try:
-            document = await issuer.keys()
+            document = await issuer.fetch_keys()
             keys = parse_published_keys(document)
         except (OperationalError, ValueError) as error:
             if self.unreachable_since_s is None:
@@ -258,7 +258,7 @@ class IdentityProviders:
                 cache_file = self._cache_folder / f"{quote(config.name, safe='')}.json"
                 cache = ProviderKeyCache(config, cache_file, self._on_change)
             elif cache.entry != config:
-                cache.change(config)
+                cache.reconfigure(config)
             self.by_url[config.url] = cache
         for removed_cache in previous.values():
             removed_cache.close()

@@ -110,7 +110,7 @@ class Supervisor:
         `wait_halted` returns the reason once the node has halted (`Driver.wait_halted`), and
         `reload` is called on SIGHUP.
         """
-        self._parts = tuple(components)
+        self._components = tuple(components)
         self._wait_halted = wait_halted
         self._reload = reload
         self._has_died = False
@@ -169,7 +169,7 @@ class Supervisor:
     async def _run_components(self) -> AsyncIterator[None]:
         started: list[Component] = []
         try:
-            for component in self._parts:
+            for component in self._components:
                 await component.start()
                 started.append(component)
                 _log.info("started", part=component.name)

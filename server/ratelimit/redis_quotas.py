@@ -53,7 +53,7 @@ class SharedCounter(Protocol):
 
 @dataclass(slots=True)
 class _Lease:
-    left: int = 0
+    remaining: int = 0
     expires_s: float = 0.0
     """The time at which the remainder of the slice expires."""
     size: int = 1
@@ -81,20 +81,20 @@ class QuotaLeases:
         """Spend `amount` of a shared quota. Return False if it is exhausted."""
         now_s = self._now_s()
         lease = self._leases.get_or_put(key, _Lease())
-        if now_s >= lease.expires_s and lease.left:
-            lease.left, lease.size = 0, max(1, lease.size // 2)
-        if lease.left >= amount:
-            lease.left -= amount
+        if now_s >= lease.expires_s and lease.remaining:
+            lease.remaining, lease.size = 0, max(1, lease.size // 2)
+        if lease.remaining >= amount:
+            lease.remaining -= amount
             return True
         if now_s < lease.exhausted_until_s:
             return False
-        shortfall = amount - lease.left
+        shortfall = amount - lease.remaining
         for requested in sorted({shortfall, max(shortfall, lease.size)}, reverse=True):
             granted = self._counter.take(key, limit, window_s, requested)
             if granted is None:
                 return True
             if granted:
-                lease.left += requested - amount
+                lease.remaining += requested - amount
                 lease.expires_s = now_s + LEASE_S
                 lease.size = min(2 * lease.size, max(1, limit // SLICES_PER_QUOTA))
                 return True

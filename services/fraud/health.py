@@ -14,7 +14,7 @@ from tallystick.services.fraud.screening.metrics import ScreeningStatus
 class FraudServiceStatus(Collector):
     """The fraud service's readiness, progress and counters."""
 
-    waits: str = ""
+    blocked_reason: str = ""
     """Why reading or writing is currently blocked, or empty if it is not."""
     is_caught_up: bool = False
     """Whether the service has caught up with the books database at least once. Until then it has no
@@ -27,7 +27,7 @@ class FraudServiceStatus(Collector):
     height: int = 0
     lag_ms: int = 0
     payments: int = 0
-    noticed: int = 0
+    alert_count: int = 0
     answered: int = 0
     health: Health | None = None
     screening: ScreeningStatus = field(default_factory=ScreeningStatus)
@@ -54,7 +54,7 @@ class FraudServiceStatus(Collector):
             for reason in (
                 "" if self.is_caught_up else "still catching up with the ledger",
                 "connecting to the validators" if self.is_caught_up and is_connecting else "",
-                self.waits,
+                self.blocked_reason,
                 self.key_problem,
             )
             if reason
@@ -109,7 +109,7 @@ class FraudServiceStatus(Collector):
             yield GaugeMetricFamily(f"tallystick_fraud_{name}", description, float(value))
         for name, value, description in (
             ("payments", self.payments, "Payments processed."),
-            ("noticed", self.noticed, "Payments with a high score."),
+            ("noticed", self.alert_count, "Payments with a high score."),
             ("answered", self.answered, "Scores signed before the payment was ordered."),
             ("rule_alerts", self.rule_alerts, "Alerts raised by monitoring rules."),
         ):

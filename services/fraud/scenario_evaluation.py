@@ -85,9 +85,9 @@ class _Tally:
     payments: int = 0
     fraud: int = 0
     alerts: int = 0
-    found: int = 0
+    detected_count: int = 0
     cases: Counter[str] = field(default_factory=Counter)
-    noticed: Counter[str] = field(default_factory=Counter)
+    alerts_by_pattern: Counter[str] = field(default_factory=Counter)
 
     def add_round(
         self,
@@ -114,14 +114,17 @@ class _Tally:
         self.payments += len(legitimate_keys) + len(fraud)
         self.fraud += len(fraud)
         self.alerts += len(alerts)
-        self.found += len(detected)
+        self.detected_count += len(detected)
         self.cases.update(case[0].pattern for case in cases)
-        self.noticed.update(cases[number][0].pattern for number in set(detected))
+        self.alerts_by_pattern.update(cases[number][0].pattern for number in set(detected))
 
-    def line(self, view: str, group: str, ranked_by: str) -> EvaluationResult:
-        figures = compute_ranking_metrics(self.payments, self.fraud, self.alerts, self.found)
+    def to_result(self, view: str, group: str, ranked_by: str) -> EvaluationResult:
+        figures = compute_ranking_metrics(
+            self.payments, self.fraud, self.alerts, self.detected_count
+        )
         detections = (
-            PatternDetections(name, self.cases[name], self.noticed[name]) for name in GROUPS[group]
+            PatternDetections(name, self.cases[name], self.alerts_by_pattern[name])
+            for name in GROUPS[group]
         )
         return EvaluationResult(view, group, ranked_by, figures, tuple(detections))
 
@@ -162,7 +165,7 @@ def evaluate_rankings(
                         tallies[view_name, group, ranking_name].add_round(
                             (legitimate_keys[ranking_name], banks), round_cases, view, rank
                         )
-    return [tally.line(*key) for key, tally in tallies.items()]
+    return [tally.to_result(*key) for key, tally in tallies.items()]
 
 
 def _generate_cases(
@@ -172,7 +175,7 @@ def _generate_cases(
     legitimate payments of the accounts involved.
     """
     return [
-        population.merge_with_history(population.case(name, pattern, number))
+        population.merge_with_history(population.generate_case(name, pattern, number))
         for number in range(ROUNDS_PER_PATTERN * cases_per_round)
         for name, pattern in patterns.items()
     ]

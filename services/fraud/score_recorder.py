@@ -16,7 +16,12 @@ from sqlalchemy import Connection, delete, func, insert, select
 
 from tallystick.services.books.compliance.alerts.store import NewAlert, raise_alerts
 from tallystick.services.books.database.store.fraud_dispositions import has_fraud_tables
-from tallystick.services.books.database.store.fraud_tables import HEALTH, NOTICES, STRETCHES, Health
+from tallystick.services.books.database.store.fraud_tables import (
+    HEALTH,
+    NOTICES,
+    SCORED_RANGES,
+    Health,
+)
 from tallystick.services.fraud.account_profile import HOUR_MS
 from tallystick.services.fraud.features import feature_values
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
@@ -45,7 +50,7 @@ class ScoredRange(Struct, frozen=True):
     """A range of payments that one model scored, with a hash of the scores so that a replay can
     verify them.
 
-    It is stored as a row of `fraud_tables.STRETCHES`.
+    It is stored as a row of `fraud_tables.SCORED_RANGES`.
     """
 
     after: int
@@ -116,7 +121,7 @@ class ResultBuffer:
         self.until = until
         self.scored_ranges[score_digest.after] = score_digest.to_range()
 
-    def notice(self, payment: ObservedPayment, scored: ScoredPayment) -> bool:
+    def queue_alert(self, payment: ObservedPayment, scored: ScoredPayment) -> bool:
         """Queue an alert if the payment is held or its score is high. Return whether the score is
         high.
         """
@@ -178,8 +183,8 @@ def write_results(
             connection.execute(insert(NOTICES), list(batch.values()))
     raise_alerts(connection, buffer.rule_alerts)
     for scored_range in buffer.scored_ranges.values():
-        connection.execute(delete(STRETCHES).where(STRETCHES.c.after == scored_range.after))
-        connection.execute(insert(STRETCHES), msgspec.structs.asdict(scored_range))
+        connection.execute(delete(SCORED_RANGES).where(SCORED_RANGES.c.after == scored_range.after))
+        connection.execute(insert(SCORED_RANGES), msgspec.structs.asdict(scored_range))
     connection.execute(delete(HEALTH))
     row = {"number": 1, "told_ms": now_ms, "health": msgspec.json.encode(health)}
     connection.execute(insert(HEALTH), row)
@@ -187,7 +192,7 @@ def write_results(
 
 def read_recorded_position(connection: Connection) -> int:
     """Return the position up to which scores have been recorded."""
-    position = connection.scalar(select(func.max(STRETCHES.c.until)))
+    position = connection.scalar(select(func.max(SCORED_RANGES.c.until)))
     return BEFORE_ALL if position is None else int(position)
 
 
@@ -199,5 +204,5 @@ def read_scored_ranges(connection: Connection) -> list[ScoredRange]:
         return []
     return [
         ScoredRange(*row)
-        for row in connection.execute(select(STRETCHES).order_by(STRETCHES.c.after))
+        for row in connection.execute(select(SCORED_RANGES).order_by(SCORED_RANGES.c.after))
     ]

@@ -79,10 +79,10 @@ class ScoringStream:
                 if self._is_write_due():
                     await self.write_results()
             except (OperationalError, Refused) as error:
-                self.progress.waits = str(error)
+                self.progress.blocked_reason = str(error)
                 await self._retry_write()
                 continue
-            self.progress.waits = ""
+            self.progress.blocked_reason = ""
             if is_caught_up:
                 await asyncio.sleep(POLL_INTERVAL_S)
             elif self.progress.is_caught_up:
@@ -156,7 +156,7 @@ class ScoringStream:
             for payment in unscored:
                 signed = None if self._handler is None else self._handler.mark_ordered(payment)
                 if (scored := signed or by_leg.get((payment.position, payment.leg))) is not None:
-                    self.progress.noticed += self._record.notice(payment, scored)
+                    self.progress.alert_count += self._record.queue_alert(payment, scored)
             self.progress.payments += len(unscored)
         self._until = payments[-1].position
 
@@ -179,7 +179,7 @@ class ScoringStream:
         await retry_until_success(self.write_results, self._set_blocked_reason, RETRY_DELAY_S)
 
     def _set_blocked_reason(self, reason: str) -> None:
-        self.progress.waits = reason
+        self.progress.blocked_reason = reason
 
     def _update_health(self) -> Health:
         """Return the service's current health, and log a warning when drift begins."""

@@ -18,7 +18,7 @@ from tallystick.services.personal_data.person_keys import select_unique_marks
 class PersonIdentity:
     """The unique identifiers and the names that the directory attributes to one person."""
 
-    marks: set[str]
+    identifiers: set[str]
     names: set[str] = field(default_factory=set)
 
 
@@ -33,22 +33,26 @@ def partition_identifiers(marks: Collection[str], entries: Sequence[Entry]) -> l
         key=lambda payee_entry: payee_entry.id,
     )
     part_by_mark = {
-        mark: PersonIdentity({mark}) for entry in entries for mark in find_entry_marks(entry, marks)
+        identifier: PersonIdentity({identifier})
+        for entry in entries
+        for identifier in find_entry_marks(entry, marks)
     }
     aliases = _group_name_aliases(marks, entries)
     for entry in sorted(entries, key=_entry_sort_key):
         name = name_mark(entry.payee.name)
-        parts = [part_by_mark[mark] for mark in find_entry_marks(entry, marks)]
+        parts = [part_by_mark[identifier] for identifier in find_entry_marks(entry, marks)]
         if entry.ended_ms is not None:
             parts = [part for part in parts if not part.names or part.names & aliases[name]]
-        joined = PersonIdentity({mark for part in parts for mark in part.marks})
+        joined = PersonIdentity({identifier for part in parts for identifier in part.identifiers})
         joined.names.update(*(part.names for part in parts))
         if entry.ended_ms is None or not joined.names:
             joined.names.add(name)
-        part_by_mark |= dict.fromkeys(joined.marks, joined)
+        part_by_mark |= dict.fromkeys(joined.identifiers, joined)
     identities = list(dict.fromkeys(part_by_mark.values())) or [PersonIdentity(set())]
-    identities[0].marks |= {
-        mark for mark in marks if mark not in part_by_mark and not mark.startswith(NAME)
+    identities[0].identifiers |= {
+        identifier
+        for identifier in marks
+        if identifier not in part_by_mark and not identifier.startswith(NAME)
     }
     return identities
 
@@ -57,8 +61,8 @@ def find_entry_marks(entry: Entry, marks: Collection[str]) -> list[str]:
     """Return a payee entry's unique identifiers, such as its IBAN, that are also in the given set.
     The primary identifier comes first.
     """
-    entry_marks = select_unique_marks(entry.payee.marks)
-    return [mark for mark in entry_marks if mark in marks]
+    entry_marks = select_unique_marks(entry.payee.identifiers)
+    return [identifier for identifier in entry_marks if identifier in marks]
 
 
 def find_owning_mark(entry: Entry, parts: Sequence[PersonIdentity]) -> str | None:
@@ -66,7 +70,9 @@ def find_owning_mark(entry: Entry, parts: Sequence[PersonIdentity]) -> str | Non
     by a person with the same name, or None.
     """
     name = name_mark(entry.payee.name)
-    owned_marks = {mark for part in parts if name in part.names for mark in part.marks}
+    owned_marks = {
+        identifier for part in parts if name in part.names for identifier in part.identifiers
+    }
     return next(iter(find_entry_marks(entry, owned_marks)), None)
 
 

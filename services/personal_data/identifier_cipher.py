@@ -17,7 +17,7 @@ _NONCE_BYTES: Final = 12
 _TOKEN_BYTES: Final = 16
 
 
-class MarkCipher:
+class IdentifierCipher:
     """Encrypts personal identifiers, such as names and IBANs, and computes keyed hashes for
     searching them. Its keys are derived from a secret in the main database.
     """

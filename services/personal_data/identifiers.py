@@ -58,7 +58,7 @@ def fold_text(text: str) -> str:
     return " ".join(normalize("NFKC", plain(text)).casefold().split())[:_FOLDED_MAX]
 
 
-def marks_for_query(text: str) -> list[str]:
+def identifiers_for_query(text: str) -> list[str]:
     """Return the identifiers that a search text could mean.
 
     It is always treated as a name and a user, and may also be a ledger account, an IBAN or

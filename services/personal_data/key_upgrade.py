@@ -25,7 +25,7 @@ from sqlalchemy import (
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.personal_data import person_keys
-from tallystick.services.personal_data.identifier_cipher import MarkCipher
+from tallystick.services.personal_data.identifier_cipher import IdentifierCipher
 from tallystick.services.personal_data.person_keys import (
     HOLDS,
     KEY_DATABASE_INFO,
@@ -93,7 +93,7 @@ def pair_with_store(connection: Connection, secret: bytes | None, location: str)
             if unsaved_secrets
             else _add_store(connection, urandom(person_keys.ID_BYTES))
         )
-    if MarkCipher(secret).fingerprint not in {store.fingerprint for store in stores}:
+    if IdentifierCipher(secret).fingerprint not in {store.fingerprint for store in stores}:
         raise OperationalError(
             f"the key database at {location} belongs to another store (books database); restore "
             "the key database that was created with this one, because only those keys can "
@@ -111,7 +111,9 @@ def is_paired_with(connection: Connection, secret: bytes | None) -> bool:
         return False
     if row.format == 1:
         return bytes(row.name) == secret
-    return MarkCipher(secret).fingerprint in set(connection.scalars(select(STORES.c.fingerprint)))
+    return IdentifierCipher(secret).fingerprint in set(
+        connection.scalars(select(STORES.c.fingerprint))
+    )
 
 
 def initialize(connection: Connection) -> None:
@@ -132,14 +134,14 @@ def missing_database_message(location: str) -> str:
 
 def _add_store(connection: Connection, secret: bytes) -> bytes:
     in_use = all(connection.execute(select(table).limit(1)).first() for table in (STORES, PEOPLE))
-    fingerprint = MarkCipher(secret).fingerprint
+    fingerprint = IdentifierCipher(secret).fingerprint
     row = {"fingerprint": fingerprint, "secret": secret, "replaces_another": in_use}
     connection.execute(insert(STORES), row)
     return secret
 
 
 def _upgrade_from_format_1(connection: Connection, secret: bytes) -> None:
-    cipher = MarkCipher(secret)
+    cipher = IdentifierCipher(secret)
     for plain_table, table, build_row in (
         (_PLAIN_MARKS, MARKS, person_keys.build_mark_row),
         (_PLAIN_NAMES, NAMES, person_keys.build_name_row),

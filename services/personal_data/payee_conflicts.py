@@ -29,7 +29,7 @@ class AdditionPlan:
     """The changes and conflicts that would result from adding a list of payees."""
 
     new: list[Payee] = field(default_factory=list)
-    ending: set[bytes] = field(default_factory=set)
+    replaced_ids: set[bytes] = field(default_factory=set)
     """The ids of the entries that the new payees replace."""
     replaceable: list[PayeeConflict] = field(default_factory=list)
     """Conflicts with those entries, which the user must agree to replace."""
@@ -54,10 +54,12 @@ def plan_additions(
             continue
         seen.add(payee)
         plan.new.append(payee)
-        for mark in payee.unique_marks or (name,):
-            kind = mark.partition(":")[0]
-            others = existing.get(mark, {})
-            first = first_by_key.setdefault((mark, payee.account) if mark == name else mark, payee)
+        for identifier in payee.unique_identifiers or (name,):
+            kind = identifier.partition(":")[0]
+            others = existing.get(identifier, {})
+            first = first_by_key.setdefault(
+                (identifier, payee.account) if identifier == name else identifier, payee
+            )
             if first is not payee:
                 plan.unresolvable.append(PayeeConflict(index, kind, _describe_duplicate(first)))
                 continue
@@ -68,12 +70,12 @@ def plan_additions(
                 for id_, other in others.items()
                 if not completed
                 and (
-                    mark != name
-                    or (other.account == payee.account and not other.unique_marks)
+                    identifier != name
+                    or (other.account == payee.account and not other.unique_identifiers)
                     or not (additional or (name, other.account) in listed_accounts)
                 )
             }
-            plan.ending |= completed | conflicting.keys()
+            plan.replaced_ids |= completed | conflicting.keys()
             if conflicting:
                 conflicts = plan.replaceable if len(conflicting) == 1 else plan.unresolvable
                 message = _describe_conflict(payee, list(conflicting.values()))
@@ -88,7 +90,7 @@ def _strip_details(payee: Payee) -> Payee:
 def _contains(entry: Payee, payee: Payee) -> bool:
     """Return whether an entry of the same name already has all of a payee's data."""
     is_same = _strip_details(payee) == _strip_details(entry) or (
-        not payee.unique_marks and payee.account == entry.account
+        not payee.unique_identifiers and payee.account == entry.account
     )
     return is_same and payee.details.items() <= entry.details.items()
 
@@ -102,7 +104,7 @@ def _is_completed_by(entry: Payee, payee: Payee) -> bool:
 def _describe_duplicate(first: Payee) -> str:
     remedy = (
         "keep it in one row, and leave it empty for the payee's other accounts"
-        if first.unique_marks
+        if first.unique_identifiers
         else "keep one of the rows"
     )
     return f"appears twice, also for {first.name} at {first.account.hex()}; {remedy}"
@@ -115,7 +117,7 @@ def _describe_conflict(payee: Payee, others: Sequence[Payee]) -> str:
             "account, or remove those entries"
         )
     other = others[0]
-    may_be_additional = not payee.unique_marks and payee.account != other.account
+    may_be_additional = not payee.unique_identifiers and payee.account != other.account
     return (
         f"is already in the directory, for {other.name} at {other.account.hex()}; replace that "
         f"entry, {'add this as an additional account, ' * may_be_additional}or remove it first"

@@ -127,8 +127,12 @@ def find_account(
     as `USABA/021000021`. An IBAN takes precedence over the other arguments, and never falls back to
     its bank's account. Returns None unless exactly one account matches.
     """
-    mark = build_lookup_mark(iban, bic, number)
-    return None if mark is None else find_accounts(connection, vault, bank, [mark]).get(mark)
+    identifier = build_lookup_mark(iban, bic, number)
+    return (
+        None
+        if identifier is None
+        else find_accounts(connection, vault, bank, [identifier]).get(identifier)
+    )
 
 
 def build_lookup_mark(iban: str | None, bic: str | None, number: str | None) -> str | None:
@@ -149,8 +153,8 @@ def find_accounts(
     of each. Identifiers that match no account or several are omitted.
     """
     return {
-        mark: entries[0].payee.account
-        for mark, entries in find_entries(connection, vault, bank, marks).items()
+        identifier: entries[0].payee.account
+        for identifier, entries in find_entries(connection, vault, bank, marks).items()
         if len({entry.payee.account for entry in entries}) == 1
     }
 
@@ -169,9 +173,9 @@ def find_entries(
     included.
     """
     marks_by_token = {
-        token: mark
-        for mark in marks
-        for token in vault.search_tokens(mark, _encryption_purpose(bank))
+        token: identifier
+        for identifier in marks
+        for token in vault.search_tokens(identifier, _associated_data(bank))
     }
     if not marks_by_token:
         return {}
@@ -192,12 +196,12 @@ def find_entries(
     for entry in _decrypt_entries(
         vault, sorted(rows.values(), key=lambda row: row.id, reverse=True)
     ):
-        for mark in marks_by_entry[entry.id]:
+        for identifier in marks_by_entry[entry.id]:
             invariant(
-                mark in entry.payee.marks,
+                identifier in entry.payee.identifiers,
                 "a search token matched an entry that does not have the identifier",
             )
-            by_mark[mark].append(entry)
+            by_mark[identifier].append(entry)
     return by_mark
 
 
@@ -212,9 +216,9 @@ def find_payee_names(
     marks = {account_mark(account): account for account in accounts}
     entries_by_mark = find_entries(connection, vault, bank, marks, ended=True)
     names = {}
-    for mark, entries in entries_by_mark.items():
+    for identifier, entries in entries_by_mark.items():
         current_names = [entry.payee.name for entry in entries if entry.ended_ms is None]
-        names[marks[mark]] = _format_alternatives(
+        names[marks[identifier]] = _format_alternatives(
             list(dict.fromkeys(current_names or [entries[0].payee.name]))
         )
     return names
@@ -274,24 +278,30 @@ def add_payees(
             RejectReason.BAD_FIELD,
             f"too many payees: at most {PAYEES_PER_REQUEST_MAX} can be added in one request",
         )
-    marks = {mark for payee in payees for mark in (name_mark(payee.name), *payee.unique_marks)}
+    marks = {
+        identifier
+        for payee in payees
+        for identifier in (name_mark(payee.name), *payee.unique_identifiers)
+    }
     existing = {
-        mark: {entry.id: entry.payee for entry in entries}
-        for mark, entries in find_entries(connection, vault, bank, marks).items()
+        identifier: {entry.id: entry.payee for entry in entries}
+        for identifier, entries in find_entries(connection, vault, bank, marks).items()
     }
     plan = plan_additions(payees, existing, additional=additional)
     if plan.unresolvable or (plan.replaceable and not replace):
         return AddPayeesResult(wrong=(*plan.unresolvable, *plan.replaceable)[:CONFLICTS_MAX])
     new_payees = plan.new
     if check or not new_payees:
-        return AddPayeesResult(len(new_payees), len(payees) - len(new_payees), len(plan.ending))
-    _end_entries(connection, plan.ending, author, now_ms)
+        return AddPayeesResult(
+            len(new_payees), len(payees) - len(new_payees), len(plan.replaced_ids)
+        )
+    _end_entries(connection, plan.replaced_ids, author, now_ms)
     person_ids = vault.get_or_create_persons(
-        [_person_marks(new_payee, shared_accounts) for new_payee in new_payees]
+        [_person_identifiers(new_payee, shared_accounts) for new_payee in new_payees]
     )
     ids = [now_ms.to_bytes(6) + urandom(10) for _ in new_payees]
     sealed = vault.encrypt_many(
-        ([person], _encode_payee(payee), _encryption_purpose(bank, entry_id))
+        ([person], _encode_payee(payee), _associated_data(bank, entry_id))
         for entry_id, person, payee in zip(ids, person_ids, new_payees, strict=True)
     )
     rows = [
@@ -308,7 +318,7 @@ def add_payees(
     connection.execute(insert(PAYEES), rows)
     index_payees(connection, vault, bank, zip(ids, new_payees, strict=True))
     link_records(connection, KIND, zip(person_ids, ids, strict=True))
-    return AddPayeesResult(len(new_payees), len(payees) - len(new_payees), len(plan.ending))
+    return AddPayeesResult(len(new_payees), len(payees) - len(new_payees), len(plan.replaced_ids))
 
 
 def remove_payee(
@@ -340,8 +350,8 @@ def reassign_entry(connection: Connection, vault: Vault, entry: Entry, person: P
     """Reassign a payee entry to another person, and re-encrypt it with that person's key."""
     row = connection.execute(select(PAYEES).where(PAYEES.c.id == entry.id)).one()
     if row.person != person:
-        sealed = vault.seal(
-            [person], _encode_payee(entry.payee), _encryption_purpose(row.owner, row.id)
+        sealed = vault.encrypt(
+            [person], _encode_payee(entry.payee), _associated_data(row.owner, row.id)
         )
         connection.execute(
             update(PAYEES).where(PAYEES.c.id == entry.id).values(person=person, sealed=sealed)
@@ -359,7 +369,7 @@ def _decode_payee(data: bytes) -> Payee:
     return Payee(*msgspec.msgpack.decode(data))
 
 
-def _encryption_purpose(bank: int, entry_id: bytes = b"") -> str:
+def _associated_data(bank: int, entry_id: bytes = b"") -> str:
     """Return the domain separation string for a bank's payee directory. It binds search hashes to
     that directory, and each ciphertext to its row.
     """
@@ -369,7 +379,7 @@ def _encryption_purpose(bank: int, entry_id: bytes = b"") -> str:
 def _decrypt_entries(vault: Vault, rows: Sequence[Row[Any]]) -> list[Entry]:
     """Decrypt rows into entries, omitting those whose data subject has been erased."""
     plaintexts = vault.decrypt_many(
-        ([row.person], row.sealed, _encryption_purpose(row.owner, row.id)) for row in rows
+        ([row.person], row.sealed, _associated_data(row.owner, row.id)) for row in rows
     )
     user_names = resolve_pseudonyms(
         vault, {author for row in rows for author in (row.author, row.ended_by or "")}
@@ -401,18 +411,18 @@ def index_payees(
     """Add payee entries to the search index, as keyed hashes of their identifiers under the newest
     search secret.
     """
-    purpose = _encryption_purpose(bank)
+    purpose = _associated_data(bank)
     rows = [
-        {"token": vault.search_tokens(mark, purpose)[0], "payee": entry_id}
+        {"token": vault.search_tokens(identifier, purpose)[0], "payee": entry_id}
         for entry_id, payee in payees
-        for mark in payee.marks
+        for identifier in payee.identifiers
     ]
     connection.execute(insert(PAYEE_MARKS), rows)
 
 
-def _person_marks(payee: Payee, shared_accounts: Collection[bytes]) -> tuple[str, ...]:
+def _person_identifiers(payee: Payee, shared_accounts: Collection[bytes]) -> tuple[str, ...]:
     """Return the name and account identifiers that identify a payee as a person. A ledger account
     that several payees share is omitted.
     """
     account = () if payee.account in shared_accounts else (account_mark(payee.account),)
-    return (name_mark(payee.name), *payee.unique_marks, *account)
+    return (name_mark(payee.name), *payee.unique_identifiers, *account)

@@ -72,7 +72,7 @@ class Payee:
         return bool(self.bic) and not self.iban and not self.number
 
     @property
-    def unique_marks(self) -> tuple[str, ...]:
+    def unique_identifiers(self) -> tuple[str, ...]:
         """The identifiers that must be unique within a directory."""
         if self.is_bank:
             return (bank_mark(self.bic),)
@@ -80,17 +80,17 @@ class Payee:
         return (*marks, number_mark(self.bic, self.number)) if self.number else tuple(marks)
 
     @property
-    def marks(self) -> tuple[str, ...]:
+    def identifiers(self) -> tuple[str, ...]:
         """All identifiers by which the payee can be found."""
-        return (name_mark(self.name), *self.unique_marks, account_mark(self.account))
+        return (name_mark(self.name), *self.unique_identifiers, account_mark(self.account))
 
 
 @dataclass(frozen=True, slots=True)
 class PayeeQuery:
     """The possible interpretations of a search text for a payee."""
 
-    marks: tuple[str, ...]
-    fault: str
+    identifiers: tuple[str, ...]
+    error: str
     """A likely mistake, such as wrong check digits, to report if nothing matches. May be empty."""
 
 

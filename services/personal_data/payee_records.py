@@ -52,7 +52,9 @@ def _list_records(connection: Connection, vault: Vault, subject: DataSubject) ->
                 "number": number_mark(payee.bic, payee.number),
             }
             fields |= {
-                field: "" for field, identifier in marks.items() if identifier not in subject.marks
+                field: ""
+                for field, identifier in marks.items()
+                if identifier not in subject.identifiers
             }
         yield Record(entry.added_ms, {name: text for name, text in fields.items() if text})
 
@@ -89,7 +91,9 @@ def _has_stale_tokens(connection: Connection, vault: Vault) -> bool:
         )
         owners = {row.id: row.owner for row in rows}
         for entry in fetch_entries(connection, vault, list(owners)):
-            sample_mark = entry.payee.marks[-2]  # the most specific one besides the ledger account
+            sample_mark = entry.payee.identifiers[
+                -2
+            ]  # the most specific one besides the ledger account
             matches = find_entries(connection, vault, owners[entry.id], [sample_mark], ended=True)
             if entry not in matches.get(sample_mark, ()):
                 return True

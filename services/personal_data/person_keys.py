@@ -28,7 +28,7 @@ from sqlalchemy import (
     update,
 )
 
-from tallystick.services.personal_data.identifier_cipher import MarkCipher
+from tallystick.services.personal_data.identifier_cipher import IdentifierCipher
 from tallystick.services.personal_data.identifiers import ACCOUNT, NAME, NUMBER_MARK
 
 T = TypeVar("T")
@@ -119,7 +119,7 @@ class _Owner(NamedTuple):
 
 
 def find_person_ids(
-    connection: Connection, cipher: MarkCipher, mark_sets: Sequence[Sequence[str]]
+    connection: Connection, cipher: IdentifierCipher, mark_sets: Sequence[Sequence[str]]
 ) -> list[bytes | None]:
     """Look up the person for each set of identifiers, such as a name and an IBAN. Return their id,
     or None if the set is not yet fully recorded as one person.
@@ -128,14 +128,20 @@ def find_person_ids(
     """
     unique_sets = [select_unique_marks(marks) for marks in mark_sets]
     owners = _fetch_owners(
-        connection, cipher, {mark for own_marks in unique_sets for mark in own_marks}
+        connection, cipher, {identifier for own_marks in unique_sets for identifier in own_marks}
     )
     ids: list[bytes | None] = []
     for own_marks in unique_sets:
-        groups = {owners[mark].group if mark in owners else None for mark in own_marks}
+        groups = {
+            owners[identifier].group if identifier in owners else None for identifier in own_marks
+        }
         ids.append(owners[own_marks[0]].id if len(groups) == 1 and None not in groups else None)
     names = [
-        {(person_id, mark) for mark in marks if person_id is not None and mark not in own_marks}
+        {
+            (person_id, identifier)
+            for identifier in marks
+            if person_id is not None and identifier not in own_marks
+        }
         for person_id, marks, own_marks in zip(ids, mark_sets, unique_sets, strict=True)
     ]
     missing_names = _find_missing_names(
@@ -148,42 +154,46 @@ def find_person_ids(
 
 
 def register_people(
-    connection: Connection, cipher: MarkCipher, mark_sets: Sequence[Sequence[str]]
+    connection: Connection, cipher: IdentifierCipher, mark_sets: Sequence[Sequence[str]]
 ) -> list[bytes]:
     """Record that each set of identifiers belongs to one person, and return that person's id. Keys
     are created for new identifiers, and existing people are merged as needed.
     """
     unique_sets = [select_unique_marks(marks) for marks in mark_sets]
     owners = _fetch_owners(
-        connection, cipher, {mark for own_marks in unique_sets for mark in own_marks}
+        connection, cipher, {identifier for own_marks in unique_sets for identifier in own_marks}
     )
     person_rows: list[dict[str, Any]] = []
     mark_rows: list[dict[str, Any]] = []
     for own_marks in unique_sets:
-        groups = list(dict.fromkeys(owners[mark].group for mark in own_marks if mark in owners))
+        groups = list(
+            dict.fromkeys(
+                owners[identifier].group for identifier in own_marks if identifier in owners
+            )
+        )
         if len(groups) > 1:
             _flush_rows(connection, person_rows, PEOPLE)
             connection.execute(update(PEOPLE).where(PEOPLE.c.one.in_(groups)).values(one=groups[0]))
             owners = {
-                mark: _Owner(previous.id, groups[0]) if previous.group in groups else previous
-                for mark, previous in owners.items()
+                identifier: _Owner(previous.id, groups[0]) if previous.group in groups else previous
+                for identifier, previous in owners.items()
             }
-        for mark in own_marks:
-            if mark not in owners:
+        for identifier in own_marks:
+            if identifier not in owners:
                 person_id = urandom(ID_BYTES)
                 groups = groups or [person_id]
-                owners[mark] = _Owner(person_id, groups[0])
+                owners[identifier] = _Owner(person_id, groups[0])
                 person_rows.append({"id": person_id, "one": groups[0], "key": urandom(KEY_BYTES)})
-                mark_rows.append(build_mark_row(cipher, mark, person_id))
+                mark_rows.append(build_mark_row(cipher, identifier, person_id))
     _flush_rows(connection, person_rows, PEOPLE)
     _flush_rows(connection, mark_rows, MARKS)
     ids = [owners[own_marks[0]].id for own_marks in unique_sets]
     resolved = zip(ids, mark_sets, unique_sets, strict=True)
     names = {
-        (person_id, mark)
+        (person_id, identifier)
         for person_id, marks, own_marks in resolved
-        for mark in marks
-        if mark not in own_marks
+        for identifier in marks
+        if identifier not in own_marks
     }
     add_names(connection, cipher, names)
     return ids
@@ -194,25 +204,33 @@ def select_unique_marks(marks: Sequence[str]) -> list[str]:
 
     An IBAN or an account number precedes a ledger account. A name counts only if it is alone.
     """
-    own_marks = {mark for mark in marks if not mark.startswith(NAME)} or set(marks)
-    return sorted(own_marks, key=lambda mark: (mark.startswith(ACCOUNT), mark))
+    own_marks = {identifier for identifier in marks if not identifier.startswith(NAME)} or set(
+        marks
+    )
+    return sorted(own_marks, key=lambda identifier: (identifier.startswith(ACCOUNT), identifier))
 
 
-def build_mark_row(cipher: MarkCipher, mark: str, person: bytes) -> dict[str, Any]:
+def build_mark_row(cipher: IdentifierCipher, identifier: str, person: bytes) -> dict[str, Any]:
     """Build the `MARKS` row for a unique identifier."""
-    is_number = mark.startswith(NUMBER_MARK)
-    number = cipher.token("/" + mark.rpartition("/")[2]) if is_number else None
-    return build_name_row(cipher, mark, person) | {"number": number}
+    is_number = identifier.startswith(NUMBER_MARK)
+    number = cipher.token("/" + identifier.rpartition("/")[2]) if is_number else None
+    return build_name_row(cipher, identifier, person) | {"number": number}
 
 
-def build_name_row(cipher: MarkCipher, mark: str, person: bytes) -> dict[str, Any]:
+def build_name_row(cipher: IdentifierCipher, identifier: str, person: bytes) -> dict[str, Any]:
     """Build the `NAMES` row for a name."""
-    return {"token": cipher.token(mark), "person": person, "sealed": cipher.encrypt(mark)}
+    return {
+        "token": cipher.token(identifier),
+        "person": person,
+        "sealed": cipher.encrypt(identifier),
+    }
 
 
-def find_people_by_mark(connection: Connection, cipher: MarkCipher, mark: str) -> list[bytes]:
+def find_people_by_mark(
+    connection: Connection, cipher: IdentifierCipher, identifier: str
+) -> list[bytes]:
     """Return the ids of the people who have this identifier. A name can match several people."""
-    token = cipher.token(mark)
+    token = cipher.token(identifier)
     return sorted(
         {
             group
@@ -226,14 +244,16 @@ def find_people_by_mark(connection: Connection, cipher: MarkCipher, mark: str) -
     )
 
 
-def find_people_by_number(connection: Connection, cipher: MarkCipher, number: str) -> list[bytes]:
+def find_people_by_number(
+    connection: Connection, cipher: IdentifierCipher, number: str
+) -> list[bytes]:
     """Return the ids of the people who have this account number at any bank."""
     query = select(PEOPLE.c.one).join(MARKS, PEOPLE.c.id == MARKS.c.person)
     return list(connection.scalars(query.where(MARKS.c.number == cipher.token("/" + number))))
 
 
 def fetch_marks_by_id(
-    connection: Connection, cipher: MarkCipher, people: Iterable[bytes], table: Table = MARKS
+    connection: Connection, cipher: IdentifierCipher, people: Iterable[bytes], table: Table = MARKS
 ) -> list[tuple[bytes, str]]:
     """Return the decrypted identifiers of these people as (person id, identifier) pairs.
 
@@ -246,14 +266,16 @@ def fetch_marks_by_id(
     ]
 
 
-def fetch_marks(connection: Connection, cipher: MarkCipher, people: Sequence[bytes]) -> list[str]:
+def fetch_marks(
+    connection: Connection, cipher: IdentifierCipher, people: Sequence[bytes]
+) -> list[str]:
     """Return all identifiers of these people, including their names."""
     tables = (MARKS, NAMES)
     return sorted(
         {
-            mark
+            identifier
             for table in tables
-            for _, mark in fetch_marks_by_id(connection, cipher, people, table)
+            for _, identifier in fetch_marks_by_id(connection, cipher, people, table)
         }
     )
 
@@ -286,26 +308,30 @@ def batched(values: Iterable[T]) -> Iterator[list[T]]:
         yield batch
 
 
-def add_names(connection: Connection, cipher: MarkCipher, names: set[tuple[bytes, str]]) -> None:
+def add_names(
+    connection: Connection, cipher: IdentifierCipher, names: set[tuple[bytes, str]]
+) -> None:
     """Store each (person id, normalized name) pair that is not stored yet."""
     missing_names = _find_missing_names(connection, cipher, names)
     _flush_rows(
-        connection, [build_name_row(cipher, mark, person) for person, mark in missing_names], NAMES
+        connection,
+        [build_name_row(cipher, identifier, person) for person, identifier in missing_names],
+        NAMES,
     )
 
 
 def remove_names(
-    connection: Connection, cipher: MarkCipher, names: Iterable[tuple[bytes, str]]
+    connection: Connection, cipher: IdentifierCipher, names: Iterable[tuple[bytes, str]]
 ) -> None:
     """Delete these (id, name mark) pairs."""
-    for person, mark in names:
+    for person, identifier in names:
         connection.execute(
-            delete(NAMES).where(NAMES.c.person == person, NAMES.c.token == cipher.token(mark))
+            delete(NAMES).where(NAMES.c.person == person, NAMES.c.token == cipher.token(identifier))
         )
 
 
 def split_shared_keys(
-    connection: Connection, cipher: MarkCipher, person: bytes
+    connection: Connection, cipher: IdentifierCipher, person: bytes
 ) -> dict[str, bytes]:
     """Give each of a person's identifiers its own id and encryption key, and return the ids by
     identifier.
@@ -314,15 +340,15 @@ def split_shared_keys(
     """
     marks = fetch_marks_by_id(connection, cipher, fetch_person_ids(connection, person))
     mark_counts = Counter(person_id for person_id, _ in marks)
-    owners = {mark: person_id for person_id, mark in marks}
-    for shared_id, mark in marks:
+    owners = {identifier: person_id for person_id, identifier in marks}
+    for shared_id, identifier in marks:
         if mark_counts[shared_id] == 1:
             continue
-        new_id = owners[mark] = urandom(ID_BYTES)
+        new_id = owners[identifier] = urandom(ID_BYTES)
         group = connection.scalar(select(PEOPLE.c.one).where(PEOPLE.c.id == shared_id))
         connection.execute(insert(PEOPLE), {"id": new_id, "one": group, "key": urandom(KEY_BYTES)})
         connection.execute(
-            update(MARKS).where(MARKS.c.token == cipher.token(mark)).values(person=new_id)
+            update(MARKS).where(MARKS.c.token == cipher.token(identifier)).values(person=new_id)
         )
         hold_row = (
             connection.execute(select(HOLDS).where(HOLDS.c.person == shared_id)).mappings().first()
@@ -338,7 +364,7 @@ def regroup_people(connection: Connection, groups: Iterable[Collection[bytes]]) 
         connection.execute(update(PEOPLE).where(PEOPLE.c.id.in_(ids)).values(one=min(ids)))
 
 
-def log_erasures(connection: Connection, cipher: MarkCipher, people: Sequence[bytes]) -> None:
+def log_erasures(connection: Connection, cipher: IdentifierCipher, people: Sequence[bytes]) -> None:
     """Add these ids to the erasure log, unless they are in it."""
     for batch in batched(people):
         logged_ids = connection.scalars(
@@ -347,9 +373,9 @@ def log_erasures(connection: Connection, cipher: MarkCipher, people: Sequence[by
         accounts: dict[bytes, list[str]] = {
             person_id: [] for person_id in set(batch) - set(logged_ids)
         }
-        for person_id, mark in fetch_marks_by_id(connection, cipher, list(accounts)):
-            if mark.startswith(ACCOUNT):
-                accounts[person_id].append(mark)
+        for person_id, identifier in fetch_marks_by_id(connection, cipher, list(accounts)):
+            if identifier.startswith(ACCOUNT):
+                accounts[person_id].append(identifier)
         rows = [
             {
                 "person": person_id,
@@ -361,7 +387,7 @@ def log_erasures(connection: Connection, cipher: MarkCipher, people: Sequence[by
         _flush_rows(connection, rows, ERASURES)
 
 
-def erase_people(connection: Connection, cipher: MarkCipher, people: Sequence[bytes]) -> int:
+def erase_people(connection: Connection, cipher: IdentifierCipher, people: Sequence[bytes]) -> int:
     """Delete the encryption keys, identifiers and legal holds of these people, and log the erasure.
     Return the number of keys destroyed.
     """
@@ -389,7 +415,7 @@ def request_scrub(connection: Connection) -> None:
 
 
 def set_legal_hold(
-    connection: Connection, cipher: MarkCipher, person: bytes, reason: str, now_ms: int
+    connection: Connection, cipher: IdentifierCipher, person: bytes, reason: str, now_ms: int
 ) -> None:
     """Place a legal hold on a person, or release it if `reason` is empty."""
     ids = fetch_person_ids(connection, person)
@@ -401,9 +427,9 @@ def set_legal_hold(
 
 
 def _fetch_owners(
-    connection: Connection, cipher: MarkCipher, marks: Iterable[str]
+    connection: Connection, cipher: IdentifierCipher, marks: Iterable[str]
 ) -> dict[str, _Owner]:
-    by_token = {cipher.token(mark): mark for mark in marks}
+    by_token = {cipher.token(identifier): identifier for identifier in marks}
     return {
         by_token[row.token]: _Owner(row.id, row.one)
         for batch in batched(by_token)
@@ -416,7 +442,7 @@ def _fetch_owners(
 
 
 def _find_missing_names(
-    connection: Connection, cipher: MarkCipher, names: set[tuple[bytes, str]]
+    connection: Connection, cipher: IdentifierCipher, names: set[tuple[bytes, str]]
 ) -> set[tuple[bytes, str]]:
     stored = {
         (row.person, row.token)
@@ -425,7 +451,11 @@ def _find_missing_names(
             select(NAMES.c.person, NAMES.c.token).where(NAMES.c.person.in_(batch))
         )
     }
-    return {(person, mark) for person, mark in names if (person, cipher.token(mark)) not in stored}
+    return {
+        (person, identifier)
+        for person, identifier in names
+        if (person, cipher.token(identifier)) not in stored
+    }
 
 
 def _flush_rows(connection: Connection, rows: list[dict[str, Any]], table: Table) -> None:

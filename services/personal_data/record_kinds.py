@@ -19,15 +19,15 @@ SAMPLE_SIZE: Final = 20
 
 @dataclass(frozen=True, slots=True)
 class DataSubject:
-    """A data subject, with all of their ids and identifiers (`marks`)."""
+    """A data subject, with all of their ids and identifiers (`identifiers`)."""
 
     ids: tuple[PersonId, ...]
-    marks: tuple[str, ...]
+    identifiers: tuple[str, ...]
 
     @property
     def accounts(self) -> tuple[bytes, ...]:
         """The data subject's ledger accounts."""
-        split_marks = (mark.partition("account:") for mark in self.marks)
+        split_marks = (identifier.partition("account:") for identifier in self.identifiers)
         return tuple(
             bytes.fromhex(account)
             for prefix, separator, account in split_marks

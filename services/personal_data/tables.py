@@ -64,7 +64,7 @@ def pair_with_key_database(connection: Connection, vault: Vault) -> None:
             could not be decrypted.
     """
     stored_secret = connection.execute(select(KEYS_OF.c.name)).scalar()
-    secret = vault.begin(stored_secret)
+    secret = vault.initialize(stored_secret)
     if stored_secret is None:
         connection.execute(insert(KEYS_OF), {"name": secret})
 

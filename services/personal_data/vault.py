@@ -27,11 +27,11 @@ from sqlalchemy import Connection, delete, func, insert, select, update
 
 from tallystick.network.wire.errors import OperationalError, invariant
 from tallystick.services.personal_data import person_keys as persons
-from tallystick.services.personal_data.identifier_cipher import MarkCipher
+from tallystick.services.personal_data.identifier_cipher import IdentifierCipher
 from tallystick.services.personal_data.identifiers import (
     NAME,
     USER,
-    marks_for_query,
+    identifiers_for_query,
     name_mark,
     normalize_account_number,
 )
@@ -106,17 +106,17 @@ class Vault:
     ) -> None:
         """Set up the vault on a database of encryption keys.
 
-        `read_secret` fetches the secret from the main database if it is needed before `begin` is
-        called.
+        `read_secret` fetches the secret from the main database if it is needed before `initialize`
+        is called.
         """
         self.keys = keys
         self._clock_s = clock_s
         self._read_secret = read_secret
-        self._mark_cipher: MarkCipher | None = None
+        self._mark_cipher: IdentifierCipher | None = None
         self._cache: _KeyCache | None = None
         self._expiry_timer: threading.Timer | None = None
 
-    def begin(self, secret: bytes | None = None) -> bytes:
+    def initialize(self, secret: bytes | None = None) -> bytes:
         """Create or migrate the key database, and return the secret that pairs it with the main
         database (the store).
 
@@ -132,11 +132,11 @@ class Vault:
         paired = self.keys.write(
             lambda connection: pair_with_store(connection, secret, self.keys.where)
         )
-        self._mark_cipher = MarkCipher(paired)
+        self._mark_cipher = IdentifierCipher(paired)
         return paired
 
     @property
-    def mark_cipher(self) -> MarkCipher:
+    def mark_cipher(self) -> IdentifierCipher:
         """The cipher that encrypts personal identifiers, such as names and IBANs.
 
         The first access opens a transaction on the key database, so it must not happen inside one.
@@ -149,7 +149,7 @@ class Vault:
                     f"the key database at {self.keys.where} cannot be used without its store "
                     "(the books database); restore the store with `tallystick books restore`"
                 )
-            return MarkCipher(self.begin(secret))
+            return IdentifierCipher(self.initialize(secret))
         return self._mark_cipher
 
     def drop_store_secret(self) -> None:
@@ -167,7 +167,7 @@ class Vault:
 
         self.keys.write(clear_secret)
 
-    def person(self, *marks: str) -> PersonId:
+    def get_or_create_person(self, *marks: str) -> PersonId:
         """Return the id of the person with these identifiers, creating or merging people as needed.
 
         Afterwards, all of the identifiers belong to that person. A shared name never merges people.
@@ -200,18 +200,18 @@ class Vault:
         keys = self.keys.read(lambda connection: persons.fetch_keys(connection, person_ids))
         return person_ids.intersection(keys)
 
-    def known(self, mark: str) -> PersonId | None:
+    def find_person(self, identifier: str) -> PersonId | None:
         """Return the person with this identifier, or None if there is no match or more than one."""
-        matches = self.found(mark)
+        matches = self.find_people(identifier)
         return matches[0] if len(matches) == 1 else None
 
-    def found(self, mark: str) -> list[PersonId]:
+    def find_people(self, identifier: str) -> list[PersonId]:
         """Return every person who has this identifier."""
         cipher = self.mark_cipher
         return [
             PersonId(id_)
             for id_ in self.keys.read(
-                lambda connection: persons.find_people_by_mark(connection, cipher, mark)
+                lambda connection: persons.find_people_by_mark(connection, cipher, identifier)
             )
         ]
 
@@ -230,11 +230,11 @@ class Vault:
                     connection, cipher, [[name_mark(text.removeprefix(NAME))]]
                 )
                 return [PersonId(matches) for matches in by_name if matches is not None]
-            marks = [text] if text.startswith(USER) else marks_for_query(text)
+            marks = [text] if text.startswith(USER) else identifiers_for_query(text)
             matches = {
                 id_
-                for mark in marks
-                for id_ in persons.find_people_by_mark(connection, cipher, mark)
+                for identifier in marks
+                for id_ in persons.find_people_by_mark(connection, cipher, identifier)
             }
             if number := normalize_account_number(text):
                 matches.update(persons.find_people_by_number(connection, cipher, number))
@@ -261,19 +261,23 @@ class Vault:
         if uncached := [id_ for id_ in people if id_ not in names]:
             cipher = self.mark_cipher
             marks = self.keys.read(lambda keys: persons.fetch_marks_by_id(keys, cipher, uncached))
-            names |= {id_: mark.removeprefix(USER) for id_, mark in marks if mark.startswith(USER)}
+            names |= {
+                id_: identifier.removeprefix(USER)
+                for id_, identifier in marks
+                if identifier.startswith(USER)
+            }
             if len(cache) < KEY_CACHE_MAX:
                 cache.update(names)
         return names
 
-    def hold(self, person: PersonId, reason: str, now_ms: int) -> None:
+    def set_legal_hold(self, person: PersonId, reason: str, now_ms: int) -> None:
         """Place a legal hold on a person, or release it if `reason` is empty."""
         cipher = self.mark_cipher
         self.keys.write(
             lambda connection: persons.set_legal_hold(connection, cipher, person, reason, now_ms)
         )
 
-    def held(self, person: PersonId) -> tuple[str, int] | None:
+    def get_legal_hold(self, person: PersonId) -> tuple[str, int] | None:
         """Return the reason and start time (ms) of a person's legal hold, if there is one."""
         ids, _ = self.same(person)
         query = select(HOLDS).where(HOLDS.c.person.in_(ids)).order_by(HOLDS.c.since_ms)
@@ -313,7 +317,7 @@ class Vault:
         self.clear_cache()
         return destroyed
 
-    def erased(self) -> dict[PersonId, tuple[str, ...]]:
+    def read_erasure_log(self) -> dict[PersonId, tuple[str, ...]]:
         """Return the erasure log, which maps the id of each erased person to their ledger
         accounts.
         """
@@ -334,7 +338,7 @@ class Vault:
             statement = delete(SCRUBS_DUE).where(SCRUBS_DUE.c.id.in_(due))
             self.keys.write(lambda connection: connection.execute(statement))
 
-    def seal(self, people: Sequence[PersonId], data: bytes, purpose: str) -> bytes:
+    def encrypt(self, people: Sequence[PersonId], data: bytes, purpose: str) -> bytes:
         """Encrypt `data` so that decrypting it requires the keys of all of `people`.
 
         `purpose` is authenticated as associated data, so a ciphertext that is moved to another
@@ -346,7 +350,7 @@ class Vault:
         return self.encrypt_many([(people, data, purpose)])[0]
 
     def encrypt_many(self, records: Iterable[Sealing]) -> list[bytes]:
-        """Encrypt many records like `seal`, reading all of their keys together."""
+        """Encrypt many records like `encrypt`, reading all of their keys together."""
         records = list(records)
         ciphers = self._get_ciphers([people for people, _, _ in records])
         sealed = []
@@ -387,7 +391,7 @@ class Vault:
                 "cannot re-encrypt the record: the personal data of someone named in it has just "
                 "been erased"
             )
-        return self.seal(new, data, purpose)
+        return self.encrypt(new, data, purpose)
 
     def search_tokens(self, text: str, purpose: str) -> tuple[bytes, ...]:
         """Return the search tokens (blind indexes) of a text, one per secret, newest first.

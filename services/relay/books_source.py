@@ -20,7 +20,7 @@ class BooksSource:
         self._filter = event_filter
         self._is_network_checked = False
 
-    async def after(self, place: Place, payments_max: int) -> EventBatch:
+    async def read_events_after(self, place: Place, payments_max: int) -> EventBatch:
         """Return the next batch of payment events after a ledger position.
 
         Raises:
@@ -30,7 +30,7 @@ class BooksSource:
         await self._check_network_once()
         return await self._books.ask(read_events_after, self._filter, place, payments_max)
 
-    async def newest(self) -> AsOf:
+    async def latest_block(self) -> AsOf:
         """Return the latest block in the books database."""
         await self._check_network_once()
         return await self._books.ask(_get_latest_block)

@@ -60,7 +60,7 @@ class RelayIdentity:
     readers: str
     relay: str
 
-    def at(self, place: Place, events: int) -> Position:
+    def build_checkpoint(self, place: Place, events: int) -> Position:
         """Build the checkpoint record for a ledger position and the total number of events
         published up to it.
         """
@@ -87,7 +87,7 @@ class RelayIdentity:
         if last is not None:
             self._check_matches(last)
         if last is not None and (last.events == 0 or not state.is_empty):
-            return self.at(last.place, last.events)
+            return self.build_checkpoint(last.place, last.events)
         if height is None and last is not None:
             raise RelayMisconfigured(
                 f"topic {self.topic} is empty, but {last.events} events were published to it, "
@@ -101,7 +101,7 @@ class RelayIdentity:
                 "them. Run the relay once with --from HEIGHT, using the block of the last "
                 "event. Consumers can discard duplicates by event id"
             )
-        return self.at(position_before_block(height or 0), 0)
+        return self.build_checkpoint(position_before_block(height or 0), 0)
 
     def _check_matches(self, position: Position) -> None:
         if position.network != self.network:

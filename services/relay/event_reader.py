@@ -75,7 +75,7 @@ class EventFilter:
     """True if the audience is the accounts' banks, False if it is the account holders."""
     kinds: frozenset[str] = PAYMENTS_ONLY
 
-    def shown(self, leg: int) -> frozenset[PaymentDetail]:
+    def visible_details(self, leg: int) -> frozenset[PaymentDetail]:
         """Return which payment details the topic's consumers may see in the payer's or the payee's
         event.
         """
@@ -133,7 +133,9 @@ def read_events_after(
             account = payments.payer if leg == PAYER else payments.payee
             conditions.append(bank_condition(snapshot, account, event_filter.participant))
         in_range = payments.position.between(after.position + 1, until)
-        query = side_range(snapshot, leg, (in_range,), conditions).found.order_by(payments.position)
+        query = side_range(snapshot, leg, (in_range,), conditions).statement.order_by(
+            payments.position
+        )
         rows += snapshot.connection.execute(query).columns(*_COLUMNS)
     rows.sort(key=itemgetter(0, 1))
     time_ms = (
@@ -216,7 +218,7 @@ def _build_events(
         status_number, reason_number, id_, encoded_findings, time_ms, kind, cause, request, *_ = (
             outcome
         )
-        visible = event_filter.shown(leg)
+        visible = event_filter.visible_details(leg)
         asset = codes[code]
         status = resolve_entry_status(kind, status_number, cause)
         if status_number == Status.HELD and PaymentDetail.WAITS not in visible:

@@ -20,7 +20,7 @@ _GAUGES: Final[tuple[Reading, ...]] = (
     (
         "relay_publishes",
         "1 while the relay is publishing, 0 while it is blocked.",
-        lambda of: not of.waits,
+        lambda of: not of.blocked_reason,
     ),
     (
         "relay_height",
@@ -80,7 +80,7 @@ class RelayHttpServer(HealthServer):
     def check_readiness(self) -> tuple[list[str], dict[str, object]]:
         """Return why publishing is blocked, if it is, and the relay's position and lag."""
         status = self._progress
-        return [status.waits] if status.waits else [], {
+        return [status.blocked_reason] if status.blocked_reason else [], {
             "published": str(status.published),
             "lag_blocks": status.lag_blocks,
             "lag_ms": status.lag_ms,

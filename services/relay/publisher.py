@@ -42,7 +42,7 @@ log = structlog.get_logger("relay")
 class Source(Protocol):
     """Interface for reading events in ledger order."""
 
-    async def after(self, place: Place, payments_max: int) -> EventBatch: ...
+    async def read_events_after(self, place: Place, payments_max: int) -> EventBatch: ...
 
 
 class Topic(Protocol):
@@ -61,7 +61,7 @@ class Topic(Protocol):
 class RelayStatus:
     """The relay's status and counters, for health checks and metrics."""
 
-    waits: str = "the relay has not started publishing yet"
+    blocked_reason: str = "the relay has not started publishing yet"
     """Why publishing is currently blocked, or empty if it is not."""
     published: Place = START
     """The position up to which all events have been published."""
@@ -145,7 +145,7 @@ class Relay:
                 if not batch.is_caught_up:
                     read_task = asyncio.create_task(self._read_batch(batch.until))
                 messages = [encode_event(event, headers) for event in batch.events]
-                position = self.owner.at(batch.until, position.events + len(messages))
+                position = self.owner.build_checkpoint(batch.until, position.events + len(messages))
                 if (
                     messages
                     or is_last
@@ -167,7 +167,7 @@ class Relay:
         """
 
         async def attempt() -> EventBatch:
-            batch = await self.source.after(place, self.payments_max)
+            batch = await self.source.read_events_after(place, self.payments_max)
             if batch.as_of.height < place.height:
                 raise OperationalError(
                     f"the topic has events up to block {place.height}, but the books database "
@@ -191,15 +191,15 @@ class Relay:
         progress = self.progress
         progress.published, progress.published_ms = batch.until, batch.until_ms
         progress.record_latest_block(batch.as_of)
-        if progress.waits:
+        if progress.blocked_reason:
             log.info("publishes", topic=self.owner.topic, after=str(batch.until))
-            progress.waits = ""
+            progress.blocked_reason = ""
 
     def _set_blocked_reason(self, reason: str) -> None:
         """Record why publishing is blocked, and log each new reason once."""
-        if _strip_detail(reason) != _strip_detail(self.progress.waits):
+        if _strip_detail(reason) != _strip_detail(self.progress.blocked_reason):
             log.warning("waits", topic=self.owner.topic, why=reason)
-        self.progress.waits = reason
+        self.progress.blocked_reason = reason
 
 
 def _strip_detail(reason: str) -> str:

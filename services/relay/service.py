@@ -81,7 +81,7 @@ async def _serve(
     source = BooksSource(database, genesis, event_filter)
     topic = KafkaTopic(config, identity.relay)
     progress = RelayStatus()
-    server = RelayHttpServer(progress, config.listen, source.newest)
+    server = RelayHttpServer(progress, config.listen, source.latest_block)
 
     async def publish(stop_event: asyncio.Event) -> None:
         tune_garbage_collector()

@@ -24,8 +24,8 @@ async def build_books_with_two_customers(database, vault):
     network.seal(network.make_transfer(erika, max_, 20_00, payment_id=b"\4" * 32))
     books = await load_books(database, network, vault)
     erika_marks = [name_mark("Erika Mustermann"), iban_mark("DE89 3704 0044 0532 0130 00")]
-    vault.person(account_mark(erika.account), *erika_marks)
-    vault.person(account_mark(max_.account), name_mark("Max Muster"))
+    vault.get_or_create_person(account_mark(erika.account), *erika_marks)
+    vault.get_or_create_person(account_mark(max_.account), name_mark("Max Muster"))
     references = [
         ((erika.account, b"\1" * 32), "Mustermann, Miete"),
         ((max_.account, b"\2" * 32), "Rückzahlung an Erika"),

@@ -135,7 +135,7 @@ def test_open_wallet_exchanges_requests_with_admitted_bank(
         assert len(founder.history(counterparty=bank.name.upper(), receipts=True)) == 2
 
 
-def test_token_that_reads_no_records_pays_request_of_admitted_bank(
+def test_admitted_bank_request_is_paid_without_record_access(
     network: RunningNetwork, bank: Applicant
 ) -> None:
     key = LocalSigner.generate()
@@ -149,7 +149,7 @@ def test_token_that_reads_no_records_pays_request_of_admitted_bank(
         assert customer.banks.name_of(bank.number) == bank.name
 
 
-def test_key_selects_no_account_that_the_token_cannot_read(
+def test_default_account_is_not_selected_if_token_cannot_read_it(
     network: RunningNetwork, bank: Applicant
 ) -> None:
     bank.admit()
@@ -176,7 +176,7 @@ def test_commands_work_as_admitted_bank(
         assert code == 0, output
 
 
-async def test_concurrent_misses_share_searches(
+async def test_concurrent_bank_lookups_share_one_search(
     network: RunningNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with network.wallet("bank-a") as wallet:

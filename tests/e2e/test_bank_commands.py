@@ -115,7 +115,7 @@ def test_bad_descriptor_is_refused_with_its_cause(
     assert cause in run_cli(f"bank admit {name}.json {options} {GOVERNOR}", 2).stderr
 
 
-async def test_payment_from_suspended_bank_says_so(network: RunningNetwork) -> None:
+async def test_payment_from_suspended_bank_reports_suspension(network: RunningNetwork) -> None:
     payee = network.account("bank-b")
     async with network.wallet("central-bank") as governor, network.wallet("bank-a") as bank:
         await bank.books.payees.add([{"name": "B", "account": payee.hex(), "bic": BICS["bank-b"]}])
@@ -134,7 +134,7 @@ async def test_payment_from_suspended_bank_says_so(network: RunningNetwork) -> N
         assert await bank.pay(payee, "1.00", "USD")
 
 
-def test_bank_learns_of_a_recovery_and_objects(network: RunningNetwork) -> None:
+def test_bank_can_detect_and_object_to_key_recovery(network: RunningNetwork) -> None:
     def diagnose() -> Any:
         report = json.loads(CliRunner().invoke(app, ["doctor", "--json", "--as", "bank-b"]).stdout)
         return next(row for row in report["findings"] if "recovery" in row["about"])

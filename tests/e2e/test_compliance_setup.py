@@ -104,7 +104,7 @@ def list_guide_commands() -> list[tuple[str, list[str]]]:
 
 
 @pytest.mark.timeout(600)
-def test_guide_leads_to_first_case(net, tmp_path, monkeypatch, request):
+def test_setup_guide_produces_first_compliance_case(net, tmp_path, monkeypatch, request):
     enter_bank_folder(net, "bank-b", tmp_path, monkeypatch)
     monkeypatch.setattr(bank_setup, "MODEL_SIZE", DatasetSize(days=8, people=100, towns=1))
     variables, payees = create_guide_variables(net), Path("payees.csv")
@@ -160,7 +160,7 @@ def test_invalid_input_changes_nothing(net, tmp_path, monkeypatch, options, mess
     assert set(tmp_path.iterdir()) == files
 
 
-def test_later_runs_keep_choices_and_cover_new_assets(net, tmp_path, monkeypatch):
+def test_rerun_keeps_settings_and_covers_new_assets(net, tmp_path, monkeypatch):
     enter_bank_folder(net, "bank-c", tmp_path, monkeypatch)
     init = "compliance init --as bank-c --no-model --yes"
     first_options = f"{OFFICER} --list eu=example.csv"

@@ -60,7 +60,7 @@ def get_reason(outcome: object) -> str:
     return outcome.reason.code
 
 
-def test_opener_opens_accounts_until_revoked(network: RunningNetwork) -> None:
+def test_delegate_can_open_accounts_until_revoked(network: RunningNetwork) -> None:
     opener, key = delegate_role(network, "bank-b", "account-opener"), LocalSigner.generate().key
     with network.blocking_wallet("bank-b", *opener) as wallet:
         customer = wallet.open_account([key], tier=1).opened
@@ -72,7 +72,7 @@ def test_opener_opens_accounts_until_revoked(network: RunningNetwork) -> None:
         assert get_reason(wallet.open_account([key])) == "NOT_PERMITTED"
 
 
-def test_issuer_issues_and_redeems_until_revoked(network: RunningNetwork) -> None:
+def test_delegate_can_issue_and_redeem_until_revoked(network: RunningNetwork) -> None:
     issuer = delegate_role(network, "central-bank", "issuer")
     with network.blocking_wallet("central-bank", *issuer) as wallet:
         assert wallet.issue(network.account("bank-c"), "7.00", "USD")
@@ -123,7 +123,7 @@ def test_payers_accept_credential_signer_until_revoked(network: RunningNetwork, 
     assert "does not belong to the bank's credential signer" in run_cli(sign_command, (2,)).output
 
 
-async def test_only_settlement_account_can_stand_for_a_bank(network: RunningNetwork) -> None:
+async def test_only_settlement_account_can_represent_a_bank(network: RunningNetwork) -> None:
     account = network.open_account("bank-c", LocalSigner.generate())
     entries = [{"name": "Bank C", "account": account.hex(), "bic": "BANKITMM"}]
     async with network.wallet("bank-a") as payer, network.wallet("bank-c") as bank:

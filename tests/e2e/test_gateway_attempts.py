@@ -120,7 +120,7 @@ async def test_later_date_settles_once_whichever_backup_is_restored(net, new_off
     assert await fetch_payee_balance(net) == before + 1_00
 
 
-async def test_rejected_message_is_not_the_next_attempt_after_a_restore(net, new_office, uetr):
+async def test_rejected_message_is_not_retried_after_restore(net, new_office, uetr):
     before = await fetch_payee_balance(net)
     async with run_gateway(new_office()) as hub:
         assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
@@ -134,9 +134,7 @@ async def test_rejected_message_is_not_the_next_attempt_after_a_restore(net, new
     assert await fetch_payee_balance(net) == before + 2_00
 
 
-async def test_later_attempt_that_is_dated_too_far_ahead_is_rejected_with_its_file(
-    net, new_office, uetr
-):
+async def test_retry_dated_too_far_ahead_rejects_its_file(net, new_office, uetr):
     async def file_rejection(hub, text: str) -> str | None:
         rejection = (await hub.gateway.inbox._intake.ingest_file([text.encode()])).bad
         return rejection and rejection.reason
@@ -176,7 +174,7 @@ async def test_two_restored_gateways_pay_a_later_attempt_once(net, new_office, u
     assert await fetch_payee_balance(net) == before + 1_00
 
 
-async def test_later_date_is_no_attempt_unless_the_date_was_missed(net, new_office, uetr):
+async def test_new_value_date_is_a_retry_only_after_missed_date(net, new_office, uetr):
     before = await fetch_payee_balance(net)
     async with run_gateway(new_office()) as hub:
         assert await hub.answers(payment_on(uetr, -2).replace("BANKFRPP", "NOBKFRPP")) == [
@@ -310,7 +308,7 @@ async def test_pending_payment_gets_one_warning_at_its_till_time(net, new_office
         assert await hub.answers(about(uetr, RECALL)) == ["CNCL", "RJCT DS02"]
 
 
-async def test_settlement_account_queues_at_level_7_without_knowing_its_role(net, new_office):
+async def test_settlement_account_can_queue_at_level_7_without_reading_its_role(net, new_office):
     account = await asyncio.to_thread(net.open_account, "bank-a", net.signer("bank-a"), 3)
     office, other = new_office(), new_office()
     token = await asyncio.to_thread(write_token_file, net, other, "--scope=submit")
@@ -325,7 +323,7 @@ async def test_settlement_account_queues_at_level_7_without_knowing_its_role(net
             assert await hub.answers(payment_on(str(uuid.uuid4()), 0)) == ["PDNG"]
 
 
-async def test_plain_payment_outside_the_business_day_has_missed_its_date(net, new_office, uetr):
+async def test_payment_outside_business_day_misses_value_date(net, new_office, uetr):
     async with net.wallet("bank-a") as bank:
         outcome = await bank.pay(
             net.account("bank-b"), "1.00", "USD", id=derive_payment_id(BANK, uetr)

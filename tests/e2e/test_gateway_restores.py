@@ -233,7 +233,7 @@ async def test_reused_uetr_is_rejected_only_after_original_is_final(office, monk
         assert await hub.answers(second) == ["RJCT AM05"]
 
 
-async def test_recall_of_covered_payment_stops_cover(office):
+async def test_recall_stops_cover_payment(office):
     uetr = str(uuid.uuid4())
     async with run_gateway(office) as hub:
         assert await hub.answers(build_message(uetr).replace("INDA", "COVE")) == ["RJCT AG03"]

@@ -127,7 +127,7 @@ def ceremony(tmp_path: Path) -> Iterator[Ceremony]:
         parties.stop_nodes()
 
 
-def test_joint_governor_launches_by_mail(ceremony: Ceremony) -> None:
+def test_joint_governor_launches_network_by_exchanging_files(ceremony: Ceremony) -> None:
     terms = "--validator alpha --bank beta:alpha --governor alpha --governor beta --asset USD"
     ceremony.countersign(("alpha", "beta"), *terms.split())
     first_attempt = ceremony.launch_in_new_process("alpha", 0)

@@ -68,7 +68,7 @@ def fetch_level() -> int:
 
 
 @pytest.mark.usefixtures("network")
-def test_one_command_per_bank_and_one_for_governor_reach_latest_level() -> None:
+def test_upgrade_to_latest_level_takes_one_command_per_party() -> None:
     assert "contains no readiness file" in run_cli(RAISE, exit_code=2)
     for bank in OTHER_BANKS[:-1]:
         assert f"ready for level {NEWEST}: {bank}\nsend ready/{bank}.json" in save_readiness(bank)

@@ -33,7 +33,7 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
         yield running
 
 
-def test_one_key_pays_within_limits_and_two_above(network: RunningNetwork) -> None:
+def test_payment_above_signing_limit_requires_two_keys(network: RunningNetwork) -> None:
     anna, ben, payee = LocalSigner.generate(), LocalSigner.generate(), network.account("bank-a")
     account = network.open_account("bank-b", anna, tier=2)
     network.fund(account, "500.00")

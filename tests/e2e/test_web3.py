@@ -122,7 +122,7 @@ def test_transfer_moves_funds_and_emits_event(network: RunningNetwork, bank: Web
     assert usd.functions.balanceOf(bank.eth.accounts[0]).call() == balance_before - 1250
 
 
-def test_asset_reads_as_erc20_contract(bank: Web3) -> None:
+def test_asset_is_readable_as_erc20_contract(bank: Web3) -> None:
     functions = usd_contract(bank).functions
     address = bank.eth.accounts[0]
     assert (functions.name().call(), functions.symbol().call()) == ("USD", "USD")

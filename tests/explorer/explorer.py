@@ -121,7 +121,7 @@ class Exploration:
                     committed_link == link,
                     f"member {node} takes another block {height} for committed",
                 )
-            for peer, progress in state.progress.items() if state.leads else ():
+            for peer, progress in state.progress.items() if state.is_leader else ():
                 other = self.cluster.members[peer]
                 if isinstance(other.engine, Raft) and other.up:
                     peer_state = other.engine._state

@@ -104,7 +104,9 @@ def repaired_validator_votes_immediately(patch: pytest.MonkeyPatch) -> None:
     """Let a repaired validator vote while its ledger is behind what it acknowledged, which can
     elect a leader that lacks a final block.
     """
-    patch.setattr(state.RaftState, "may_vote", property(lambda raft: raft.asking is None))
+    patch.setattr(
+        state.RaftState, "may_vote", property(lambda raft: raft.pending_rollback_check is None)
+    )
 
 
 @mutant(make_test_killer(test_closed_windows.test_closed_window_is_evicted_but_still_readable))

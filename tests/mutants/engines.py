@@ -60,7 +60,7 @@ def commits_old_terms_by_counting(patch: pytest.MonkeyPatch) -> None:
     """
 
     def commit(at: RaftState) -> None:
-        if at.leads:
+        if at.is_leader:
             matches = {peer: progress.match for peer, progress in at.progress.items()}
             matches[at.me] = at.own_match
             at.commit = max(at.commit, Height(at.configuration.committed_index(matches)))
@@ -219,7 +219,9 @@ def leader_appends_after_closing_block(patch: pytest.MonkeyPatch) -> None:
     """
 
     def due_ms(state: RaftState) -> int | None:
-        return state.batching.next_proposal_ms(state.in_flight, state.batching.last_proposal_ms)
+        return state.batcher.next_proposal_ms(
+            state.blocks_in_flight, state.batcher.last_proposal_ms
+        )
 
     patch.setattr(replication, "next_proposal_ms", due_ms)
 
@@ -332,9 +334,9 @@ def catch_up_hides_rollback(patch: pytest.MonkeyPatch) -> None:
     original = RaftState.flush
 
     def flush(state: RaftState) -> None:
-        asking, state.asking = state.asking, None
+        asking, state.pending_rollback_check = state.pending_rollback_check, None
         original(state)
-        state.asking = asking
+        state.pending_rollback_check = asking
 
     patch.setattr(RaftState, "flush", flush)
 
@@ -386,7 +388,7 @@ def poisoned_tip_does_not_stop(patch: pytest.MonkeyPatch) -> None:
     def on_disagree(state: Any, sender: NodeId, message: Any) -> None:
         original(state, sender, message)
         state.halted = False
-        state.out = [effect for effect in state.out if not getattr(effect, "halt", False)]
+        state.effects = [effect for effect in state.effects if not getattr(effect, "halt", False)]
 
     patch.setattr(normal_case, "on_disagree", on_disagree)
 

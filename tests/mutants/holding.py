@@ -48,7 +48,7 @@ def everybody_signs_for_everything(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(
     test_restart.test_batch_resubmitted_during_reload_keeps_row,
-    test_restart.test_own_client_body_is_written_before_held_reply,
+    test_restart.test_client_transaction_is_persisted_before_reply,
 )
 def what_waits_for_company_counts_as_written(patch: pytest.MonkeyPatch) -> None:
     """Treat a batch that is only in memory as written, so that a payment's old row is deleted or

@@ -113,7 +113,7 @@ def believes_what_peers_say_that_it_signed(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(
     make_test_killer(test_restart.test_vote_is_sent_only_after_batch_and_guard_are_durable),
-    make_test_killer(test_restart.test_holder_signs_only_after_batch_is_durable),
+    make_test_killer(test_restart.test_batch_is_acknowledged_only_after_it_is_durable),
     make_seed_killer(3),
 )
 def promise_released_before_durability(patch: pytest.MonkeyPatch) -> None:
@@ -183,7 +183,7 @@ def batch_row_deleted_while_it_is_needed(patch: pytest.MonkeyPatch) -> None:
         original(self, origin, verdicts, step)
         pool = self.batches.pool
         pooled = [pool.get(verdict.body_id) for verdict in verdicts]
-        if all(transaction is None or transaction.entry != pool.own for transaction in pooled):
+        if all(transaction is None or transaction.entry != pool.node_id for transaction in pooled):
             step.pairs[schema.BATCH + origin.batch] = None
 
     patch.setattr(DiskIntake, "on_checked", on_checked)
@@ -335,7 +335,7 @@ def certificates_of_view_changes_unchecked(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(view_change, "is_valid_certificate", lambda *_: True)
 
 
-@mutant(make_test_killer(test_normal_case.test_carried_over_tip_is_not_validated_as_fresh))
+@mutant(make_test_killer(test_normal_case.test_carried_over_block_is_not_validated_as_new_proposal))
 def time_test_on_carried_over_blocks(patch: pytest.MonkeyPatch) -> None:
     """Check the timestamp of carried-over blocks, so that no view can commit a prepared block once
     it is old (indy-plenum 1488).
@@ -562,7 +562,7 @@ def far_deadlines_are_taken_in(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(
-    make_test_killer(test_engine_epochs.test_epoch_change_full_pipeline, 3),
+    make_test_killer(test_engine_epochs.test_epoch_changes_while_pipeline_is_full, 3),
     make_test_killer(test_engine_epochs.test_child_of_closing_block_is_not_validated, False),
 )
 def epoch_change_inside_the_pipeline(patch: pytest.MonkeyPatch) -> None:

@@ -49,7 +49,7 @@ def counter_begins_anew_with_each_batch(patch: pytest.MonkeyPatch) -> None:
     """Restart the nonce counter in each batch, so that only the 64-bit random salt keeps nonces
     distinct.
     """
-    original = RowEncryptor.sealed
+    original = RowEncryptor.encrypt_batch
 
     def encrypt_with_reset_counter(
         self: RowEncryptor, pairs: Mapping[bytes, bytes | None]
@@ -57,7 +57,7 @@ def counter_begins_anew_with_each_batch(patch: pytest.MonkeyPatch) -> None:
         self._counter = 0
         return original(self, pairs)
 
-    patch.setattr(RowEncryptor, "sealed", encrypt_with_reset_counter)
+    patch.setattr(RowEncryptor, "encrypt_batch", encrypt_with_reset_counter)
 
 
 @mutant(make_temp_dir_killer(test_sealed.test_restart_starts_new_data_key))
@@ -88,7 +88,7 @@ def name_inside_is_not_compared(patch: pytest.MonkeyPatch) -> None:
 @mutant(make_temp_dir_killer(test_sealed.test_swapped_rows_are_refused))
 def rows_are_not_bound_to_their_names(patch: pytest.MonkeyPatch) -> None:
     """Encrypt rows with empty associated data, and skip comparing the name stored inside."""
-    original_encrypt, original_decrypt = RowEncryptor.sealed, RowDecryptor.decrypt_row
+    original_encrypt, original_decrypt = RowEncryptor.encrypt_batch, RowDecryptor.decrypt_row
 
     def encrypt_unbound(
         self: RowEncryptor, pairs: Mapping[bytes, bytes | None]
@@ -109,7 +109,7 @@ def rows_are_not_bound_to_their_names(patch: pytest.MonkeyPatch) -> None:
         row = self._backing.get(self._key_hasher.to_stored_key(key))
         return None if row is None else self._decryptor.decrypt_row(b"", row)[1]
 
-    patch.setattr(RowEncryptor, "sealed", encrypt_unbound)
+    patch.setattr(RowEncryptor, "encrypt_batch", encrypt_unbound)
     patch.setattr(RowDecryptor, "decrypt_row", decrypt_unbound)
     patch.setattr(EncryptedStore, "get", get)
 

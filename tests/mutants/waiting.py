@@ -83,8 +83,8 @@ def reads_believe_f_plus_1_equal_answers(patch: pytest.MonkeyPatch) -> None:
     def confirm(pbft_state: state.PbftState, round_: int) -> None:
         heights = list(pbft_state.reads[round_].values())
         for height in heights:
-            if heights.count(height) > pbft_state.faults:
-                pbft_state.out.append(engine_api.IndexKnown(round_, height))
+            if heights.count(height) > pbft_state.max_faulty:
+                pbft_state.effects.append(engine_api.IndexKnown(round_, height))
                 pbft_state.reads = {}
                 return
 

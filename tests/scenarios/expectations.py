@@ -102,7 +102,7 @@ def _check_leader(harness: ConsensusHarness, args: list[str]) -> None:
     leaders = [
         format_node(node)
         for node in harness.honest
-        if harness.members[node].up and _get_raft_state(harness.members[node]).leads
+        if harness.members[node].up and _get_raft_state(harness.members[node]).is_leader
     ]
     if args[0] == "nobody":
         return require(not leaders, f"{leaders} lead")

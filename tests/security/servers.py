@@ -153,7 +153,7 @@ def _start_books_servers(folder: Path, stack: ExitStack) -> dict[str, RunningSer
             fraud.FraudHttpServer(FraudProgress(is_caught_up=True), None, "").app()
         ),
         "relay": serve_without_tls(
-            relay.RelayHttpServer(RelayProgress(waits=""), "", read_latest_block).app()
+            relay.RelayHttpServer(RelayProgress(blocked_reason=""), "", read_latest_block).app()
         ),
     }
 

@@ -27,7 +27,7 @@ def test_node_api_reference_commands_work(tmp_path: Path) -> None:
         digester = Digester(Domain(network.network.chain, network.network.hash))
         payment = decode_signed(encode_valid_transfer(network.build_target(), 1), digester)
         journal = Journal.open(network.folder / "signed.txt", digester)
-        journal.note([payment])
+        journal.record_signed([payment])
         journal.record_settled({payment.reference.digest: 7})
         script = "\n".join(commands).replace(":7601", f":{network.edge.port}")
         result = subprocess.run(

@@ -86,7 +86,7 @@ def test_spent_quota_reports_each_transaction_state(harness: NodeApiHarness) -> 
     )
 
 
-def test_other_digest_with_used_id_is_not_reported_final(harness: NodeApiHarness) -> None:
+def test_different_transaction_with_used_id_is_not_reported_final(harness: NodeApiHarness) -> None:
     token = harness.issuer.token("submit", 2)
     spend_quota(harness, token)
     rival = harness.edge.submit(token, signed_transfer(OWN, OWN, 1))
@@ -138,7 +138,7 @@ def test_msgpack_request_over_quota_is_partly_accepted(harness: NodeApiHarness) 
     assert rounds == 3
 
 
-def test_batches_once_lists_each_batch_once(harness: NodeApiHarness) -> None:
+def test_batches_once_option_deduplicates_batches(harness: NodeApiHarness) -> None:
     token, transfers = harness.issuer.token("submit", 2), make_transfers(3)
     ids = tuple(body_id(raw) for raw in transfers)
     for raw in transfers:

@@ -23,7 +23,7 @@ from tallystick.node.core.messages import (
 )
 from tallystick.node.core.observer_replica import ObserverReplica
 from tallystick.node.core.proposals.validation import UNCOMMITTED_MAX, UNSOLICITED_BLOCKS_MAX
-from tallystick.node.core.sync.block_server import serve
+from tallystick.node.core.sync.block_server import serve_block_range
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.lab import ReplicaNetwork
 
@@ -131,9 +131,9 @@ def test_unsolicited_blocks_are_ignored(lab: ReplicaNetwork) -> None:
     lab.cut |= {(node, 2) for node in (0, 1, 3)} | {(2, node) for node in (0, 1, 3)}
     lab.submit_one(0, lab.pay())
     latest_height = lab.get_replica(0).ledger.height
-    lab.deliver_catch_up(HOSTILE, 2, serve(lab.get_replica(0).ledger, 1), asked=False)
+    lab.deliver_catch_up(HOSTILE, 2, serve_block_range(lab.get_replica(0).ledger, 1), asked=False)
     assert lab.get_replica(2).ledger.height == latest_height - 1
-    lab.deliver_catch_up(HOSTILE, 2, serve(lab.get_replica(0).ledger, 1))
+    lab.deliver_catch_up(HOSTILE, 2, serve_block_range(lab.get_replica(0).ledger, 1))
     assert lab.get_replica(2).ledger.height == latest_height
 
 
@@ -180,7 +180,7 @@ def test_old_leader_cannot_crowd_out_needed_blocks(lab: ReplicaNetwork) -> None:
     assert len(core.proposal_validator.uncommitted) == UNSOLICITED_BLOCKS_MAX
     data = BLOCK_DATA.decode(make_old_view_proposals(lab, UNCOMMITTED_MAX + 11)[-1].block)
     link = encode_block(data).link
-    core.proposal_validator.hold(link, data, needed=False)
+    core.proposal_validator.cache(link, data, needed=False)
     assert link not in core.proposal_validator.uncommitted
-    core.proposal_validator.hold(link, data, needed=True)
+    core.proposal_validator.cache(link, data, needed=True)
     assert link in core.proposal_validator.uncommitted

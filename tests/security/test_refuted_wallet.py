@@ -52,7 +52,7 @@ def _sign_with_foreign_key(world: FakeCluster, raw: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("by_digest", [True, False])
-async def test_rejected_foreign_copy_is_untrusted_as_outcome(
+async def test_rejection_of_forged_copy_is_not_trusted_as_outcome(
     world: FakeCluster, by_digest: bool
 ) -> None:
     wallet = await world.start(reply_received)
@@ -67,7 +67,7 @@ async def test_rejected_foreign_copy_is_untrusted_as_outcome(
         await wallet.resolve(wallet.account, "INV-1", digest)
 
 
-async def test_rejected_duplicate_is_not_outcome_of_id(world: FakeCluster) -> None:
+async def test_rejected_duplicate_is_not_reported_as_original_outcome(world: FakeCluster) -> None:
     wallet = await world.start(reply_received)
     duplicate = await wallet.pay(world.creditor, "4.00", "USD", id="INV-1", wait="received")
     world.ledger.add_block([world.submitted[0]], RejectReason.ID_TAKEN)

@@ -67,7 +67,7 @@ def test_keys_of_admitted_bank_are_served(member: NodeApiHarness) -> None:
         ("departure/1", False, False),
     ],
 )
-def test_access_to_bank_records(
+def test_bank_records_require_authorized_token(
     member: NodeApiHarness, name: str, is_customer: bool, is_readable: bool
 ) -> None:
     claims = {"accounts": [OWN.hex()]} if is_customer else {}

@@ -293,7 +293,7 @@ async def test_listener_with_another_nodes_key_is_refused(cluster: PeerCluster) 
     assert (sink.up, impostor_sink.up) == ([], [])
 
 
-async def test_higher_id_neither_dials_nor_is_accepted(cluster: PeerCluster) -> None:
+async def test_node_with_higher_id_cannot_initiate_connection(cluster: PeerCluster) -> None:
     _, low_sink = await cluster.start(1, (2,))
     high, _ = await cluster.start(
         2, (1,)
@@ -392,7 +392,9 @@ async def test_frame_before_hello_closes_connection(cluster: PeerCluster) -> Non
     ],
     ids=["empty", "cut", "channel", "session", "oversized"],
 )
-async def test_peer_is_banned_after_garbage_limit(cluster: PeerCluster, garbage: bytes) -> None:
+async def test_peer_is_banned_after_too_many_invalid_messages(
+    cluster: PeerCluster, garbage: bytes
+) -> None:
     links, sink = await cluster.start(2, (1,))
     session, socket = await _dial_and_handshake(cluster, 1, 2)
     for _ in range(INVALID_MESSAGES_MAX):
@@ -412,7 +414,7 @@ async def test_peer_is_banned_after_garbage_limit(cluster: PeerCluster, garbage:
     await retry_session.close()
 
 
-async def test_blame_from_core_counts_as_garbage(cluster: PeerCluster) -> None:
+async def test_violation_reported_by_core_counts_as_invalid_message(cluster: PeerCluster) -> None:
     links, sink = await cluster.start(2, (1,))
     session, socket = await _dial_and_handshake(cluster, 1, 2)
     await sink.wait_until(lambda: sink.up == [1])

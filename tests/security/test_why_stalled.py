@@ -77,7 +77,7 @@ def test_disk_problem_is_reported_without_stall(api: NodeApiHarness) -> None:
     assert build_stall_report(api.parts).alarm is None
 
 
-def test_stall_report_can_await_this_node(api: NodeApiHarness) -> None:
+def test_stall_report_can_name_local_node(api: NodeApiHarness) -> None:
     disk_wait = WaitStatus(Phase.DISK, (NodeId(0),), 1, NOW_MS - 2_000, 8, "this node's disk")
     awaited = fetch_stall_report(api, waiting=disk_wait)["awaited"]
     assert [(member["id"], member["up"]) for member in awaited] == [(0, None)]

@@ -204,7 +204,7 @@ def test_out_of_order_batch_completion_halts(tmp_path: Path) -> None:
         (KeyError("surprise"), "a step failed"),
     ],
 )
-def test_step_error_seals_signer_and_writes_diagnosis(
+def test_step_error_disables_signer_and_writes_crash_report(
     tmp_path: Path, error: Exception, words: str
 ) -> None:
     def script(event: Event, now_ms: int) -> Effects:
@@ -436,7 +436,7 @@ def test_submission_over_limit_is_refused_as_overloaded(tmp_path: Path) -> None:
     run_until_complete(scenario(), shell.loop)
 
 
-def test_garbage_frame_is_blamed_on_sending_peer(tmp_path: Path) -> None:
+def test_invalid_frame_is_attributed_to_sender(tmp_path: Path) -> None:
     effects = Effects(trace=(TraceEvent("peer-garbage", {"peer": 2, "reason": "MALFORMED"}),))
     shell = DriverHarness(tmp_path, make_frame_script({b"g": effects}))
 

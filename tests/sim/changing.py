@@ -228,7 +228,7 @@ class MemberChangeDriver:
         return [
             host.node
             for host in hosts
-            if isinstance(host.core, Replica) and host.core.is_voter and host.core.leads
+            if isinstance(host.core, Replica) and host.core.is_voter and host.core.is_leader
         ]
 
     def _on_leaver_chosen(self, pending: PendingChange, leaving: int) -> None:

@@ -279,7 +279,7 @@ def get_height(host: Host) -> int:
 
 
 def is_leader(host: Host) -> bool:
-    return isinstance(host.core, Replica) and host.core.is_voter and host.core.leads
+    return isinstance(host.core, Replica) and host.core.is_voter and host.core.is_leader
 
 
 def describe_host(host: Host) -> str:

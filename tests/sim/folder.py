@@ -27,8 +27,8 @@ class SimWritableStore:
     def find_missing_keys(self, keys: AbstractSet[bytes]) -> set[bytes]:
         return self._store.find_missing_keys(keys)
 
-    def found(self, keys: set[bytes]) -> dict[bytes, bytes]:
-        return self._store.found(keys)
+    def get_many(self, keys: set[bytes]) -> dict[bytes, bytes]:
+        return self._store.get_many(keys)
 
     def scan(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         return self._store.scan(prefix)

@@ -81,7 +81,7 @@ class Cluster:
 
     @property
     def leader(self) -> Host:
-        (name,) = (name for name, core in self.validators.items() if core.leads)
+        (name,) = (name for name, core in self.validators.items() if core.is_leader)
         return self.world.get_host(name)
 
     @property

@@ -218,7 +218,7 @@ class Simulation:
         leaders = [
             host
             for host in self._running_validators()
-            if isinstance(host.core, Replica) and host.core.leads
+            if isinstance(host.core, Replica) and host.core.is_leader
         ]
         if leaders and not world.healed:
             self.leadership_transfers += 1

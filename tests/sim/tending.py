@@ -289,7 +289,7 @@ class MaintenanceDriver:
         node = RepairTarget(folder.path, genesis, host.node != OBSERVER, host.disk.guard.read())
 
         async def repair(open_links: Callable[[], PeerLinks]) -> RepairResult:
-            fetch_blocks = PeerBlockFetcher(open_links).ask
+            fetch_blocks = PeerBlockFetcher(open_links).request_blocks
             return await repair_locked_folder(
                 folder, node, fetch_blocks, ignore_progress, False, False, verify
             )

@@ -120,7 +120,7 @@ def test_disk_error_halts_node_and_restart_loses_nothing() -> None:
 # -- clocks ----------------------------------------------------------------------------------------
 
 
-def test_clock_set_back_holds_still_and_wakes_on_time() -> None:
+def test_clock_rollback_pauses_time_without_delaying_wakeup() -> None:
     clock = Clock()
     before = clock.read(1_000)
     clock.jump(-300)
@@ -222,7 +222,7 @@ def test_replaced_countersigned_block_is_detected() -> None:
 # -- disks -----------------------------------------------------------------------------------------
 
 
-def test_write_with_holes_is_read_up_to_first_hole() -> None:
+def test_partial_write_is_read_up_to_first_gap() -> None:
     batch_counts = {count_surviving_batches([3_000] * 4, Random(seed)) for seed in range(50)}
     assert batch_counts == {
         0,

@@ -78,7 +78,7 @@ def test_plan_is_refused_if_a_whole_quorum_is_lost(engine: Engine, validators: i
         disaster.build_plan([disaster.freeze(host) for host in survivors])
 
 
-def test_one_liar_among_the_minimum_of_reports_forks_the_ledger() -> None:
+def test_one_false_report_forks_ledger_at_minimum_report_count() -> None:
     """This is the documented limit of recovery, and it shows that the checkers notice a fork."""
     with pytest.raises(Violation, match="I2"):
         scenarios.hide_certificate("pbft", 4, 1, margin=0)

@@ -34,7 +34,7 @@ def test_oversized_blocks_are_rejected_and_leader_replaced() -> None:
     assert result.height > 50
 
 
-def test_overfiller_appears_only_in_new_pbft_seeds() -> None:
+def test_oversized_block_fault_appears_only_in_new_pbft_seeds() -> None:
     """Existing seeds must not change, so that past failures stay reproducible."""
     new_plans = [build_plan(seed) for seed in range(OVERFILLING_FROM, OVERFILLING_FROM + 40)]
     assert 10 < sum(OVERFILLER in plan.hostile.values() for plan in new_plans) < 30

@@ -34,7 +34,7 @@ CASES = {
 }
 """The cases that must occur at least once in eight seeds."""
 
-_net = NettingPass.net
+_net = NettingPass.run_netting
 
 
 @pytest.mark.slow
@@ -58,8 +58,13 @@ def test_seeds_cover_all_cases_and_keep_invariants(engine: Engine) -> None:
 @pytest.mark.parametrize(
     ("owner", "name", "planted", "message"),
     [
-        (NettingPass, "net", lambda self, due_ms: _net(self, due_ms + 60_000), "earliest time"),
-        (BankQueue, "blocks", lambda *_: False, "overtook an urgent or high one"),
+        (
+            NettingPass,
+            "run_netting",
+            lambda self, due_ms: _net(self, due_ms + 60_000),
+            "earliest time",
+        ),
+        (BankQueue, "has_blocking_payment", lambda *_: False, "overtook an urgent or high one"),
         (admission, "find_timing_error", lambda *_: None, "accepted after its cut-off"),
         (schedule, "_select_assets_for_pass", lambda *_: [], "a payment that can end stays queued"),
     ],

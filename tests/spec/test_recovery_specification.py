@@ -60,7 +60,7 @@ def test_recovery_across_an_epoch_change_is_safe(model: RecoveryModel) -> None:
 
 
 @pytest.mark.parametrize("model", PBFT_NETWORKS)
-def test_each_extra_report_tolerates_one_liar(model: RecoveryModel) -> None:
+def test_each_extra_report_tolerates_one_byzantine_validator(model: RecoveryModel) -> None:
     for liars in range(1, model.faults + 1):
         assert_safe(replace(model, views=(2, 1), liars=liars, extra_reports=liars))
         assert_forks(replace(model, views=(2, 1), liars=liars, extra_reports=liars - 1))

@@ -7,8 +7,8 @@ import re
 
 from tests.tidy.test_code import PACKAGES, ROOT
 
-DIRECT_READ = re.compile(r"(?<!working)\.participants\b")
-"""`working.participants` is the ledger's own state."""
+DIRECT_READ = re.compile(r"(?<!working_set)\.participants\b")
+"""`working_set.participants` is the ledger's own state."""
 ALLOWED = (
     # The definition of a network and of its first state.
     "network/wire/genesis.py",

@@ -57,7 +57,7 @@ NON_FAULT_TESTS = {
     "test_old_seeds_have_no_later_faults",
     "test_old_seeds_change_no_members",
     "test_old_seeds_have_no_newer_maintenance",
-    "test_overfiller_appears_only_in_new_pbft_seeds",
+    "test_oversized_block_fault_appears_only_in_new_pbft_seeds",
 }
 
 
@@ -78,7 +78,7 @@ def read_function_names(path: str) -> frozenset[str]:
     return frozenset(node.name for node in ast.walk(tree) if isinstance(node, node_types))
 
 
-def test_cells_match_required_set_and_have_tests() -> None:
+def test_fault_matrix_is_complete_and_has_tests() -> None:
     required = {
         (fault, invariant_id)
         for fault, row in REQUIRED_CELLS.items()
@@ -92,7 +92,7 @@ def test_cells_match_required_set_and_have_tests() -> None:
     assert set(CELLS["open"]) <= set(REQUIRED_CELLS)
 
 
-def test_every_cell_entry_names_existing_test() -> None:
+def test_fault_matrix_names_only_existing_tests() -> None:
     tests = CELLS["tests"]
     referenced = {name for names in read_cells().values() for name in names}
     assert referenced - set(tests) == set(), "names without a test"
@@ -104,7 +104,7 @@ def test_every_cell_entry_names_existing_test() -> None:
     assert missing == []
 
 
-def test_every_fault_test_appears_in_cell() -> None:
+def test_every_fault_test_appears_in_fault_matrix() -> None:
     tests = CELLS["tests"]
     listed = {tests[name] for names in read_cells().values() for name in names}
     unlisted = []

@@ -122,7 +122,7 @@ await (await openInBrowser(options)).payRequest(request);
 """
 
 
-def test_requests_state_newest_level_in_node_and_browser(
+def test_requests_report_newest_level_in_node_and_browser(
     app: Path, network: RunningNetwork
 ) -> None:
     (app / "level.js").write_text(LEVEL_SCRIPT)
@@ -263,7 +263,9 @@ console.log(JSON.stringify(said));
 """
 
 
-def test_badge_is_verified_against_current_quorum_keys(app: Path, network: RunningNetwork) -> None:
+def test_payee_credential_is_verified_against_current_quorum_keys(
+    app: Path, network: RunningNetwork
+) -> None:
     (app / "badges.js").write_text(BADGE_SCRIPT)
     key = LocalSigner.generate()
     with network.blocking_wallet("bank-b") as shop:

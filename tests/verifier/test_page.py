@@ -263,7 +263,7 @@ def test_interim_receipt_is_not_shown_as_final(offline_tab: tuple[Page, PageReco
     assert recorder.errors == []
 
 
-def test_one_line_receipt_is_read_but_non_canonical_is_not(
+def test_single_line_receipt_is_accepted_but_non_canonical_is_refused(
     offline_tab: tuple[Page, PageRecorder],
 ) -> None:
     """This matches the behavior of `tallystick receipt verify`."""

@@ -50,7 +50,7 @@ class BankQueriesMixin(WalletBase):
         self._check_open()
         return await self._bank_lookup.find(name_or_id)
 
-    async def _greet(self) -> None:
+    async def _check_network(self) -> None:
         """Check the nodes' network, and find out whether the wallet belongs to an admitted bank."""
         await self.reader.greet()
         if self.reader.greeted_level >= BANKS_LEVEL:

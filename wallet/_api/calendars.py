@@ -160,7 +160,7 @@ class CalendarsMixin(WalletBase):
             detail = f"{asset} has no {label} that is open or still to come"
             raise NotSent(RejectReason.CALENDAR_CONFLICT, detail)
         by_ms = by // timedelta(milliseconds=1)
-        return queue_builder.extend_day(
+        return queue_builder.build_day_extension(
             self.terms,
             asset,
             current.record,

@@ -167,7 +167,7 @@ class HoldsMixin(WalletBase):
             Unreachable: The books service or the nodes did not respond.
         """
         self._check_open()
-        cases = await self.books.cases()
+        cases = await self.books.list_held_payments()
         held_payments: list[WaitingPayment] = []
         for start in range(0, len(cases), LOOKUPS_MAX):
             batch = cases[start : start + LOOKUPS_MAX]
@@ -523,7 +523,7 @@ class HoldsMixin(WalletBase):
             if not isinstance(payment, Reference):
                 with convert_refusals():
                     digest = parse_digest(payment)
-                case = (await self.books.case(digest)).payment
+                case = (await self.books.get_held_payment(digest)).payment
                 account = bytes.fromhex(case.payer.account)
                 payment_id = bytes.fromhex(case.id)
                 payment = Reference(AccountId(account), PaymentId(payment_id), digest, BodyId(b""))

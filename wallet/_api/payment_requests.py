@@ -30,9 +30,9 @@ from tallystick.wallet.core.payee_credential import (
     TIME_S_MAX,
     PayeeCredential,
     RootKeys,
-    badge_digest,
     check_badge_signatures,
     check_name,
+    credential_digest,
     get_issuing_bank,
     merge_badge_signatures,
 )
@@ -634,7 +634,7 @@ class PaymentRequestsMixin(WalletBase):
                 hint="Specify the key's account (--account): the bank's root account, if it has "
                 "replaced its keys, or its credential signer.",
             )
-        digest = badge_digest(self.digester, account, bank.id, name, until_s)
+        digest = credential_digest(self.digester, account, bank.id, name, until_s)
         unsigned_badge = PayeeCredential(account, bank.id, name, until_s, (bytes(64),))
         # Pass the badge, so that a signer with a display can show what it signs.
         signature = sign_and_verify(self.signer, digest, cast("Transaction", unsigned_badge))

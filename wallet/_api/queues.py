@@ -271,7 +271,7 @@ class QueuesMixin(WalletBase):
         timeout_s: float | None,
         priority: Priority = Priority.NORMAL,
     ) -> Outcome:
-        draft = queue_builder.manage_queue(
+        draft = queue_builder.build_queue_change(
             self.terms,
             await self._fetch_queued_key(payment),
             action,

@@ -51,7 +51,7 @@ class ReservedFundsMixin(WalletBase):
         payer = parse_account_id(holder)
         pending_entries, _ = await self.books.fetch_pending(payer, None)
         digests = {digest: id_ for account, id_, digest in pending_entries if account == payer}
-        for case in await self.books.cases():
+        for case in await self.books.list_held_payments():
             if case.payment.payer.account == payer.hex():
                 digests[bytes.fromhex(case.digest)] = bytes.fromhex(case.payment.id)
         references = [

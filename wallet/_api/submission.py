@@ -95,7 +95,7 @@ class SubmissionMixin(WalletBase):
         self._check_open()
         with convert_refusals():
             sealed = signed if isinstance(signed, Signed) else encode_signed(signed, self.digester)
-        height = await self._idempotency_check.height()
+        height = await self._idempotency_check.known_height()
         return await self._submit_with_retries(sealed, wait, timeout_s, height)
 
     async def _sign_and_send(

@@ -113,7 +113,7 @@ class TransactionDescriber:
 
     def describe(self, transaction: Approvable) -> Description:
         """Return a transaction in words."""
-        title, *facts = self._title(transaction), *self._facts(transaction)
+        title, *facts = self._format_title(transaction), *self._iter_details(transaction)
         if transaction.payload_root != ZERO:
             facts.append(("Request or message", transaction.payload_root.hex()))
         facts += [
@@ -122,7 +122,7 @@ class TransactionDescriber:
         ]
         return Description(title, tuple(facts))
 
-    def _title(self, transaction: Approvable) -> str:
+    def _format_title(self, transaction: Approvable) -> str:
         if isinstance(transaction, Instruction):
             return self._instruction_title(transaction)
         if isinstance(transaction, ManageQueue):
@@ -134,7 +134,7 @@ class TransactionDescriber:
             return f"Replace the keys of {self._short_name(transaction.holder)}"
         if isinstance(transaction, SetSigningLimits):
             return f"Change what one person can pay from {self._short_name(transaction.account)}"
-        amount = self._amount(transaction.amount_minor, transaction.asset)
+        amount = self._format_amount(transaction.amount_minor, transaction.asset)
         match transaction:
             case Transfer() | Payment():
                 return f"Pay {amount} to {self._short_name(transaction.creditor)}"
@@ -154,7 +154,7 @@ class TransactionDescriber:
         for leg in instruction.legs:
             if leg.debtor == instruction.account:
                 totals[leg.asset] = totals.get(leg.asset, 0) + leg.amount_minor
-        amounts = " and ".join(self._amount(total, asset) for asset, total in totals.items())
+        amounts = " and ".join(self._format_amount(total, asset) for asset, total in totals.items())
         if any(leg.debtor != instruction.account for leg in instruction.legs):
             return f"Commit {amounts or 'nothing'} to a deal"
         payees = {leg.creditor for leg in instruction.legs}
@@ -163,7 +163,7 @@ class TransactionDescriber:
             return f"Authorize {amounts} for {payee}"
         return f"Pay {amounts} to {payee}"
 
-    def _facts(self, transaction: Approvable) -> Iterator[Fact]:
+    def _iter_details(self, transaction: Approvable) -> Iterator[Fact]:
         is_payer = isinstance(transaction, Transfer | Payment | Instruction | Redeem)
         yield "From" if is_payer else "On behalf of", self._full_name(transaction.account)
         if isinstance(transaction, Transfer | Payment | Issue | Decide):
@@ -173,7 +173,7 @@ class TransactionDescriber:
         if isinstance(transaction, ManageQueue | Resolve | Decide):
             yield "Payment digest", transaction.payment.hex()
         if isinstance(transaction, Instruction):
-            yield from self._instruction_facts(transaction)
+            yield from self._iter_instruction_details(transaction)
         if isinstance(transaction, Payment):
             yield "Manual review", "The payment may be held, with its funds reserved"
             if transaction.priority:
@@ -190,16 +190,16 @@ class TransactionDescriber:
             yield "Signatures required", f"{transaction.threshold} of {len(transaction.keys)}"
         if isinstance(transaction, SetSigningLimits):
             for limit in transaction.limits:
-                per_payment = self._amount(limit.per_payment_minor, limit.asset)
-                per_day = self._amount(limit.per_day_minor, limit.asset)
+                per_payment = self._format_amount(limit.per_payment_minor, limit.asset)
+                per_day = self._format_amount(limit.per_day_minor, limit.asset)
                 yield f"Limit in {limit.asset}", f"{per_payment} per payment, {per_day} in 24 hours"
             yield "Everything else", "Requires the account's full number of signatures"
 
-    def _instruction_facts(self, instruction: Instruction) -> Iterator[Fact]:
+    def _iter_instruction_details(self, instruction: Instruction) -> Iterator[Fact]:
         for number, leg in enumerate(instruction.legs, 1):
             is_own = leg.debtor == instruction.account
             source = "" if is_own else f" from {self._full_name(leg.debtor)}"
-            amount = self._amount(leg.amount_minor, leg.asset)
+            amount = self._format_amount(leg.amount_minor, leg.asset)
             if is_own and len(instruction.legs) == 1:
                 yield "To", self._full_name(leg.creditor)
             else:
@@ -218,7 +218,7 @@ class TransactionDescriber:
     def _describe_time(self, time_ms: int) -> str:
         return self.format_time(time_ms) if time_ms < _YEAR_9999_MS else "In the year 9999 or later"
 
-    def _amount(self, amount_minor: int, asset: str) -> str:
+    def _format_amount(self, amount_minor: int, asset: str) -> str:
         return format_grouped_amount(amount_minor, asset, self.terms)
 
     def _short_name(self, account: bytes) -> str:

@@ -28,7 +28,7 @@ BANK_SIGNED_ACTIONS: Final = frozenset(
 )
 """The actions that the bank's own root account signs."""
 
-_ACTION_SENTENCES: Final = {
+_ACTION_DESCRIPTIONS: Final = {
     BankAction.ADMIT: "Admit {bank} to the network. Its id and name can never be used again.",
     BankAction.SUSPEND: "Suspend {bank}. The bank and its customers cannot pay until it is "
     "reinstated, and can still be paid.",
@@ -157,14 +157,14 @@ def describe_bank_change(
     """Describe what a transaction asks for. The sentences do not say whether it settled."""
     if isinstance(change, ChangeAsset):
         cap = format_grouped_amount(change.supply_cap_minor, change.asset, terms)
-        issuer = _label_bank(change.issuer, names.bank(change.issuer))
+        issuer = _label_bank(change.issuer, names.bank_name(change.issuer))
         return [f"Make {issuer} the only issuer of {change.asset}, with a supply cap of {cap}."]
-    sentence = _ACTION_SENTENCES[BankAction(change.action)]
+    message = _ACTION_DESCRIPTIONS[BankAction(change.action)]
     if change.action == BankAction.APPOINT_ENDORSER and change.endorser == NO_ACCOUNT:
-        sentence = _REMOVE_ENDORSER
-    bank = _label_bank(change.bank, change.name or names.bank(change.bank))
+        message = _REMOVE_ENDORSER
+    bank = _label_bank(change.bank, change.name or names.bank_name(change.bank))
     return [
-        sentence.format(bank=bank, endorser=change.endorser.hex()),
+        message.format(bank=bank, endorser=change.endorser.hex()),
         *describe_root_keys(change.keys, change.threshold),
     ]
 

@@ -113,16 +113,16 @@ class NameFormatter:
         self._bank_names = {bank.id: bank.name for bank in banks}
         self._root_account_names = {terms.root_account(bank.id): bank.name for bank in banks}
 
-    def bank(self, number: int) -> str:
+    def bank_name(self, number: int) -> str:
         return self._bank_names.get(number, f"participant {number}")
 
-    def short(self, account: bytes) -> str:
+    def short_name(self, account: bytes) -> str:
         """Return the bank's name for a root account, or an abbreviated hex id for any other
         account.
         """
         return self._root_account_names.get(account) or f"{account.hex()[:12]}…"
 
-    def account(self, account: bytes) -> str:
+    def describe_account(self, account: bytes) -> str:
         """Return a full description of an account: its hex id, plus the bank's name for a root
         account.
         """
@@ -182,7 +182,7 @@ def describe_change(
         decimals = terms.decimals(asset.code)
         yield (
             f"{asset.code} becomes an asset with {decimals} decimal places. "
-            f"{names.bank(asset.issuer)} issues it, up to a supply cap of {cap}."
+            f"{names.bank_name(asset.issuer)} issues it, up to a supply cap of {cap}."
         )
     for limit in change.limits:
         description = f"Accounts of tier {limit.tier} may send at most {format_grouped_amount(limit.limit_minor, limit.asset, terms)} {RULE_SCOPES.get(limit.rule, f'by rule R{limit.rule:02}')}"
@@ -195,7 +195,7 @@ def describe_change(
         account = state.accounts.get(tier.holder) if state is not None else None
         current_tier_note = f" Its current tier is {account.tier}." if account is not None else ""
         yield (
-            f"{_capitalize_first(names.account(tier.holder))} moves to tier {tier.tier}, whose limits apply "
+            f"{_capitalize_first(names.describe_account(tier.holder))} moves to tier {tier.tier}, whose limits apply "
             f"immediately.{current_tier_note}"
         )
     owner = "the bank's " if for_bank else ""
@@ -206,7 +206,7 @@ def describe_change(
         duty = ROLE_DUTIES.get(role.role, "").format(
             days=role.after_ms // DAY_MS, subject=role.role
         )
-        yield f"{_capitalize_first(names.account(role.holder))} becomes {owner}{role.role}{': it ' + duty if duty else ''}.{_describe_current_holder(role.role, state, names)}"
+        yield f"{_capitalize_first(names.describe_account(role.holder))} becomes {owner}{role.role}{': it ' + duty if duty else ''}.{_describe_current_holder(role.role, state, names)}"
         if role.role == FREEZE_AUTHORITY:
             yield "Check that account's keys: any two of them can then seize without a cosigner."
     author = None if state is None else state.roles.get(LIMIT_AUTHOR)
@@ -374,7 +374,7 @@ def _describe_current_holder(role: str, state: GovernanceState | None, names: Na
     record = state.roles.get(role) if state is not None else None
     if record is None or record.holder == NO_ACCOUNT:
         return ""
-    return f" Now: {names.account(record.holder)}."
+    return f" Now: {names.describe_account(record.holder)}."
 
 
 def _capitalize_first(text: str) -> str:

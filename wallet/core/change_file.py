@@ -115,9 +115,9 @@ class Entry:
     from a file.
     """
 
-    def fault(self, name: str, sentence: str) -> NoReturn:
+    def fault(self, name: str, message: str) -> NoReturn:
         """Raise `Refused` with the line number of the field `name`."""
-        raise_line_error(self.lines.get(name) or self.lines.get("", 0), sentence)
+        raise_line_error(self.lines.get(name) or self.lines.get("", 0), message)
 
 
 def raise_line_error(line: int, message: str) -> NoReturn:

@@ -107,7 +107,7 @@ def read_holiday_file(tables: Sequence[Table], order: DateOrder = "") -> Holiday
 
 def _rank_separator(table: Table) -> tuple[int, int]:
     rows = list(table.rows())
-    return sum(bool(row.fault) for row in rows), -sum(len(row.cells) > 1 for row in rows)
+    return sum(bool(row.error) for row in rows), -sum(len(row.cells) > 1 for row in rows)
 
 
 def _read_table(table: Table, order: DateOrder, holidays: HolidayFile, sheet: str) -> None:
@@ -122,7 +122,7 @@ def _read_table(table: Table, order: DateOrder, holidays: HolidayFile, sheet: st
             for index, cell in enumerate(cells)
             if not (index in counter_columns and cell.isdecimal())
         ).strip()
-        if not (has_seen_date or row.fault) and _is_title(normalize_typed_text(text)):
+        if not (has_seen_date or row.error) and _is_title(normalize_typed_text(text)):
             names = (cell.casefold().rstrip(".") for cell in cells)
             counter_columns = {
                 index for index, name in enumerate(names) if name in _COUNTER_HEADERS
@@ -130,9 +130,9 @@ def _read_table(table: Table, order: DateOrder, holidays: HolidayFile, sheet: st
             holidays.titles.append(f"{sheet}row {row.number} ({text[:60]!r})")
             continue
         try:
-            if row.fault or row.struck_cells:
+            if row.error or row.struck_cells:
                 raise _field_error(
-                    row.fault or "it is struck through: delete it, or remove the line"
+                    row.error or "it is struck through: delete it, or remove the line"
                 )
             holidays.dates.update(parse_holidays(text, order))
         except Refused as error:

@@ -95,11 +95,11 @@ class RootKeys(NamedTuple):
         return RootKeys(frozenset(bank.keys), bank.threshold)
 
 
-def badge_digest(
+def credential_digest(
     digester: Digester, account: bytes, bank: int, name: str, until_s: int
 ) -> TxDigest:
     """Return the 32-byte digest that a bank signs to issue a payee credential."""
-    return digester.badge(account, bank, name, until_s * 1_000)
+    return digester.payee_credential_digest(account, bank, name, until_s * 1_000)
 
 
 @own_errors
@@ -148,7 +148,7 @@ def has_enough_signatures(badge: PayeeCredential, root: RootKeys, digester: Dige
     delegate = root.credential_signer
     if delegate is not None and has_enough_signatures(badge, delegate, digester):
         return True
-    digest = badge_digest(digester, badge.account, badge.bank, badge.name, badge.until_s)
+    digest = credential_digest(digester, badge.account, badge.bank, badge.name, badge.until_s)
     signers = {
         key
         for key in root.keys

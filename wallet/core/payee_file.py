@@ -15,7 +15,7 @@ from typing import Final
 
 from tallystick.network.party_details import DETAIL_PARSERS, ORGANIZATION
 from tallystick.network.wire.errors import Refused
-from tallystick.wallet.core.payment_columns import TITLE_ROWS_MAX, Fault
+from tallystick.wallet.core.payment_columns import TITLE_ROWS_MAX, LineError
 from tallystick.wallet.core.payment_table import read_tables
 from tallystick.wallet.tabular.code_pages import WESTERN, describe_other_decodings, is_garbled
 from tallystick.wallet.tabular.csv_reader import TextTable
@@ -62,19 +62,19 @@ class PayeeFile:
     """The parsed rows and errors of a payee file."""
 
     lines: tuple[PayeeLine, ...] = ()
-    faults: tuple[Fault, ...] = ()
+    errors: tuple[LineError, ...] = ()
     places: Mapping[str, int] = field(default_factory=dict)
     """The 0-based column position of each field."""
-    others: tuple[str, ...] = ()
+    ignored_columns: tuple[str, ...] = ()
     """Names of the ignored columns."""
     in_sheet: bool = False
     warnings: tuple[str, ...] = ()
     """Assumptions that the user should check."""
 
-    def fault(self, line: int, name: str, sentence: str) -> Fault:
+    def make_error(self, line: int, name: str, message: str) -> LineError:
         """Create an error located at the given line, in the column of the field `name`."""
         column = self.places.get(name, -1) + 1
-        return Fault(line, name if column else "", column, sentence, self.in_sheet)
+        return LineError(line, name if column else "", column, message, self.in_sheet)
 
 
 def parse_payees(content: bytes, encoding: str = "") -> PayeeFile:
@@ -88,19 +88,19 @@ def parse_payees(content: bytes, encoding: str = "") -> PayeeFile:
         tables = read_tables(content, encoding)
         candidates = [(table, header) for table in tables if (header := _find_header(table))]
     except Refused as error:
-        return PayeeFile(faults=(Fault(0, "", 0, error.detail),))
+        return PayeeFile(errors=(LineError(0, "", 0, error.detail),))
     if not candidates:
         message = "no header row with the required columns name and account was found"
-        return PayeeFile(faults=(Fault(0, "", 0, message),))
+        return PayeeFile(errors=(LineError(0, "", 0, message),))
     if len(candidates) > 1 and candidates[0][0].is_grid:
         names = ", ".join(repr(table.name) for table, _ in candidates)
         message = f"{len(candidates)} sheets have payees, {names}: save each as a separate file"
-        return PayeeFile(faults=(Fault(0, "", 0, message),))
+        return PayeeFile(errors=(LineError(0, "", 0, message),))
     table, header = candidates[0]
     try:
         file = _read_rows(table, header)
     except Refused as error:
-        return PayeeFile(faults=(Fault(0, "", 0, error.detail),))
+        return PayeeFile(errors=(LineError(0, "", 0, error.detail),))
     is_assumed = isinstance(table, TextTable) and table.is_encoding_assumed
     return _check_name_encoding(file) if is_assumed else file
 
@@ -118,7 +118,9 @@ def _check_name_encoding(file: PayeeFile) -> PayeeFile:
                 f"the file is not UTF-8, and this name reads {name!r} in {WESTERN},"
                 f" {describe_other_decodings(name)}: {_ENCODING_HINT}"
             )
-            return replace(file, lines=(), faults=(file.fault(line, "name", message), *file.faults))
+            return replace(
+                file, lines=(), errors=(file.make_error(line, "name", message), *file.errors)
+            )
     examples = [repr(name) for name in names.values() if not name.isascii()][:3]
     if not examples:
         return file
@@ -152,27 +154,27 @@ def _read_rows(table: Table, header: Row) -> PayeeFile:
     ignored = tuple(
         name for column, name in enumerate(names) if name and column not in columns.values()
     )
-    file = PayeeFile(places=columns, others=ignored, in_sheet=table.is_grid)
+    file = PayeeFile(places=columns, ignored_columns=ignored, in_sheet=table.is_grid)
     lines: list[PayeeLine] = []
-    errors: list[Fault] = []
+    errors: list[LineError] = []
     ignored_details: dict[tuple[str, str], list[int]] = defaultdict(list)
     for row in table.rows(frozenset(columns.values()) - {columns["name"]}):
         if row.number <= header.number:
             continue
         if len(lines) + len(errors) >= PAYEES_MAX:
             errors.append(
-                file.fault(row.number, "", f"more than {PAYEES_MAX} payees: split the file")
+                file.make_error(row.number, "", f"more than {PAYEES_MAX} payees: split the file")
             )
             break
         if message := _find_row_error(row, columns, len(names), is_grid=table.is_grid):
-            errors.append(file.fault(row.number, "", message))
+            errors.append(file.make_error(row.number, "", message))
             continue
         cell_errors = [
             (name, problem)
             for name, column in columns.items()
             if name in FIELDS and (problem := _find_cell_error(row, column))
         ]
-        errors += [file.fault(row.number, name, problem) for name, problem in cell_errors]
+        errors += [file.make_error(row.number, name, problem) for name, problem in cell_errors]
         if not cell_errors:
             details, problems = _read_details(row, columns)
             lines.append(PayeeLine(row.number, _read_field_texts(row, columns) | details))
@@ -182,7 +184,7 @@ def _read_rows(table: Table, header: Row) -> PayeeFile:
         f"{name} was left out in {len(numbers)} of the rows, first in line {numbers[0]}: it {problem}"
         for (name, problem), numbers in ignored_details.items()
     )
-    return replace(file, lines=tuple(lines), faults=tuple(errors), warnings=warnings)
+    return replace(file, lines=tuple(lines), errors=tuple(errors), warnings=warnings)
 
 
 def _read_details(
@@ -220,8 +222,8 @@ def _read_field_texts(row: Row, columns: Mapping[str, int]) -> dict[str, str]:
 
 def _find_row_error(row: Row, columns: Mapping[str, int], width: int, *, is_grid: bool) -> str:
     """Return an error message if the row cannot be imported, or an empty string otherwise."""
-    if row.fault:
-        return row.fault
+    if row.error:
+        return row.error
     if row.hidden:
         return "hidden or filtered out, but not empty: unhide or delete the row"
     if not row.struck_cells.isdisjoint(columns.values()):

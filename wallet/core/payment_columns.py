@@ -111,7 +111,7 @@ _WORD_SEPARATORS: Final = re.compile(r"[\s_-]+")
 
 
 @dataclass(frozen=True, slots=True)
-class Fault:
+class LineError:
     """An error in an input file, and its location.
 
     `column` is the column's name. `position` is its 1-based index, or 0 for the whole line. `line`
@@ -192,14 +192,14 @@ def find_header(table: Table) -> Header | None:
 
 def find_header_errors(
     header: Header, rows_above: Iterable[Row], ignored: Collection[str] = ()
-) -> list[Fault]:
+) -> list[LineError]:
     """Return the errors in a header row. Any of them invalidates the whole file.
 
     `rows_above` holds the rows before the header. `ignored` holds the names of columns to ignore,
     in any spelling.
     """
     errors = [
-        Fault(row.number, "", 0, "this line looks like a payment, but is above the header row")
+        LineError(row.number, "", 0, "this line looks like a payment, but is above the header row")
         for row in rows_above
         if _looks_like_payment(row.cells)
     ]
@@ -211,28 +211,28 @@ def find_header_errors(
                     f"the column {name!r} cannot be ignored because it affects the payment; delete "
                     "or rename it"
                 )
-                errors.append(Fault(header.line, name, position, message))
+                errors.append(LineError(header.line, name, position, message))
             if header.names.index(name) != position - 1:
                 message = f"the column {name!r} appears twice"
-                errors.append(Fault(header.line, name, position, message))
+                errors.append(LineError(header.line, name, position, message))
         elif name and name not in ignored_names and not is_remark_column(name):
             message = (
                 f"unknown column {name!r}; valid columns are {', '.join(KNOWN)}. To ignore it, "
                 f'pass --ignore-column "{name}"'
             )
-            errors.append(Fault(header.line, name, position, message))
+            errors.append(LineError(header.line, name, position, message))
     if missing := header.missing_columns():
-        errors.append(Fault(header.line, "", 0, f"missing columns: {', '.join(missing)}"))
+        errors.append(LineError(header.line, "", 0, f"missing columns: {', '.join(missing)}"))
     return errors
 
 
-def find_hidden_cell_errors(header: Header, rows: Sequence[Row]) -> list[Fault]:
+def find_hidden_cell_errors(header: Header, rows: Sequence[Row]) -> list[LineError]:
     """Return errors for a workbook's hidden rows and columns. Any of them invalidates the whole
     file.
 
     The user may assume that hidden payments are not paid, or may not know about them.
     """
-    errors: list[Fault] = []
+    errors: list[LineError] = []
     ranges: list[tuple[int, int]] = []
     for number in (row.number for row in rows if row.hidden):
         if ranges and ranges[-1][1] == number - 1:
@@ -249,10 +249,10 @@ def find_hidden_cell_errors(header: Header, rows: Sequence[Row]) -> list[Fault]:
             f"hidden or filtered out, but not empty: row {range_text}{ellipsis}. To pay these rows, "
             "unhide them; otherwise delete them, or copy the visible rows into a new file"
         )
-        errors.append(Fault(ranges[0][0], "", 0, message))
+        errors.append(LineError(ranges[0][0], "", 0, message))
     hidden_columns = rows[0].hidden_cells if rows else frozenset()
     errors += [
-        Fault(
+        LineError(
             header.line,
             name,
             index + 1,

@@ -21,8 +21,8 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.core.payment_columns import (
     OPTIONAL,
     REQUIRED,
-    Fault,
     Header,
+    LineError,
     find_header,
     find_header_errors,
     find_hidden_cell_errors,
@@ -46,8 +46,8 @@ __all__ = [
     "LINES_MAX",
     "OPTIONAL",
     "REQUIRED",
-    "Fault",
     "Line",
+    "LineError",
     "PaymentFile",
     "parse_payment_file",
 ]
@@ -104,11 +104,11 @@ no unique match.
 @dataclass(frozen=True, slots=True)
 class PaymentFile:
     """A parsed payment file: its valid payments (`lines`) and the errors in all other rows
-    (`faults`).
+    (`errors`).
     """
 
     lines: tuple[Line, ...]
-    faults: tuple[Fault, ...]
+    errors: tuple[LineError, ...]
     columns: tuple[str, ...] = ()
     """The column names from the header."""
     remarks: tuple[str, ...] = ()
@@ -116,9 +116,9 @@ class PaymentFile:
     in_sheet: bool = False
     """Whether the file is a workbook."""
 
-    def fault(self, line: int, column: str, sentence: str) -> Fault:
+    def make_error(self, line: int, column: str, message: str) -> LineError:
         """Create an error located at the given line and column."""
-        return Fault(line, column, self.position(column), sentence, self.in_sheet)
+        return LineError(line, column, self.position(column), message, self.in_sheet)
 
     def position(self, column: str) -> int:
         """Return a column's 1-based position, or 0 if the file has no such column."""
@@ -155,11 +155,11 @@ def parse_payment_file(
                 remarks=(*parsed.remarks, *_warn_about_shared_ids(content, table, parsed.lines)),
             )
     except Refused as error:
-        return PaymentFile((), (Fault(0, "", 0, error.detail),))
+        return PaymentFile((), (LineError(0, "", 0, error.detail),))
     if not table.is_grid:
         return parsed
-    errors = tuple(replace(fault, in_sheet=True) for fault in parsed.faults)
-    return replace(parsed, faults=errors, in_sheet=True)
+    errors = tuple(replace(fault, in_sheet=True) for fault in parsed.errors)
+    return replace(parsed, errors=errors, in_sheet=True)
 
 
 def _warn_about_shared_ids(
@@ -191,7 +191,7 @@ class _ParseContext:
     terms: Terms
     account: AccountId | None
     local: Localizer | None
-    payee_of: PayeeOf
+    resolve_payee: PayeeOf
 
 
 def _parse_table(
@@ -205,7 +205,7 @@ def _parse_table(
             (rows_above if row.number < header.line else rows).append(row)
         if len(rows) > LINES_MAX:
             message = f"more than {LINES_MAX} payments: split the file"
-            return PaymentFile((), (Fault(row.number, "", 0, message),), header.names)
+            return PaymentFile((), (LineError(row.number, "", 0, message),), header.names)
     if errors := find_header_errors(header, rows_above, ignored) + find_hidden_cell_errors(
         header, rows
     ):
@@ -219,25 +219,25 @@ def _parse_rows(
     table: Table,
     header: Header,
     rows: Sequence[Row],
-    errors: list[Fault],
+    errors: list[LineError],
     context: _ParseContext,
 ) -> list[Line]:
     """Return the valid payments in `rows`, and append the errors of the other rows to `errors`."""
     positions = header.positions
     valid_rows: list[_RowParser] = []
     for row in rows:
-        if message := row.fault or find_row_error(header, row.cells, is_grid=table.is_grid):
-            errors.append(Fault(row.number, "", 0, message))
+        if message := row.error or find_row_error(header, row.cells, is_grid=table.is_grid):
+            errors.append(LineError(row.number, "", 0, message))
         elif not row.struck_cells.isdisjoint(positions.values()):
-            errors.append(Fault(row.number, "", 0, _STRUCK_OUT_MESSAGE))
+            errors.append(LineError(row.number, "", 0, _STRUCK_OUT_MESSAGE))
         elif not table.is_grid and (message := find_split_decimals_error(header, row.cells)):
-            errors.append(Fault(row.number, "amount", positions["amount"] + 1, message))
+            errors.append(LineError(row.number, "amount", positions["amount"] + 1, message))
         else:
             valid_rows.append(_RowParser(row, positions, _read_cell_texts(row, positions), errors))
     amount_texts = (
-        (parser.row.number, parser.text("amount"))
+        (parser.row.number, parser.cell_text("amount"))
         for parser in valid_rows
-        if not parser.kind("amount")
+        if not parser.cell_kind("amount")
     )
     sign = infer_decimal_separator(amount_texts)
     lines: list[Line] = []
@@ -246,7 +246,7 @@ def _parse_rows(
         line = _parse_line(parser, context, sign, table.prefers_point)
         if line is not None and _register_id(line, first_lines, parser, table.is_grid):
             lines.append(line)
-    errors.sort(key=lambda fault: fault.line)
+    errors.sort(key=lambda error: error.line)
     return lines
 
 
@@ -271,17 +271,17 @@ class _RowParser:
     places: dict[str, int]
     texts: dict[str, str]
     """Cell text by column name. Columns that the row lacks are omitted."""
-    faults: list[Fault]
+    errors: list[LineError]
 
-    def text(self, name: str) -> str:
+    def cell_text(self, name: str) -> str:
         """Return the text in column `name`, or an empty string if the row has no such cell."""
         return self.texts.get(name, "")
 
-    def kind(self, name: str) -> Kind | None:
+    def cell_kind(self, name: str) -> Kind | None:
         """Return the workbook's type for the cell in column `name`, or None for plain text."""
         return self.row.kinds.get(self.places.get(name, -1)) if self.row.kinds else None
 
-    def number(self, name: str) -> Number | None:
+    def cell_number(self, name: str) -> Number | None:
         """Return the numeric value of the workbook cell in column `name`, or None for text."""
         return self.row.numbers.get(self.places.get(name, -1)) if self.row.numbers else None
 
@@ -289,13 +289,13 @@ class _RowParser:
         """Parse the cell in column `name` with `parser`. On failure, record the error and return
         None.
         """
-        text = self.text(name)
+        text = self.cell_text(name)
         try:
             if len(text) > FIELD_LENGTH_MAX:
                 raise Refused(RejectReason.BAD_FIELD, f"longer than {FIELD_LENGTH_MAX} characters")
             if not text and name in REQUIRED:
                 raise Refused(RejectReason.BAD_FIELD, "is empty")
-            if self.kind(name) is Kind.FORMULA:
+            if self.cell_kind(name) is Kind.FORMULA:
                 message = (
                     f"the formula {text!r} has no reliable result in the file: open the file in a "
                     "spreadsheet and save it"
@@ -303,12 +303,12 @@ class _RowParser:
                 raise Refused(RejectReason.BAD_FIELD, message)
             return parser(text)
         except Refused as error:
-            self.fault(name, error.detail)
+            self.record_error(name, error.detail)
             return None
 
-    def fault(self, name: str, sentence: str) -> None:
+    def record_error(self, name: str, message: str) -> None:
         position = self.places.get(name, -1) + 1
-        self.faults.append(Fault(self.row.number, name if position else "", position, sentence))
+        self.errors.append(LineError(self.row.number, name if position else "", position, message))
 
 
 def _parse_line(
@@ -316,12 +316,12 @@ def _parse_line(
 ) -> Line | None:
     """Parse a row into a payment, or record all of its errors and return None."""
     terms, account, local = context.terms, context.account, context.local
-    if not row.text("creditor") and not row.text("asset"):
+    if not row.cell_text("creditor") and not row.cell_text("asset"):
         message = (
             "not a payment, because creditor and asset are empty: delete the line if it is a "
             "total or a note"
         )
-        row.faults.append(Fault(row.row.number, "", 0, message))
+        row.errors.append(LineError(row.row.number, "", 0, message))
         return None
 
     def parse_account_cell(text: str) -> AccountId:
@@ -334,16 +334,15 @@ def _parse_line(
 
     def parse_payer(text: str) -> AccountId:
         if not text and account is None:
-            raise Refused(
-                RejectReason.BAD_FIELD,
-                "no paying account: fill in the account column or pass --account",
-            )
+            message = "no paying account: fill in the account column or pass --account"
+            raise Refused(RejectReason.BAD_FIELD, message)
         return parse_account_cell(text) if text or account is None else account
 
     def parse_creditor(text: str) -> AccountId:
-        return parse_account_cell(text) if _looks_like_account(text) else context.payee_of(text)
+        parse = parse_account_cell if _looks_like_account(text) else context.resolve_payee
+        return parse(text)
 
-    payment_id = row.parse_cell("id", lambda text: _parse_id_cell(text, row.kind("id")))
+    payment_id = row.parse_cell("id", lambda text: _parse_id_cell(text, row.cell_kind("id")))
     payer = row.parse_cell("account", parse_payer)
     creditor = row.parse_cell("creditor", parse_creditor)
     asset = row.parse_cell("asset", lambda text: _parse_asset(text, terms))
@@ -357,7 +356,7 @@ def _parse_line(
         "settle_by", lambda text: parse_timestamp_ms(text, local) if text else 0
     )
     if payer is not None and payer == creditor:
-        row.fault("creditor", "payer and payee are the same account")
+        row.record_error("creditor", "payer and payee are the same account")
         return None
     if payment_id is None or payer is None or creditor is None or asset is None:
         return None
@@ -366,14 +365,14 @@ def _parse_line(
     return Line(
         number=row.row.number,
         id=payment_id,
-        id_text=row.text("id"),
+        id_text=row.cell_text("id"),
         account=payer,
         creditor=creditor,
         asset=asset,
         amount=amount[0],
         amount_minor=amount[1],
         settle_by_ms=settle_by_ms,
-        payee="" if _looks_like_account(row.text("creditor")) else row.text("creditor"),
+        payee="" if _looks_like_account(row.cell_text("creditor")) else row.cell_text("creditor"),
     )
 
 
@@ -418,13 +417,13 @@ def _parse_amount_cell(
 ) -> tuple[str, int]:
     """Parse an amount, and return it as a plain decimal string and in minor units."""
     decimals = terms.exponents[asset]
-    if row.kind("amount") is Kind.DATE:
+    if row.cell_kind("amount") is Kind.DATE:
         message = (
             f"a spreadsheet has converted this amount to the date {text!r}: format the column as a "
             "number and enter it again"
         )
         raise Refused(RejectReason.BAD_FIELD, message)
-    if (number := row.number("amount")) is not None:
+    if (number := row.cell_number("amount")) is not None:
         decimal_text = read_cell_amount(number, asset, decimals)
     else:
         decimal_text = normalize_amount(text, asset, decimals, sign, prefers_point=shows_points)
@@ -442,5 +441,7 @@ def _register_id(
         if in_sheet
         else f"line {first_line}"
     )
-    row.fault("id", f"the id {line.id_text!r} is already used in {location} for this account")
+    row.record_error(
+        "id", f"the id {line.id_text!r} is already used in {location} for this account"
+    )
     return False

@@ -52,7 +52,7 @@ def parse_priority(value: object) -> Priority:
 
 
 @own_errors
-def manage_queue(
+def build_queue_change(
     terms: Terms,
     pending: PendingKey,
     action: QueueAction,
@@ -116,7 +116,7 @@ def find_calendar_conflict(
 
 
 @own_errors
-def extend_day(
+def build_day_extension(
     terms: Terms,
     asset: str,
     current: CalendarRecord,

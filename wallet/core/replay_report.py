@@ -46,7 +46,7 @@ def build_replay_fields(replay: Any, terms: "Terms") -> dict[str, Any]:
     }
 
 
-def result_lines(replay: dict[str, Any]) -> Iterator[str]:
+def format_result_lines(replay: dict[str, Any]) -> Iterator[str]:
     """Describe the result of `build_replay_fields` in words."""
     for total in replay["totals"]:
         after, before = (_VERBS.get(total[name], total[name]) for name in ("after", "before"))

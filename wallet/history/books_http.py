@@ -124,7 +124,7 @@ class BooksQueries:
         self.known_ms = 0
         """The timestamp of the latest indexed block, as of the last response."""
 
-    async def history(
+    async def fetch_history(
         self,
         account: "AccountId",
         limit: int,
@@ -401,7 +401,7 @@ class BooksQueries:
             return
         raise error
 
-    async def outcome(
+    async def fetch_outcome(
         self, account: "AccountId", id_: "PaymentId", min_height: int
     ) -> "ReceiptOutcome | None":
         """Return the verified outcome of the transaction that used a payment id, or None if the id

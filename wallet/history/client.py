@@ -130,7 +130,7 @@ class BooksClient:
         """Return an account's history, with each payment for a known payment request labelled with
         its order reference. See `Wallet.history`.
         """
-        entries = await self._queries.history(account, limit, newest_first, filters, receipts)
+        entries = await self._queries.fetch_history(account, limit, newest_first, filters, receipts)
         return [self.orders.label_entry(entry) for entry in entries]
 
     async def statement(self, account: "AccountId", filters: Filters) -> Statement:
@@ -157,9 +157,9 @@ class BooksClient:
         self, account: "AccountId", id_: "PaymentId", min_height: int
     ) -> "ReceiptOutcome | None":
         """Return the proven outcome for an id, or None if it is unused. See
-        `BooksQueries.outcome`.
+        `BooksQueries.fetch_outcome`.
         """
-        return await self._queries.outcome(account, id_, min_height)
+        return await self._queries.fetch_outcome(account, id_, min_height)
 
     async def catch_up(self, account: "AccountId", height: int) -> None:
         """Wait until the books service has indexed the given block. If the ledger has not reached
@@ -204,13 +204,13 @@ class BooksClient:
         ledger_height = await self._nodes.height(self._endpoints.patience.answer_s)
         return await self._queries.fetch_returned_amount(account, position, ledger_height)
 
-    async def cases(self) -> tuple[CaseAnswer, ...]:
+    async def list_held_payments(self) -> tuple[CaseAnswer, ...]:
         """Return the unverified list of held payments, as of the nodes' current height."""
         return await self._queries.fetch_held_payments(
             await self._nodes.height(self._endpoints.patience.answer_s)
         )
 
-    async def case(self, digest: bytes) -> CaseAnswer:
+    async def get_held_payment(self, digest: bytes) -> CaseAnswer:
         """Return the unverified record of one held payment. Raise `NotFound` if there is none."""
         ledger_height = await self._nodes.height(self._endpoints.patience.answer_s)
         return await self._queries.fetch_held_payment(digest, ledger_height)
@@ -236,7 +236,7 @@ class BooksClient:
         """Replay a change of limit rows on past payments. See `Wallet.replay_change`."""
         return await request_replay(self._endpoints, change, days)
 
-    async def note_references(self, named: "Sequence[tuple[AccountId, PaymentId, str]]") -> None:
+    async def store_references(self, named: "Sequence[tuple[AccountId, PaymentId, str]]") -> None:
         """Store your bank's own references for its payments, so that lists show them and searches
         find them.
 
@@ -349,7 +349,7 @@ class BooksClient:
         )
         start_cursor = parse_numbered_cursor(after)
         async with aclosing(
-            event_stream.lines(stream_path(account), stream_start_position(after))
+            event_stream.stream_lines(stream_path(account), stream_start_position(after))
         ) as lines:
             async for line in lines:
                 entry = line_to_entry(line)
@@ -372,6 +372,11 @@ class BooksClient:
 
     async def close(self) -> None:
         await self._endpoints.close()
+
+    # Earlier names, kept for compatibility.
+    cases = list_held_payments
+    case = get_held_payment
+    note_references = store_references
 
 
 def format_time_param(when: When | None) -> str | None:

@@ -42,7 +42,7 @@ class BooksEventStream:
         """The position of the last event that was delivered."""
         self._close_reason = ""
 
-    async def lines(self, path: str, after: str | None) -> AsyncGenerator[LineAnswer]:
+    async def stream_lines(self, path: str, after: str | None) -> AsyncGenerator[LineAnswer]:
         """Yield history lines indefinitely. See `stream_documents`."""
         async with aclosing(self.stream_documents(path, after, LINE_EVENTS)) as documents:
             async for document in documents:

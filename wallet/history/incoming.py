@@ -19,8 +19,8 @@ from urllib.parse import urlencode
 from tallystick.wallet.history.cursors import Cursor, parse_cursor, stream_start_position
 from tallystick.wallet.history.entries import STATUSES, Entry, entry_sort_key, line_to_entry
 from tallystick.wallet.history.receipt_checks import (
-    as_unknown,
     log_unverifiable_entry,
+    mark_as_unknown,
     verify_history_line,
 )
 
@@ -124,7 +124,7 @@ async def stream_incoming(
     path = stream_path(account) + (f"?{text}" if text else "")
     last = Cursor(-1, -1, 0) if after is None else parse_cursor(after)
     reported = None
-    async with aclosing(stream.lines(path, stream_start_position(after))) as lines:
+    async with aclosing(stream.stream_lines(path, stream_start_position(after))) as lines:
         async for line in lines:
             entry = line_to_entry(line)
             if entry.status in STATUSES and not _is_wanted(entry, asset):
@@ -142,7 +142,7 @@ async def stream_incoming(
                 reported = position
                 log_unverifiable_entry(entry)
                 if include_unknown:
-                    yield as_unknown(entry)
+                    yield mark_as_unknown(entry)
 
 
 def _is_wanted(entry: Entry, asset: str | None) -> bool:

@@ -111,7 +111,7 @@ def _verify_line(checker: "Checker", account: "AccountId", line: LineAnswer) -> 
             "with `tallystick network level raise --latest`, or pass receipts=False.",
         )
     if _is_later_version(line.receipt):
-        return as_unknown(line_to_entry(line))
+        return mark_as_unknown(line_to_entry(line))
     outcome = checker.receipt_of_place("the books service", line.receipt)
     receipt = require_present(outcome.receipt, "a proven history line has no receipt")
     reported = line_to_entry(line, receipt)
@@ -120,12 +120,12 @@ def _verify_line(checker: "Checker", account: "AccountId", line: LineAnswer) -> 
     if is_elsewhere and (is_later_kind or not _is_known_cause(receipt)):
         raise Untrusted("the books service returned the receipt of another ledger position")
     if is_later_kind:
-        return as_unknown(reported)
+        return mark_as_unknown(reported)
     verified = _apply_receipt(reported, outcome, account)
     if verified == reported:
         return _with_request_fields(verified, decode(receipt.transaction))
     if not _is_known_cause(receipt):
-        return as_unknown(reported)
+        return mark_as_unknown(reported)
     field_names = (entry_field.name for entry_field in fields(Entry) if entry_field.compare)
     mismatched = [
         name for name in field_names if getattr(verified, name) != getattr(reported, name)
@@ -147,7 +147,7 @@ def _build_entry_from_receipt(checker: "Checker", account: "AccountId", line: Li
         verified = _apply_receipt(replace(reported, receipt=receipt), outcome, account)
         if verified.place == reported.place and _is_known_cause(receipt):
             return _with_request_fields(verified, decode(receipt.transaction))
-    return as_unknown(reported)
+    return mark_as_unknown(reported)
 
 
 def _is_known_cause(receipt: Receipt) -> bool:
@@ -166,7 +166,7 @@ def _is_later_version(receipt: dict[str, Any]) -> bool:
     return any(isinstance(version, int) and version > _RECEIPT_VERSION_MAX for version in versions)
 
 
-def as_unknown(entry: Entry) -> Entry:
+def mark_as_unknown(entry: Entry) -> Entry:
     """Mark a history entry as unknown, and clear the fields that could make it look like a verified
     payment.
     """

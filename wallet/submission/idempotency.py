@@ -57,7 +57,7 @@ class IdempotencyCheck:
         self._height = 0
         self._height_fetched_s = -math.inf
 
-    async def height(self) -> int:
+    async def known_height(self) -> int:
         """Return a height that the ledger has already reached. Anything settled up to that height
         predates the current call.
         """

@@ -91,7 +91,7 @@ class SubmissionTracker:
         """Whether a node reported that the deadline has passed. This is not proof, because a
         malicious node can keep the bytes and submit them later. See `prove_expired`.
         """
-        self.waits: Interim | None = None
+        self.interim_outcome: Interim | None = None
         """The interim outcome, if the transaction was ordered and is waiting for funds or a
         review.
         """
@@ -124,7 +124,7 @@ class SubmissionTracker:
         if self._has_refusal_quorum(
             lambda error: not self.sent or error.reason not in TIME_DEPENDENT_REASONS
         ):
-            return refusal.about(self.signed.reference)
+            return refusal.with_reference(self.signed.reference)
         if self._has_refusal_quorum(lambda error: isinstance(error, Denied)):
             return self.build_final_error(
                 refusal.message
@@ -141,13 +141,13 @@ class SubmissionTracker:
     def build_final_error(self, detail: str) -> WalletError:
         """Return the error to raise when the submission gives up."""
         reference = self.signed.reference
-        if self.waits is not None:
-            detail = self.waits.sentence
+        if self.interim_outcome is not None:
+            detail = self.interim_outcome.sentence
         if self.sent:
             return OutcomeUnknown(f"The final outcome is unknown: {detail}", reference)
         for error in (*self._refusals.values(), self.retryable_error, self.untrusted_error):
             if error is not None:
-                return error.about(reference)
+                return error.with_reference(reference)
         return Unreachable(f"No node could be reached: {detail}")
 
 
@@ -213,7 +213,7 @@ class RetryingSubmission:
             # block.
             earlier_outcome = await self._find_earlier_outcome()
             if earlier_outcome is None:
-                raise refusal.of_this_request() from None
+                raise refusal.scoped_to_request() from None
             outcome = earlier_outcome
         return mark_if_earlier(outcome, self._height_before)
 
@@ -272,7 +272,7 @@ class RetryingSubmission:
     def _filter_interim(self, outcome: Outcome | None) -> Outcome | None:
         """Return the outcome, or None if it is interim and the caller waits for the final one."""
         if isinstance(outcome, Interim) and self._until_final:
-            self._tracker.waits = outcome
+            self._tracker.interim_outcome = outcome
             return None
         return outcome
 

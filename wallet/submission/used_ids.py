@@ -191,7 +191,7 @@ class UsedIds:
             return NoOutcome(Word.MEMBERS)
         if lookup.pruned:
             return await self._look_up_pruned(lookup, account, id_)
-        if not lookup.deny:
+        if not lookup.is_denied:
             raise Unreachable(lookup.last_failure or "too few validators responded")
         if self._books.known:  # The books service accepts tokens that are bound to accounts.
             try:
@@ -242,7 +242,7 @@ class UsedIds:
         if not self._books.known:
             if lookup.used_message:
                 raise Archived(lookup.used_message)
-            if not lookup.answered:  # The unresponsive nodes may have the full history.
+            if not lookup.has_quorum:  # The unresponsive nodes may have the full history.
                 raise Unreachable(lookup.last_failure or "too few validators responded")
             return NoOutcome(Word.LEDGER)
         if not lookup.used_message:
@@ -316,7 +316,7 @@ class _ValidatorLookup:
         return self._quorum.is_reached(self._unused_keys)
 
     @property
-    def deny(self) -> bool:
+    def is_denied(self) -> bool:
         """Whether f+1 validators deny this token access."""
         return self._quorum.is_reached(self._denied_keys)
 
@@ -328,7 +328,7 @@ class _ValidatorLookup:
         return self._quorum.is_reached(self._pruned_use_keys)
 
     @property
-    def answered(self) -> bool:
+    def has_quorum(self) -> bool:
         """Whether f+1 validators have responded."""
         return self._quorum.is_reached(self._responded_keys)
 

@@ -25,20 +25,20 @@ def read_cell_amount(number: Number, asset: str, decimals: int) -> str:
     `decimals` is the asset's number of decimal places. A computed 333.3333 that is displayed as
     333.33 is read as 333.33.
     """
-    stored = _SPREADSHEET_CONTEXT.plus(number.held)
+    stored = _SPREADSHEET_CONTEXT.plus(number.stored_value)
     stored_text = _format_trimmed(stored)
     displayed = number.displayed
     payable = _round_to_decimals(stored, decimals)
-    if payable != _round_to_decimals(number.held, decimals):
+    if payable != _round_to_decimals(number.stored_value, decimals):
         raise _field_error(
-            f"the cell contains {number.held:f}, but spreadsheets keep only {DIGITS_MAX} "
+            f"the cell contains {number.stored_value:f}, but spreadsheets keep only {DIGITS_MAX} "
             "digits of a number: format the cell as text and enter the amount again"
         )
     hint = f"format the column as a number with {decimals} decimals, and check the amounts"
     if displayed.number is None:
         display_phrase = f"shows {displayed.text!r}" if displayed.text else "shows no number"
         raise _field_error(f"the cell {display_phrase} but contains {stored_text}: {hint}")
-    check_unit(displayed.text, displayed.beside, asset)
+    check_unit(displayed.text, displayed.adjacent_text, asset)
     if displayed.number == payable:
         return f"{payable:f}"
     if displayed.number == stored:  # the cell displays more decimals than the asset has

@@ -70,14 +70,14 @@ class TextTable:
             if not line or line.isspace():
                 continue
             if len(line) > LINE_LENGTH_MAX:
-                yield Row(line_number, (), fault=f"longer than {LINE_LENGTH_MAX} characters")
+                yield Row(line_number, (), error=f"longer than {LINE_LENGTH_MAX} characters")
                 continue
             try:
                 row = Row(line_number, next(self._parse_cells([line])))
             except csv.Error as error:
                 joined, extra_lines = self._parse_multiline_row(line_number, one_line)
                 row = joined or Row(
-                    line_number, (), fault=f"invalid CSV: {error}; check the quotes in this line"
+                    line_number, (), error=f"invalid CSV: {error}; check the quotes in this line"
                 )
                 index += extra_lines
             if not row.is_blank:

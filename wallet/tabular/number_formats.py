@@ -79,7 +79,7 @@ class DisplayedNumber:
     """The displayed text, normalized to a decimal point and no thousands separators."""
     number: Decimal | None
     """The displayed value, or None if it is not a plain number."""
-    beside: str = ""
+    adjacent_text: str = ""
     """Text displayed next to the digits, such as a currency symbol."""
 
 

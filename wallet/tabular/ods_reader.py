@@ -56,7 +56,7 @@ class _Style:
 
 @dataclass(slots=True)
 class _Cell:
-    said: Mapping[str, str]
+    attributes: Mapping[str, str]
     texts: list[str] = field(default_factory=list)
     paragraphs: int = 0
     struck: bool = False
@@ -143,7 +143,10 @@ class _SheetHandler:
             return
         elif name in ("table-cell", "covered-table-cell") and self._cell is not None:
             for _ in range(
-                min(_parse_repeat_count(self._cell.said, "number-columns-repeated"), COLUMNS_MAX)
+                min(
+                    _parse_repeat_count(self._cell.attributes, "number-columns-repeated"),
+                    COLUMNS_MAX,
+                )
             ):
                 if self._column < COLUMNS_MAX:
                     self._cells.append((self._column, self._cell))
@@ -187,7 +190,7 @@ class _SheetHandler:
         """
         column_style = self._column_styles[column] if column < len(self._column_styles) else ""
         return (
-            cell.said.get("style-name")
+            cell.attributes.get("style-name")
             or self._row_attributes.get("default-cell-style-name")
             or column_style
         )
@@ -205,7 +208,7 @@ class _SheetHandler:
 class OdsSheet:
     """One sheet of an OpenDocument spreadsheet, as a `Table`."""
 
-    packed: ZipFile
+    archive: ZipFile
     place: int
     name: str
     styles: dict[_StyleKey, _Style]
@@ -220,7 +223,7 @@ class OdsSheet:
         """
         handler = _SheetHandler(self.place, dict(self.styles))
         try:
-            for _ in read(self.packed, "content.xml", handler):
+            for _ in read(self.archive, "content.xml", handler):
                 yield from handler.rows
                 handler.rows.clear()
         except CORRUPT_FILE_ERRORS:
@@ -261,7 +264,7 @@ def _parse_repeat_count(attributes: Mapping[str, str], name: str) -> int:
 def _read_cell(cell: _Cell) -> tuple[str, Kind | None, Number | None]:
     """Return a cell's displayed text, its kind (None for text) and its numeric value."""
     text = "".join(cell.texts)
-    attributes = cell.said
+    attributes = cell.attributes
     match attributes.get("value-type", ""):
         case "float" | "currency" | "percentage":
             return _read_numeric_cell(attributes.get("value", ""), text.strip())
@@ -282,7 +285,7 @@ def _read_numeric_cell(value: str, text: str) -> tuple[str, Kind | None, Number 
         return text, None, None
     if not stored.is_finite() or abs(stored.adjusted()) > 32:
         return text, Kind.FORMATTED, None
-    number = Number(stored, seen=_parse_displayed_number(stored, text))
+    number = Number(stored, stored_display=_parse_displayed_number(stored, text))
     if text.isascii() and text.isdigit() and int(text) == stored:  # includes 0001 for 1
         return text, Kind.NUMBER, number
     digits = f"{stored:f}"

@@ -28,16 +28,16 @@ class Kind(Enum):
 class Number:
     """A numeric workbook cell: its stored value and how it is displayed."""
 
-    held: Decimal
+    stored_value: Decimal
     code: str = ""
     """The cell's number format code."""
-    seen: DisplayedNumber | None = None
+    stored_display: DisplayedNumber | None = None
     """The displayed form, if the file stores it."""
 
     @property
     def displayed(self) -> DisplayedNumber:
         """The number as the spreadsheet displays it."""
-        return self.seen or format_number(self.held, self.code)
+        return self.stored_display or format_number(self.stored_value, self.code)
 
 
 _NO_KINDS: Final[Mapping[int, Kind]] = MappingProxyType({})
@@ -53,7 +53,7 @@ class Row:
     cells: Sequence[str]
     kinds: Mapping[int, Kind] = field(default_factory=lambda: _NO_KINDS)
     """Cell types by position in `cells`. Cells that are not listed are text."""
-    fault: str = ""
+    error: str = ""
     """Error message if the line could not be split into cells, otherwise empty."""
     hidden: bool = False
     """Whether the row is hidden or filtered out."""
@@ -66,7 +66,7 @@ class Row:
 
     @property
     def is_blank(self) -> bool:
-        return not self.fault and not any(map(str.strip, self.cells))
+        return not self.error and not any(map(str.strip, self.cells))
 
 
 class Table(Protocol):

@@ -60,7 +60,7 @@ class _Style:
 class _Workbook:
     """Data shared by all sheets of a workbook."""
 
-    packed: ZipFile
+    archive: ZipFile
     texts: Sequence[str]
     struck_texts: frozenset[int]
     """Indexes of the shared strings that are wholly or partly struck through."""
@@ -219,7 +219,7 @@ def _read_rows(book: _Workbook, part: str) -> Iterator[Row]:
     hidden: frozenset[int] = frozenset()
     struck_columns: set[int] = set()
     unstyled: set[int] = set()
-    for name, attributes, text in iter_elements(book.packed, part):
+    for name, attributes, text in iter_elements(book.archive, part):
         if name in ("v", "t"):
             pieces.append(text)
         elif name == "rPh":

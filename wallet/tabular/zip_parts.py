@@ -96,8 +96,8 @@ def open_workbook_archive(content: bytes) -> ZipFile:
     return archive
 
 
-def workbook_error(sentence: str) -> Refused:
-    return Refused(RejectReason.BAD_FIELD, sentence)
+def workbook_error(message: str) -> Refused:
+    return Refused(RejectReason.BAD_FIELD, message)
 
 
 def invalid_workbook_error() -> Refused:
@@ -107,7 +107,7 @@ def invalid_workbook_error() -> Refused:
     )
 
 
-def read(packed: ZipFile, part: str, hearer: XmlHandler) -> Iterator[None]:
+def read(archive: ZipFile, part: str, hearer: XmlHandler) -> Iterator[None]:
     """Parse one XML file in a zipped workbook and pass its events to a handler. Yield after each
     chunk, so that the caller can process the results incrementally.
     """
@@ -136,7 +136,7 @@ def read(packed: ZipFile, part: str, hearer: XmlHandler) -> Iterator[None]:
     parser.EndElementHandler = on_end
     parser.CharacterDataHandler = hearer.text
     parser.StartDoctypeDeclHandler = refuse_doctype
-    with packed.open(part) as file:
+    with archive.open(part) as file:
         while chunk := file.read(_CHUNK_BYTES):
             parser.Parse(chunk)
             if count > ELEMENTS_MAX:

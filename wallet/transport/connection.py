@@ -10,7 +10,7 @@ from typing import Any, Generic, Protocol, TypeVar
 class Connectable(Protocol):
     """The part of the wallet interface that `Connecting` requires."""
 
-    async def _greet(self) -> None: ...
+    async def _check_network(self) -> None: ...
     async def close(self) -> None: ...
 
 
@@ -43,7 +43,7 @@ class Connecting(Generic[W]):
     async def _connect(self) -> W:
         wallet = self._create_wallet()
         try:
-            await wallet._greet()
+            await wallet._check_network()
         except BaseException:
             await wallet.close()
             raise

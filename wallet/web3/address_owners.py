@@ -120,7 +120,7 @@ class AddressVerifier:
         The position is only a hint, which the nodes check themselves.
         """
         try:
-            position = await self._books.ask("tallystick_opened", [encode_data(account)])
+            position = await self._books.call_method("tallystick_opened", [encode_data(account)])
         except RpcError as error:
             if error.code != NO_METHOD:
                 raise

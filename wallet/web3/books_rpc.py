@@ -36,7 +36,7 @@ class EthereumBooks:
         self._fetch_height = fetch_height
         self._start_height = -1
 
-    async def ask(self, method: str, params: Any, *, newest: bool = False) -> Any:
+    async def call_method(self, method: str, params: Any, *, newest: bool = False) -> Any:
         """Call a JSON-RPC method and return its result.
 
         With `newest`, wait until the service has indexed every block that the wallet has seen.

@@ -53,7 +53,7 @@ class SentPayment:
     """The signed transaction, or None if the same payment had already been made and nothing was
     signed.
     """
-    named: bool
+    has_caller_id: bool
     """Whether the id was supplied, for example as a nonce. The same payment may then exist with
     another hash.
     """
@@ -160,7 +160,7 @@ class Payments:
                 return None
             sent.send_task = None  # If the task failed, the next request starts a new one.
             outcome = send_task.result()
-            if sent.named and sent.signed is not None:
+            if sent.has_caller_id and sent.signed is not None:
                 outcome = await self._wallet.find_original_outcome(decode(sent.signed.raw), outcome)
             if not is_final(outcome):
                 return None

@@ -108,7 +108,7 @@ class Provider(JSONBaseProvider):
             ConnectionError: No server could be reached. Nothing was sent.
         """
         body = self.encode_rpc_request(method, params)
-        return cast("RPCResponse", self._run_blocking(self._session.answer(body)))
+        return cast("RPCResponse", self._run_blocking(self._session.handle_request(body)))
 
     def make_batch_request(self, requests: Sequence[tuple[RPCEndpoint, Any]]) -> list[RPCResponse]:
         """Handle several JSON-RPC requests concurrently.
@@ -125,7 +125,7 @@ class Provider(JSONBaseProvider):
         bodies = [self.encode_rpc_request(*request) for request in requests]
 
         async def handle_all() -> list[dict[str, Any]]:
-            return list(await asyncio.gather(*map(self._session.answer, bodies)))
+            return list(await asyncio.gather(*map(self._session.handle_request, bodies)))
 
         return cast("list[RPCResponse]", self._run_blocking(handle_all()))
 
@@ -215,7 +215,7 @@ class AsyncProvider(AsyncJSONBaseProvider):
             ConnectionError: No server could be reached. Nothing was sent.
         """
         body = self.encode_rpc_request(method, params)
-        return cast("RPCResponse", await self._session.answer(body))
+        return cast("RPCResponse", await self._session.handle_request(body))
 
     async def make_batch_request(
         self, requests: Sequence[tuple[RPCEndpoint, Any]]

@@ -39,7 +39,9 @@ class Proofs:
         """False if the books service is an older release that serves only individual receipts."""
         self._reads_nodes: bool | None = None
 
-    async def payments(self, positions: Collection[Place]) -> "dict[Place, ReceiptOutcome] | None":
+    async def fetch_outcomes(
+        self, positions: Collection[Place]
+    ) -> "dict[Place, ReceiptOutcome] | None":
         """Return the verified outcome of the payment at each ledger position. Return None if the
         access token may not read receipts, as with a customer app's token.
 
@@ -95,7 +97,7 @@ class Proofs:
         if not self.can_prove_blocks:
             return None
         try:
-            result = await self._books.ask("tallystick_proofs", [positions, heights])
+            result = await self._books.call_method("tallystick_proofs", [positions, heights])
         except RpcError as error:
             if error.code != NO_METHOD:
                 raise

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from tallystick.common.key_source import ExternalKey, parse_key_source
 from tallystick.network.ethereum import contract_calls
 from tallystick.network.ethereum.addresses import Holder, derive_address
-from tallystick.network.ethereum.erc20 import AssetRegistry, Function, number
+from tallystick.network.ethereum.erc20 import AssetRegistry, Function, encode_uint
 from tallystick.network.ethereum.errors import REFUSED, REVERTED, UNAVAILABLE, RpcError
 from tallystick.network.ethereum.filters import FilterQuery, FilterRegistry, parse_filter_param
 from tallystick.network.ethereum.hex_encoding import (
@@ -148,12 +148,12 @@ class Session:
             "eth_call": self._call_contract,
             "eth_estimateGas": self._estimate_gas,
             "eth_blockNumber": self._proven_reads.get_block_number,
-            "eth_getBlockByHash": partial(self._proven_reads.block, "eth_getBlockByHash"),
-            "eth_getBlockByNumber": partial(self._proven_reads.block, "eth_getBlockByNumber"),
+            "eth_getBlockByHash": partial(self._proven_reads.get_block, "eth_getBlockByHash"),
+            "eth_getBlockByNumber": partial(self._proven_reads.get_block, "eth_getBlockByNumber"),
             "eth_getBlockReceipts": self._proven_reads.get_block_receipts,
             "eth_getFilterChanges": self._get_filter_changes,
             "eth_getFilterLogs": self._get_filter_logs,
-            "eth_getLogs": self._proven_reads.logs,
+            "eth_getLogs": self._proven_reads.get_logs,
             "eth_getTransactionByHash": self._get_transaction,
             "eth_getTransactionCount": self._get_transaction_count,
             "eth_getTransactionReceipt": self._get_receipt,
@@ -163,7 +163,7 @@ class Session:
             "eth_uninstallFilter": self._uninstall_filter,
         }
 
-    async def answer(self, body: bytes) -> dict[str, Any]:
+    async def handle_request(self, body: bytes) -> dict[str, Any]:
         """Handle one JSON-RPC request and return its response. Raise `ConnectionError` if no server
         could be reached; nothing was sent in that case.
         """
@@ -205,7 +205,7 @@ class Session:
             await self._wallet.learn_assets()
             return tuple(self._wallet.terms.exponents)
         except WalletError:
-            codes = await self._books.ask("tallystick_assets", [])
+            codes = await self._books.call_method("tallystick_assets", [])
         if not isinstance(codes, list) or not all(isinstance(code, str) for code in codes):
             raise Untrusted("the books service returned a malformed list of assets")
         return list(filter(is_valid_code, codes))
@@ -226,7 +226,7 @@ class Session:
         if method not in self._methods.ledger_handlers and method not in _DYNAMIC_METHODS:
             # The books service's response to this method could not be verified.
             raise unsupported_method_error(method)
-        return await self._books.ask(method, params)
+        return await self._books.call_method(method, params)
 
     # The paying account
 
@@ -247,7 +247,7 @@ class Session:
             account = None if self._account is None else encode_data(self._account)
             params = [encode_data(self._key_address), account]
             try:
-                result = await self._books.ask("tallystick_payer", params)
+                result = await self._books.call_method("tallystick_payer", params)
             except RpcError as error:
                 if error.code != REFUSED:
                     raise
@@ -321,7 +321,7 @@ class Session:
         an earlier block.
         """
         if len(params) > 1 and params[1] not in _LATEST_BLOCK_TAGS:
-            return await self._books.ask("eth_getTransactionCount", params)
+            return await self._books.call_method("eth_getTransactionCount", params)
         parse_data(params[0] if params else None, "The address", 20)
         return encode_quantity(new_nonce())
 
@@ -339,7 +339,7 @@ class Session:
         The payer may just have received funds, or the payee's account may just have been opened.
         """
         try:
-            return await self._books.ask(method, params)
+            return await self._books.call_method(method, params)
         except RpcError as error:
             if error.code != REVERTED or self._key_address is None:
                 raise
@@ -355,7 +355,7 @@ class Session:
         wallet has seen. Raise the original error if the service does not catch up.
         """
         try:
-            return await self._books.ask(method, params, newest=True)
+            return await self._books.call_method(method, params, newest=True)
         except RpcError as error:
             raise original_error if error.code == UNAVAILABLE else error from None
 
@@ -368,8 +368,8 @@ class Session:
         if is_latest and call is not None and call[1].function is Function.BALANCE_OF:
             balance_minor = await self._fetch_balance_minor(call[0], call[1].addresses[0])
             if balance_minor is not None:
-                return encode_data(number(balance_minor))
-        return await self._books.ask("eth_call", params, newest=True)
+                return encode_data(encode_uint(balance_minor))
+        return await self._books.call_method("eth_call", params, newest=True)
 
     async def _fetch_balance_minor(self, asset: str, eth_address: bytes) -> int | None:
         """Return the proven balance at an address, at least as recent as every block the wallet has
@@ -378,7 +378,7 @@ class Session:
         min_height = self._wallet.checker.height
         try:
             reported_holder = _parse_holder(
-                await self._books.ask("tallystick_payee", [encode_data(eth_address)])
+                await self._books.call_method("tallystick_payee", [encode_data(eth_address)])
             )
             account = AccountId(
                 (await self._address_verifier.verify_holder(reported_holder, eth_address)).account
@@ -394,19 +394,21 @@ class Session:
 
     async def _get_transaction(self, params: Sequence[Any]) -> Any:
         digest = parse_data(params[0] if params else None, "The hash", 32)
-        return self._payments.transaction(digest) or await self._proven_reads.transaction(params)
+        return self._payments.transaction(digest) or await self._proven_reads.get_transaction(
+            params
+        )
 
     async def _get_receipt(self, params: Sequence[Any]) -> Any:
         digest = parse_data(params[0] if params else None, "The hash", 32)
         if self._payments.is_tracked(digest):
             return await self._payments.receipt(digest)
-        return await self._proven_reads.receipt(params)
+        return await self._proven_reads.get_receipt(params)
 
     async def _create_filter(self, method: str, params: Sequence[Any]) -> str:
         """Create a filter and return its id, which encodes the query and its starting block. The
         books service only validates the query.
         """
-        await self._books.ask(method, params)
+        await self._books.call_method(method, params)
         height = parse_quantity(await self._proven_reads.get_block_number(()), "height")
         if method == "eth_newBlockFilter":
             return self._filters.add(
@@ -430,7 +432,7 @@ class Session:
         id_ = params[0] if params else None
         query, last_height = self._filters.find(id_)
         height, changes = await self._proven_reads.poll_filter(query, last_height)
-        self._filters.tell(str(id_), height)
+        self._filters.mark_delivered(str(id_), height)
         return changes
 
     async def _get_filter_logs(self, params: Sequence[Any]) -> Any:
@@ -443,7 +445,7 @@ class Session:
         height = parse_quantity(await self._proven_reads.get_block_number(()), "height")
         if start_height >= height:
             return []
-        return await self._proven_reads.logs(
+        return await self._proven_reads.get_logs(
             [query.filter | {"fromBlock": hex(start_height + 1), "toBlock": hex(height)}]
         )
 

@@ -62,18 +62,18 @@ class ProvenReads:
         self._proofs = Proofs(wallet, books)
         self._height = 0
 
-    async def receipt(self, params: Params) -> Document | None:
+    async def get_receipt(self, params: Params) -> Document | None:
         """Handle `eth_getTransactionReceipt` and return the verified receipt, or None."""
-        result = await self._books.ask("eth_getTransactionReceipt", params, newest=True)
+        result = await self._books.call_method("eth_getTransactionReceipt", params, newest=True)
         if result is None:
             return None
         return _check_transaction_hash(
             params, _require_single_result(await self._verify_receipts([result])), "transactionHash"
         )
 
-    async def transaction(self, params: Params) -> Document | None:
+    async def get_transaction(self, params: Params) -> Document | None:
         """Handle `eth_getTransactionByHash` and return the verified transaction, or None."""
-        result = await self._books.ask("eth_getTransactionByHash", params, newest=True)
+        result = await self._books.call_method("eth_getTransactionByHash", params, newest=True)
         if result is None:
             return None
         return _check_transaction_hash(
@@ -82,7 +82,7 @@ class ProvenReads:
 
     async def get_block_receipts(self, params: Params) -> list[Document]:
         """Handle `eth_getBlockReceipts` and return the block's verified receipts."""
-        documents = _require_list(await self._books.ask("eth_getBlockReceipts", params))
+        documents = _require_list(await self._books.call_method("eth_getBlockReceipts", params))
         receipts = _check_ledger_order(await self._verify_receipts(documents), "transactionIndex")
         block_id = params[0] if params else None
         if len({receipt["blockHash"] for receipt in receipts}) > 1 or not all(
@@ -92,9 +92,9 @@ class ProvenReads:
             raise Untrusted("the books service returned another block's receipts")
         return receipts
 
-    async def logs(self, params: Params) -> list[Document]:
+    async def get_logs(self, params: Params) -> list[Document]:
         """Handle `eth_getLogs` and return the verified event logs."""
-        documents = _require_list(await self._books.ask("eth_getLogs", params, newest=True))
+        documents = _require_list(await self._books.call_method("eth_getLogs", params, newest=True))
         return await self._verify_logs(documents, params[0] if params else {})
 
     async def poll_filter(self, query: FilterQuery, after: int) -> tuple[int, list[Any]]:
@@ -102,7 +102,7 @@ class ProvenReads:
         last block height covered and the verified results.
         """
         params = [[query.kind, query.filter], hex(after)]
-        result = await self._books.ask("tallystick_changes", params)
+        result = await self._books.call_method("tallystick_changes", params)
         try:
             height = parse_quantity(result["height"], "height")
             changes = _require_list(result["found"])
@@ -125,14 +125,14 @@ class ProvenReads:
             raise Untrusted("the books service returned block hashes that do not match its proofs")
         return height, changes
 
-    async def block(self, method: str, params: Params) -> Document | None:
+    async def get_block(self, method: str, params: Params) -> Document | None:
         """Handle `eth_getBlockByNumber` and `eth_getBlockByHash`, and return the verified block or
         None.
 
         If only transaction hashes are requested, they are unverified. Each transaction is verified
         when it is fetched.
         """
-        result = await self._books.ask(method, params)
+        result = await self._books.call_method(method, params)
         if result is None:
             return None
         try:
@@ -167,7 +167,7 @@ class ProvenReads:
 
     async def get_block_number(self, _: Params) -> str:
         """Handle `eth_blockNumber`. The height is proven to exist and never decreases."""
-        height = parse_quantity(await self._books.ask("eth_blockNumber", []), "The height")
+        height = parse_quantity(await self._books.call_method("eth_blockNumber", []), "The height")
         await self._verify_height(height)
         self._height = max(self._height, height)
         return hex(self._height)
@@ -228,7 +228,7 @@ class ProvenReads:
         positions = [
             parse_or_raise(reported_payments.parse_position, document) for document in documents
         ]
-        outcomes = await self._proofs.payments(positions)
+        outcomes = await self._proofs.fetch_outcomes(positions)
         if outcomes is None:
             return None
         payments = [

@@ -74,15 +74,19 @@ CONCURRENT_LOOKUPS_MAX = 16
 def pay_file(options: WalletOptions, job: FileJob, json: bool) -> None:
     """Run `pay --file` and exit with the code for the most severe outcome."""
     with report_errors(json):
-        SENT_RECORD.again = RESUME_HINT
+        SENT_RECORD.rerun_hint = RESUME_HINT
         content = read_bounded(job.file, FILE_BYTES_MAX)
         wallet = options.create_wallet(key=True)
         loader = PaymentFileLoader(options, job, wallet, Journal.open(job.journal, wallet.digester))
         payments = loader.load(content, wallet.own_account)
         _exit_on_errors(job, payments, json)
-        payments = loader.prepare_retry(payments) if job.pay_rejected else loader.ask(payments)
+        payments = (
+            loader.prepare_retry(payments)
+            if job.pay_rejected
+            else loader.check_against_network(payments)
+        )
         _exit_on_errors(job, payments, json)
-        payments = add_line_errors(payments, loader.others)
+        payments = add_line_errors(payments, loader.skipped_lines)
         loader.directory.require_confirmation(job.payees, json)
         if loader.repeats and not json and is_interactive():
             _confirm_new_payments()
@@ -90,7 +94,7 @@ def pay_file(options: WalletOptions, job: FileJob, json: bool) -> None:
         run_progress = _send_payments(loader, payments.lines, json)
         results = run_progress.list_results(payments.lines)
         exit_code = EXIT_NOT_FINAL if run_progress.interrupted else _worst_exit_code(results)
-        SENT_RECORD.end(exit_code)
+        SENT_RECORD.finish(exit_code)
         loader.record_settled(results)
         rows = [
             build_result_row(line, result, wallet.terms)
@@ -118,7 +122,11 @@ def preview_file(options: WalletOptions, job: FileJob, json: bool) -> None:
         payments = loader.load(content, find_payer_without_key(options, wallet))
         _exit_on_errors(job, payments, json)
         try:
-            payments = loader.prepare_retry(payments) if job.pay_rejected else loader.ask(payments)
+            payments = (
+                loader.prepare_retry(payments)
+                if job.pay_rejected
+                else loader.check_against_network(payments)
+            )
         except WalletError as error:
             if job.pay_rejected:
                 raise
@@ -128,9 +136,9 @@ def preview_file(options: WalletOptions, job: FileJob, json: bool) -> None:
             )
             payments = replace(payments, remarks=(*payments.remarks, warning))
         _exit_on_errors(job, payments, json)
-        payments = add_line_errors(payments, loader.others)
-        signed = [loader.earlier(line) for line in payments.lines]
-        results = [loader.ends.get(line_key(line)) for line in payments.lines]
+        payments = add_line_errors(payments, loader.skipped_lines)
+        signed = [loader.find_earlier_transaction(line) for line in payments.lines]
+        results = [loader.outcomes.get(line_key(line)) for line in payments.lines]
         show_preview(
             payments, signed, loader.settled, results, wallet.terms, json, loader.directory
         )
@@ -142,7 +150,7 @@ class _RunProgress:
 
     sent: dict[int, Signed] = field(default_factory=dict)
     """Transactions that may have been sent, by line position."""
-    ended: dict[int, PaymentResult] = field(default_factory=dict)
+    results: dict[int, PaymentResult] = field(default_factory=dict)
     interrupted: bool = False
 
     def list_results(self, lines: Sequence[Line]) -> list[PaymentResult]:
@@ -164,7 +172,7 @@ class _RunProgress:
         """
         references = []
         for position, line in enumerate(lines):
-            reference = getattr(self.ended.get(position), "reference", None)
+            reference = getattr(self.results.get(position), "reference", None)
             if reference is None and position in self.sent:
                 reference = self.sent[position].reference
             if reference is not None:
@@ -174,7 +182,7 @@ class _RunProgress:
         return references
 
     def _get_result(self, position: int) -> PaymentResult:
-        result = self.ended.get(position)
+        result = self.results.get(position)
         if result is not None and not (self.interrupted and _is_id_taken(result)):
             return result
         if position not in self.sent:
@@ -197,7 +205,7 @@ def _send_payments(loader: PaymentFileLoader, lines: Sequence[Line], json: bool)
             with _show_progress(len(lines), json) as advance:
                 await _submit_lines(loader, lines, run_progress, advance)
             await upload_references(wallet, run_progress.list_sent_references(lines))
-            await _report_bank_declines(wallet, run_progress.ended.values())
+            await _report_bank_declines(wallet, run_progress.results.values())
 
     try:
         asyncio.run(submit())
@@ -230,13 +238,15 @@ async def _submit_lines(
     """
     wallet = loader.wallet
     now_ms = loader.queried_ms or loader.wallet.now_ms()
-    run_progress.ended |= {
+    run_progress.results |= {
         index: result
         for index, line in enumerate(lines)
-        if (result := loader.ends.get(line_key(line))) is not None
+        if (result := loader.outcomes.get(line_key(line))) is not None
     }
     signed_earlier = {
-        index: signed for index, line in enumerate(lines) if (signed := loader.earlier(line))
+        index: signed
+        for index, line in enumerate(lines)
+        if (signed := loader.find_earlier_transaction(line))
     }
     overdue = {
         index: signed for index, signed in signed_earlier.items() if signed.valid_until_ms < now_ms
@@ -249,7 +259,7 @@ async def _submit_lines(
         def record_result(position: int, end: PaymentResult) -> None:
             if isinstance(end, Settled) and end.reference.digest in loader.settled:
                 end = replace(end, settled_before=True)
-            run_progress.ended[line_indexes[position]] = end
+            run_progress.results[line_indexes[position]] = end
 
         batch_results = await wallet.submit_many(
             list(batch.values()),
@@ -268,23 +278,23 @@ async def _submit_lines(
     if overdue:
         await submit_batch(overdue, 0)
         for index in overdue:
-            if _can_never_settle(run_progress.ended[index]):
-                del run_progress.ended[index], signed_earlier[index]
+            if _can_never_settle(run_progress.results[index]):
+                del run_progress.results[index], signed_earlier[index]
     for index, line in enumerate(lines):
         if index not in signed_earlier and 0 < line.settle_by_ms < now_ms:
-            sentence = "not sent: settle_by has passed"
-            run_progress.ended[index] = NotAccepted(RejectReason.SETTLE_BY_PASSED, sentence)
-    remaining = [index for index in range(len(lines)) if index not in run_progress.ended]
+            message = "not sent: settle_by has passed"
+            run_progress.results[index] = NotAccepted(RejectReason.SETTLE_BY_PASSED, message)
+    remaining = [index for index in range(len(lines)) if index not in run_progress.results]
     to_send = _sign_and_journal_lines(loader, lines, remaining, signed_earlier, now_ms)
     await submit_batch(to_send, len(lines) - len(remaining))
-    id_taken = [index for index, result in run_progress.ended.items() if _is_id_taken(result)]
+    id_taken = [index for index, result in run_progress.results.items() if _is_id_taken(result)]
     original_results = await _resolve_duplicate_ids(
         wallet,
         [lines[index] for index in id_taken],
-        [run_progress.ended[index] for index in id_taken],
+        [run_progress.results[index] for index in id_taken],
     )
-    run_progress.ended |= dict(zip(id_taken, original_results, strict=True))
-    run_progress.ended |= await _find_paid_retries(wallet, lines, run_progress.ended)
+    run_progress.results |= dict(zip(id_taken, original_results, strict=True))
+    run_progress.results |= await _find_paid_retries(wallet, lines, run_progress.results)
 
 
 def _sign_and_journal_lines(
@@ -309,8 +319,8 @@ def _sign_and_journal_lines(
         if loader.journal.signed.get(line_key(lines[index])) is not to_send[index]
     ]
     id_texts = {line_key(lines[index]): lines[index].id_text for index in newly_signed}
-    loader.journal.note([to_send[index] for index in newly_signed], id_texts)
-    register_journal(loader.journal.path, loader.who.folder)
+    loader.journal.record_signed([to_send[index] for index in newly_signed], id_texts)
+    register_journal(loader.journal.path, loader.wallet_options.folder)
     return to_send
 
 
@@ -331,7 +341,8 @@ async def _find_paid_retries(
         return {}
     retry_plan = await plan_retries(wallet, [lines[index] for index in index_by_line.values()])
     retry_results = {
-        index_by_line[line.number]: retry_plan.ends.get(line_key(line)) for line in retry_plan.lines
+        index_by_line[line.number]: retry_plan.outcomes.get(line_key(line))
+        for line in retry_plan.lines
     }
     return {index: result for index, result in retry_results.items() if result is not None}
 
@@ -385,7 +396,7 @@ def _exit_on_errors(job: FileJob, payments: PaymentFile, json: bool) -> None:
     """If the payment file has errors, print them and exit without sending anything. With
     --skip-bad, continue instead as long as some lines are valid.
     """
-    errors = payments.faults
+    errors = payments.errors
     if not errors or (job.skip_bad and payments.lines):
         return
     skip_hint = ", or pass --skip-bad to pay the others" if payments.lines else ""

@@ -95,7 +95,7 @@ def show_preview(
     }
     payee_count = len({line.creditor for line in new_lines})
     if json:
-        skipped = [{"line": error.line, "sentence": str(error)} for error in payments.faults]
+        skipped = [{"line": error.line, "sentence": str(error)} for error in payments.errors]
         show_json(
             {
                 "dry_run": True,
@@ -109,7 +109,7 @@ def show_preview(
                 "warnings": payments.remarks,
                 "lines": rows,
                 "named_payees": directory.rows,
-                "payees_code": directory.code,
+                "payees_code": directory.confirmation_code,
             }
         )
         return
@@ -128,14 +128,16 @@ def show_preview(
     if directory.rows:
         typer.echo("Payees from your bank's directory:")
         directory.show()
-        typer.echo(f"\nIf these payees are correct, pay with --payees {directory.code}")
+        typer.echo(
+            f"\nIf these payees are correct, pay with --payees {directory.confirmation_code}"
+        )
     if counts[SENT]:
         typer.echo(
             "The next run will look up the payments that were sent before. Nothing is paid twice."
         )
     if counts[REJECTED]:
         typer.echo("Use --pay-rejected to retry the rejected payments under new ids.")
-    for error in payments.faults[:SHOWN_MAX]:
+    for error in payments.errors[:SHOWN_MAX]:
         typer.secho(f"would be skipped: {escape_controls(error)}", fg="yellow", err=True)
     typer.echo("This was a dry run: nothing was signed or sent.")
 

@@ -70,17 +70,17 @@ class UsedIdPayment:
 class JournalMatches:
     """Matches between the lines of a payment file and the payments in other journals."""
 
-    moved: dict[Key, Signed] = field(default_factory=dict)
+    signed_elsewhere: dict[Key, Signed] = field(default_factory=dict)
     """Payments already sent from another file under the same id. The ledger still reserves the id,
     so these are the same payments.
     """
     settled: dict[bytes, int] = field(default_factory=dict)
-    """Settlement heights of the `moved` payments by digest, where the other journal records
-    them.
+    """Settlement heights of the `signed_elsewhere` payments by digest, where the other journal
+    records them.
     """
     suspected_duplicates: dict[int, str] = field(default_factory=dict)
     """Error messages by line number, for suspected duplicates whose id has changed."""
-    taken: dict[Key, UsedIdPayment] = field(default_factory=dict)
+    id_conflicts: dict[Key, UsedIdPayment] = field(default_factory=dict)
     """Different payments that another file sent under the same id. The ledger still reserves the id
     and would reject the new payment.
     """
@@ -206,7 +206,7 @@ def find_journal_matches(
                 digest in own_journal.settled
                 or now_ms <= earlier.payment.valid_until_ms + reserved_ms
             ):
-                matches.moved[_line_key(line)] = decode_signed(earlier.raw, digester)
+                matches.signed_elsewhere[_line_key(line)] = decode_signed(earlier.raw, digester)
                 if height := own_journal.settled.get(digest) or earlier.settled.get(digest):
                     matches.settled[digest] = height
             else:
@@ -220,7 +220,7 @@ def find_journal_matches(
                 for payment in same_key_payments
             ]
             settled_ones = (used for used in used_ids if used.height is not None)
-            matches.taken[_line_key(line)] = next(settled_ones, used_ids[-1])
+            matches.id_conflicts[_line_key(line)] = next(settled_ones, used_ids[-1])
             continue
         if similar := other_id_index.find(line):
             earlier, former_id = similar

@@ -99,7 +99,7 @@ class Journal:
                 ) from None
         return journal
 
-    def note(self, many: Iterable[Signed], names: Mapping[Key, str] = NO_NAMES) -> None:
+    def record_signed(self, many: Iterable[Signed], names: Mapping[Key, str] = NO_NAMES) -> None:
         """Durably append signed transactions to the journal before they are sent.
 
         `names` gives their ids as written in the payment file.

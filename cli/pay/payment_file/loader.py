@@ -47,19 +47,19 @@ if TYPE_CHECKING:
 class PaymentFileLoader:
     """State of one `pay --file` run: the payment file, its journal and the paying wallet."""
 
-    who: WalletOptions
+    wallet_options: WalletOptions
     job: FileJob
     wallet: "Wallet"
     journal: Journal
-    moved: dict[Key, Signed] = field(default_factory=dict)
+    signed_elsewhere: dict[Key, Signed] = field(default_factory=dict)
     """Original signed transactions for the lines found in another file's journal."""
     settled: dict[bytes, int] = field(default_factory=dict)
     """Settlement heights by digest, as recorded in the journals."""
     repeats: frozenset[int] = frozenset()
     """Numbers of the lines that another file sent long ago with the same id and details."""
-    ends: dict[Key, PaymentResult] = field(default_factory=dict)
+    outcomes: dict[Key, PaymentResult] = field(default_factory=dict)
     """Outcomes reported by the network for lines that are in no local journal."""
-    others: dict[int, str] = field(default_factory=dict)
+    skipped_lines: dict[int, str] = field(default_factory=dict)
     """Messages by line number, for lines that `--pay-rejected` skips because they were not
     rejected.
     """
@@ -88,7 +88,7 @@ class PaymentFileLoader:
         matches = find_journal_matches(
             payments.lines,
             self.journal,
-            self.who.folder,
+            self.wallet_options.folder,
             self.wallet.digester,
             self.wallet.terms.max_validity_ms,
             self.wallet.now_ms(),
@@ -96,13 +96,16 @@ class PaymentFileLoader:
         errors = {
             line.number: message
             for line in payments.lines
-            if (message := self._find_id_conflict(line, matches.taken))
+            if (message := self._find_id_conflict(line, matches.id_conflicts))
         }
         if self.job.pay_rejected:
             # corrected lines are paid under new ids, and every id is looked up on the ledger
             errors = {}
         elif not self.job.new_payments:
-            self.moved, self.repeats = matches.moved, frozenset(matches.repeated)
+            self.signed_elsewhere, self.repeats = (
+                matches.signed_elsewhere,
+                frozenset(matches.repeated),
+            )
             self.settled |= matches.settled
             errors |= matches.suspected_duplicates
             remarks += filter(None, [matches.warning])
@@ -143,7 +146,7 @@ class PaymentFileLoader:
             return parse_account(text)  # raises an error that explains the problem
 
         resolve_payee: PayeeOf = collect_payee_name
-        parse_args = account, self.job.ignored, self.job.sheet, to_local_time
+        parse_args = account, self.job.ignored_columns, self.job.sheet, to_local_time
         payments = parse_payment_file(content, self.wallet.terms, *parse_args, resolve_payee)
         if payee_names and self.wallet.books.known:
             try:
@@ -153,7 +156,7 @@ class PaymentFileLoader:
                 return replace(payments, remarks=(*payments.remarks, warning))
             resolve_payee = self.directory.resolve_account
             payments = parse_payment_file(content, self.wallet.terms, *parse_args, resolve_payee)
-        if not any(line_error.column == "asset" for line_error in payments.faults):
+        if not any(line_error.column == "asset" for line_error in payments.errors):
             return payments
 
         async def fetch_terms(wallet: "Wallet") -> "Terms":
@@ -161,7 +164,7 @@ class PaymentFileLoader:
             return wallet.terms
 
         try:
-            self.wallet.terms = self.who.run(fetch_terms, key=False)
+            self.wallet.terms = self.wallet_options.run(fetch_terms, key=False)
         except WalletError as error:
             warning = f"could not look up the assets added since genesis: {error.sentence}"
             return replace(payments, remarks=(*payments.remarks, warning))
@@ -171,9 +174,9 @@ class PaymentFileLoader:
         async def find(wallet: "Wallet") -> "Mapping[str, Meant]":
             return await wallet.books.payees.find(payee_names)
 
-        return self.who.run(find, key=False)
+        return self.wallet_options.run(find, key=False)
 
-    def ask(self, payments: PaymentFile) -> PaymentFile:
+    def check_against_network(self, payments: PaymentFile) -> PaymentFile:
         """Ask the network whether payments that this computer has no record of were already sent
         from elsewhere. Return the payment file with conflicting lines marked as errors.
 
@@ -184,7 +187,7 @@ class PaymentFileLoader:
         unsent_lines = [
             line
             for line in payments.lines
-            if self.earlier(line) is None and line.number not in self.repeats
+            if self.find_earlier_transaction(line) is None and line.number not in self.repeats
         ]
         if self.job.new_payments or not unsent_lines:
             return add_line_errors(payments, _find_card_number_errors(unsent_lines))
@@ -197,16 +200,16 @@ class PaymentFileLoader:
             )
 
         self.queried_ms = self.wallet.now_ms()
-        lookup = self.who.run(run_lookup, key=False)
-        self.ends |= lookup.ends
-        new_lines = [line for line in unsent_lines if line_key(line) not in lookup.ends]
-        return add_line_errors(payments, _find_card_number_errors(new_lines) | lookup.faults)
+        lookup = self.wallet_options.run(run_lookup, key=False)
+        self.outcomes |= lookup.outcomes
+        new_lines = [line for line in unsent_lines if line_key(line) not in lookup.outcomes]
+        return add_line_errors(payments, _find_card_number_errors(new_lines) | lookup.errors)
 
     def prepare_retry(self, payments: PaymentFile) -> PaymentFile:
         """Prepare a payment file for `--pay-rejected`: give each rejected line a new id, keep the
         lines that are already paid, and skip the rest.
 
-        The skipped lines are recorded in `others`. Raises `Unreachable` if no node responds.
+        The skipped lines are recorded in `skipped_lines`. Raises `Unreachable` if no node responds.
         """
         from tallystick.cli.pay.payment_file.retry_rejected import RetryPlan, plan_retries
 
@@ -216,10 +219,10 @@ class PaymentFileLoader:
             return await plan_retries(wallet, payments.lines)
 
         self.queried_ms = self.wallet.now_ms()
-        plan = self.who.run(build_plan, key=False)
-        self.ends |= plan.ends
-        self.others = plan.others
-        return add_line_errors(replace(payments, lines=tuple(plan.lines)), plan.faults)
+        plan = self.wallet_options.run(build_plan, key=False)
+        self.outcomes |= plan.outcomes
+        self.skipped_lines = plan.skipped_lines
+        return add_line_errors(replace(payments, lines=tuple(plan.lines)), plan.errors)
 
     def _find_id_conflict(self, line: Line, conflicts: Mapping[Key, UsedIdPayment]) -> str:
         """Return an error message if the line's id was already used for a different payment, or an
@@ -247,9 +250,9 @@ class PaymentFileLoader:
             self.rejected = read_rejections(self.job.results_file)
         return self.rejected.get((line.account.hex(), line.id_text), "")
 
-    def earlier(self, line: Line) -> Signed | None:
+    def find_earlier_transaction(self, line: Line) -> Signed | None:
         """Return the transaction that an earlier run signed for `line`, or None."""
-        return self.journal.signed.get(line_key(line)) or self.moved.get(line_key(line))
+        return self.journal.signed.get(line_key(line)) or self.signed_elsewhere.get(line_key(line))
 
     def record_settled(self, results: Sequence[PaymentResult]) -> None:
         """Record in the journal which payments have settled, so that a later dry run can show them
@@ -287,9 +290,9 @@ def add_line_errors(payments: PaymentFile, errors: Mapping[int, str]) -> Payment
     """
     if not errors:
         return payments
-    line_errors = [payments.fault(number, "id", message) for number, message in errors.items()]
+    line_errors = [payments.make_error(number, "id", message) for number, message in errors.items()]
     return replace(
         payments,
         lines=tuple(line for line in payments.lines if line.number not in errors),
-        faults=tuple(sorted((*line_errors, *payments.faults), key=lambda error: error.line)),
+        errors=tuple(sorted((*line_errors, *payments.errors), key=lambda error: error.line)),
     )

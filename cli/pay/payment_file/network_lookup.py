@@ -53,9 +53,9 @@ spreadsheet reformats all ids in the same way.
 class NetworkLookup:
     """Results of looking up a payment file's lines on the network."""
 
-    ends: dict[Key, PaymentResult] = field(default_factory=dict)
+    outcomes: dict[Key, PaymentResult] = field(default_factory=dict)
     """Outcomes of earlier payments with the same id and details."""
-    faults: dict[int, str] = field(default_factory=dict)
+    errors: dict[int, str] = field(default_factory=dict)
     """Error messages by line number, for lines that cannot be paid now."""
 
 
@@ -192,14 +192,14 @@ def _classify_line(
     is_recent = wallet.now_ms() <= signed.valid_until_ms + wallet.terms.max_validity_ms
     if not _matches_line(wallet, line, earlier):
         if is_recent:  # after that, a recurring file may reuse the id
-            lookup.faults[line.number] = describe_id_conflict(wallet, sent, earlier)
+            lookup.errors[line.number] = describe_id_conflict(wallet, sent, earlier)
     elif isinstance(earlier, Settled) and not is_recent:
-        lookup.faults[line.number] = (
+        lookup.errors[line.number] = (
             f"{sent.id_text} was already paid from another computer on {format_outcome_date(earlier)}, in "
             f"block {height}: remove the line, or pass --new-payments to pay it again"
         )
     else:
-        lookup.ends[line_key(line)] = to_line_result(earlier)
+        lookup.outcomes[line_key(line)] = to_line_result(earlier)
 
 
 async def _flag_reformatted_ids(
@@ -224,7 +224,7 @@ async def _flag_reformatted_ids(
         outcome = _choose_outcome(wallet, line, earlier, retries.get(line_key(former)))
         if _matches_line(wallet, line, outcome):
             verb = "rejected" if _has_failed(outcome) else "made"
-            lookup.faults[line.number] = (
+            lookup.errors[line.number] = (
                 f"the id is {line.id_text!r}, and was {former.id_text!r} when this payment was "
                 f"{verb} on {format_outcome_date(outcome)}, in block {outcome.height}: restore the "
                 "original id, or pass --new-payments if this is a new payment"

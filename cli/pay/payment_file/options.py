@@ -24,7 +24,7 @@ class FileJob:
     receipts: Path | None = None
     valid_for_s: int | None = None
     timeout_s: float | None = None
-    ignored: tuple[str, ...] = ()
+    ignored_columns: tuple[str, ...] = ()
     """Names of the columns to ignore."""
     new_payments: bool = False
     """Whether suspected duplicates are treated as new payments."""
@@ -151,7 +151,7 @@ def _build_file_job(
         skip_bad,
         results,
         receipts,
-        ignored=tuple(ignore_column or ()),
+        ignored_columns=tuple(ignore_column or ()),
         new_payments=new_payments,
         dry_run=dry_run,
         sheet=sheet,

@@ -40,13 +40,13 @@ _NO_ACCOUNT: Final = (
 class Directory:
     """Results of looking up one payment file's payees in the bank's directory."""
 
-    meant: "Mapping[str, Meant]" = field(default_factory=dict)
+    matches: "Mapping[str, Meant]" = field(default_factory=dict)
 
     def resolve_account(self, text: str) -> "AccountId":
         """Return the account of the payee named `text`. Raises `Refused` if no payee or more than
         one matches.
         """
-        match = self.meant.get(text)
+        match = self.matches.get(text)
         if match is None or not match.payees:
             reason = (
                 f"{text!r} {match.fault}" if match and match.fault else _NO_ACCOUNT.format(text)
@@ -70,12 +70,12 @@ class Directory:
                 "since_ms": match.payees[0].added_ms,
                 "by": match.payees[0].author,
             }
-            for text, match in sorted(self.meant.items())
+            for text, match in sorted(self.matches.items())
             if match.account is not None
         ]
 
     @property
-    def code(self) -> str:
+    def confirmation_code(self) -> str:
         """Confirmation code derived from the payee names and their resolved accounts. Empty if
         there are none.
         """
@@ -94,7 +94,7 @@ class Directory:
         """Require the user to confirm the resolved payees, by confirmation code or at the prompt.
         Otherwise exit without sending anything.
         """
-        if not self.rows or code.strip().lower() == self.code:
+        if not self.rows or code.strip().lower() == self.confirmation_code:
             return
         mismatch_note = "The confirmation code does not match these payees. " if code else ""
         if json or len(self.rows) > SHOWN_MAX or not is_interactive():

@@ -172,7 +172,7 @@ def write_results(job: FileJob, payments: PaymentFile, rows: Sequence[dict[str, 
     """
     skipped = [
         {"line": line_error.line, "outcome": "skipped", "detail": line_error.sentence}
-        for line_error in payments.faults
+        for line_error in payments.errors
     ]
     ordered = sorted((*rows, *skipped), key=itemgetter("line"))
     content = (
@@ -244,7 +244,7 @@ def show_summary(
 ) -> None:
     """Print the number of payments with each outcome, and the next steps."""
     if json:
-        skipped = [{"line": error.line, "sentence": str(error)} for error in payments.faults]
+        skipped = [{"line": error.line, "sentence": str(error)} for error in payments.errors]
         show_json(
             {
                 "payments": len(rows),
@@ -261,7 +261,7 @@ def show_summary(
         )
         return
     show_table(("outcome", "reason", "payments"), _build_summary_rows(rows))
-    for error in payments.faults[:SHOWN_MAX]:
+    for error in payments.errors[:SHOWN_MAX]:
         typer.secho(f"skipped: {escape_controls(error)}", fg="yellow", err=True)
     results_note = f"Results for each line: {job.results_file}. " if was_written else ""
     typer.echo(f"{results_note}Run the same command again to resume or refresh the results.")

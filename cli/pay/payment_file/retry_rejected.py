@@ -35,11 +35,11 @@ class RetryPlan:
 
     lines: list[Line] = field(default_factory=list)
     """Rejected lines, each with its retry id, and lines that were paid on the first attempt."""
-    ends: dict[Key, PaymentResult] = field(default_factory=dict)
+    outcomes: dict[Key, PaymentResult] = field(default_factory=dict)
     """Outcomes of the lines that are already paid."""
-    faults: dict[int, str] = field(default_factory=dict)
+    errors: dict[int, str] = field(default_factory=dict)
     """Error messages by line number, for lines that cannot be retried."""
-    others: dict[int, str] = field(default_factory=dict)
+    skipped_lines: dict[int, str] = field(default_factory=dict)
     """Messages by line number, for lines that have never been sent."""
 
 
@@ -58,18 +58,18 @@ async def plan_retries(wallet: "Wallet", lines: Sequence[Line]) -> RetryPlan:
             if outcome is not None and not isinstance(outcome, Settled | Interim):
                 remaining.append(line)  # rejected or expired, which consumes the id
             elif outcome is None and not attempt:
-                plan.others[line.number] = f"{line.id_text} {NOT_SENT}"
+                plan.skipped_lines[line.number] = f"{line.id_text} {NOT_SENT}"
             elif outcome is None:
                 plan.lines.append(attempted)
             elif has_same_intent(decode_transaction(outcome), build_transfer(wallet, attempted)):
                 plan.lines.append(attempted)
-                plan.ends[line_key(attempted)] = to_line_result(outcome)
+                plan.outcomes[line_key(attempted)] = to_line_result(outcome)
             else:
-                plan.faults[line.number] = describe_id_conflict(wallet, attempted, outcome)
+                plan.errors[line.number] = describe_id_conflict(wallet, attempted, outcome)
         if not remaining:
             break
     for line in remaining:
-        plan.faults[line.number] = (
+        plan.errors[line.number] = (
             f"{line.id_text} was rejected {ATTEMPTS_MAX + 1} times; give it a new id"
         )
     plan.lines.sort(key=lambda line: line.number)

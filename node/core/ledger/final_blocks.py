@@ -27,8 +27,8 @@ class FinalBlocks:
         "header",
         "height",
         "history",
-        "horizon",
         "link",
+        "pruning_boundary",
         "time_ms",
     )
 
@@ -45,7 +45,7 @@ class FinalBlocks:
         """The timestamp of the last final block."""
         self.history = Log()
         """The Merkle tree of all block hashes."""
-        self.horizon = pruning_boundary.load_boundary(rows.store)
+        self.pruning_boundary = pruning_boundary.load_boundary(rows.store)
         """The pruning boundary, or None if all blocks are stored."""
         self.complete_from_height = pruning_boundary.first_complete_height(rows.store)
         """The lowest height at which blocks are stored with their transactions. It is 1 unless the
@@ -55,7 +55,7 @@ class FinalBlocks:
     @property
     def first(self) -> int:
         """Height of the first stored block."""
-        return 1 if self.horizon is None else self.horizon.first
+        return 1 if self.pruning_boundary is None else self.pruning_boundary.first
 
     def get(self, height: int) -> BlockRecord | None:
         """Return the final block at `height`, or None if it is not stored on this node."""
@@ -96,6 +96,6 @@ class FinalBlocks:
 
     def advance_pruning_boundary(self, boundary: PruningBoundary) -> None:
         """Record that the blocks up to the given boundary are being pruned from the database."""
-        self.horizon = boundary
+        self.pruning_boundary = boundary
         self.history.prune(boundary.first)
         self.complete_from_height = max(self.complete_from_height, boundary.first)

@@ -161,8 +161,11 @@ class Ledger:
         """Return whether a transaction with this deadline could be in a block that this node has
         pruned.
         """
-        horizon, validity_ms = self.blocks.horizon, self.genesis.parameters.max_validity_ms
-        return horizon is not None and valid_until_ms <= horizon.header.time_ms + validity_ms
+        boundary, validity_ms = (
+            self.blocks.pruning_boundary,
+            self.genesis.parameters.max_validity_ms,
+        )
+        return boundary is not None and valid_until_ms <= boundary.header.time_ms + validity_ms
 
     # -- Layers ------------------------------------------------------------------------------------
 
@@ -170,7 +173,7 @@ class Ledger:
         """Return the height of the highest executed block, whether or not it is final."""
         return max((layer.header.height for layer in self.layers.values()), default=self.height)
 
-    def knows(self, link: Link) -> bool:
+    def has_block(self, link: Link) -> bool:
         return link == self.link or link in self.layers
 
     def height_and_time(self, link: Link) -> tuple[int, int]:

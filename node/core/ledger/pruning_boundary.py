@@ -68,8 +68,8 @@ def load_boundary(store: Store) -> PruningBoundary | None:
 
 def first_stored_height(store: Store) -> int:
     """Return the height of the first block that the ledger stores, or will store."""
-    horizon = load_boundary(store)
-    return 1 if horizon is None else horizon.first
+    boundary = load_boundary(store)
+    return 1 if boundary is None else boundary.first
 
 
 def first_complete_height(store: Store) -> int:
@@ -84,8 +84,8 @@ def load_history(store: Store) -> Log:
     """Rebuild the Merkle tree of block hashes from the database, starting after the last pruned
     block. Raises `OperationalError` if a hash is missing.
     """
-    horizon = load_boundary(store)
-    history = Log() if horizon is None else Log((), horizon.first, horizon.peaks)
+    boundary = load_boundary(store)
+    history = Log() if boundary is None else Log((), boundary.first, boundary.peaks)
     for key, link in store.scan(schema.LINK):
         if schema.height_from_key(key) < history.begin:
             continue  # the genesis hash is always kept
@@ -109,14 +109,14 @@ def first_stored_window_row(store: Store) -> tuple[int, int]:
 
 
 def advance_boundary(
-    horizon: PruningBoundary | None, header: Header, result: Result, links: Sequence[bytes]
+    boundary: PruningBoundary | None, header: Header, result: Result, links: Sequence[bytes]
 ) -> PruningBoundary:
     """Return the pruning boundary advanced to the block with this header and result.
 
     `links` contains every block hash above the old boundary, or from height 0 if there was none, up
     to and including that block's.
     """
-    peaks = Peaks() if horizon is None else Peaks(horizon.first, horizon.peaks)
+    peaks = Peaks() if boundary is None else Peaks(boundary.first, boundary.peaks)
     peaks.extend([leaf_hash(link) for link in links])
     return PruningBoundary(header, result, peaks.to_bytes())
 

@@ -29,9 +29,9 @@ class WriteBuffer:
         """Prefetch rows from the database with one best-effort bulk read. A key that is missing
         from the result may still exist.
 
-        All keys must be in one table. See `Store.found`.
+        All keys must be in one table. See `Store.get_many`.
         """
-        return self.store.found(keys.difference(self.unsaved))
+        return self.store.get_many(keys.difference(self.unsaved))
 
     def find_missing_keys(self, keys: AbstractSet[bytes]) -> set[bytes]:
         """Return the given keys that definitely do not exist, either in the database or in the

@@ -50,7 +50,7 @@ class BodyChecker:
 
         `ids` contains the body id of each transaction.
         """
-        digests = self._digester.of_transfers(raws)
+        digests = self._digester.digest_transfers(raws)
         return [
             self._check_body(raw, body_id, digest)
             for raw, body_id, digest in zip(raws, ids, digests, strict=True)

@@ -28,7 +28,7 @@ class SentBatch:
     """A batch of our own clients' transactions that has been forwarded to all validators."""
 
     ids: tuple[BodyId, ...]
-    asked: bool
+    acks_requested: bool
     """True if the validators were asked to sign that they store it."""
     durable: bool = False
     """True once the batch is durable on this node."""
@@ -50,15 +50,15 @@ class Forwarding:
     """The transactions of the next batch, which is still being filled."""
     since_ms: int = 0
     """When the next batch's first transaction arrived."""
-    wanted: bool = False
+    needs_acks: bool = False
     """True if a client is waiting for a transaction in `outgoing` to be accepted."""
     alone: list[BodyId] = field(default_factory=list)
     """Transactions in `outgoing` that need a separate batch, because not every validator may
     receive them.
     """
-    out: dict[bytes, SentBatch] = field(default_factory=dict)
+    sent_batches: dict[bytes, SentBatch] = field(default_factory=dict)
     """Our sent batches by digest, kept while we collect signatures for them."""
-    left: dict[bytes, int] = field(default_factory=dict)
+    pending_counts: dict[bytes, int] = field(default_factory=dict)
     """Number of pending transactions in each batch, by batch digest."""
 
     def add(self, bodies: Mapping[BodyId, bytes], now_ms: int, needs_ack: bool) -> None:
@@ -72,7 +72,7 @@ class Forwarding:
         if not self.outgoing:
             self.since_ms = now_ms
         self.outgoing.update(bodies)
-        self.wanted |= needs_ack
+        self.needs_acks |= needs_ack
 
     def pop_next_batch(self) -> tuple[dict[BodyId, bytes], bool]:
         """Dequeue the next batch to forward. Return it with a flag that says whether its recipients
@@ -80,12 +80,12 @@ class Forwarding:
         """
         if self.alone:
             body_id = self.alone.pop()
-            return {body_id: self.outgoing.pop(body_id)}, self.wanted
+            return {body_id: self.outgoing.pop(body_id)}, self.needs_acks
         remaining = iter(self.outgoing.items())
-        needs_ack = self.wanted
+        needs_ack = self.needs_acks
         batch = dict(islice(remaining, 4 * FLUSH_BODIES))
         self.outgoing = dict(remaining)
-        self.wanted = needs_ack and bool(self.outgoing)
+        self.needs_acks = needs_ack and bool(self.outgoing)
         return batch, needs_ack
 
     def is_due(self, now_ms: int) -> bool:
@@ -103,16 +103,16 @@ class Forwarding:
         """Increase the count of pending transactions in a stored batch. The batch stays in the
         database until that count reaches zero.
         """
-        self.left[digest] = self.left.get(digest, 0) + count
+        self.pending_counts[digest] = self.pending_counts.get(digest, 0) + count
 
     def release(self, digest: bytes, count: int = 1) -> bool:
         """Release `count` references to a stored batch. Return True if none remain, so that its row
         can be deleted.
         """
-        remaining = self.left.get(digest, 0) - count
+        remaining = self.pending_counts.get(digest, 0) - count
         if remaining > 0:
-            self.left[digest] = remaining
+            self.pending_counts[digest] = remaining
             return False
-        self.left.pop(digest, None)
-        self.out.pop(digest, None)
+        self.pending_counts.pop(digest, None)
+        self.sent_batches.pop(digest, None)
         return True

@@ -54,7 +54,7 @@ class ClientIntake:
     """Returns whether a block that validators may already be locked on needs this transaction in
     order to proceed.
     """
-    _checking: int = 0
+    _checking_count: int = 0
     """Number of transactions whose signatures are being verified."""
     _checking_by_bank: dict[ParticipantId, int] = field(default_factory=dict)
     """The same count, per bank."""
@@ -63,7 +63,7 @@ class ClientIntake:
     def remaining_capacity(self) -> int:
         """Number of additional transactions that this node can accept now."""
         pool = self.batches.pool
-        return max(0, pool.remaining_capacity(pool.own) - self._checking)
+        return max(0, pool.remaining_capacity(pool.node_id) - self._checking_count)
 
     @property
     def has_capacity(self) -> bool:
@@ -130,7 +130,7 @@ class ClientIntake:
         self._add_verified(origin, verdicts, now_ms)
         used_ids.unwatch([key for key in keys if not batches.pool.waits(key)])
         # If no other verification is in progress, nothing will join this batch soon.
-        batches.flush(now_ms, step, force=not self._checking)
+        batches.flush(now_ms, step, force=not self._checking_count)
 
     def on_client_gone(self, token: int) -> None:
         """Send a final response, with each transaction's current status, to a client that has
@@ -139,8 +139,10 @@ class ClientIntake:
         batches = self.batches
         for body_id in batches.submissions.get_body_ids(token):
             pending = batches.pool.get(body_id)
-            if pending is not None and pending.batch in batches.forwarding.out:
-                batches.notify_if_accepted(pending.batch, batches.forwarding.out[pending.batch])
+            if pending is not None and pending.batch in batches.forwarding.sent_batches:
+                batches.notify_if_accepted(
+                    pending.batch, batches.forwarding.sent_batches[pending.batch]
+                )
         batches.submissions.reply_with_current_status(token)
 
     def _add_verified(
@@ -201,7 +203,7 @@ class ClientIntake:
             # Its deadline was valid when the block was built, and a block is validated against its
             # own timestamp. Only the transaction's bytes are missing.
             return PendingTransaction(
-                verdict, lookup_payer_bank(ledger, verdict), self.batches.pool.own, b""
+                verdict, lookup_payer_bank(ledger, verdict), self.batches.pool.node_id, b""
             )
         reason, bank = find_refusal_reason(ledger, verdict, self.clock, now_ms)
         if reason is not None:
@@ -211,7 +213,7 @@ class ClientIntake:
             elif reason is RejectReason.WRONG_KEYS:
                 detail = explain_wrong_keys(ledger, verdict.transaction, self.clock, now_ms)
             return Answer("refused", body_id, reason, detail)
-        return PendingTransaction(verdict, bank, self.batches.pool.own, b"")
+        return PendingTransaction(verdict, bank, self.batches.pool.node_id, b"")
 
     def _report_progress(self, body_id: BodyId, token: int, index: int, now_ms: int) -> None:
         """Respond to a resubmitted pending transaction with its current status.
@@ -226,7 +228,7 @@ class ClientIntake:
         pending = batches.pool.get(body_id)
         if pending is None or not pending.batch:
             return
-        batch = forwarding.out.get(pending.batch)
+        batch = forwarding.sent_batches.get(pending.batch)
         if batch is not None and batches.acknowledgements.has_enough_holders(pending.batch, batch):
             submissions.update_status(
                 token, index, build_accepted_response(body_id, pending.batch, batch)
@@ -236,8 +238,8 @@ class ClientIntake:
         if not submissions.is_awaiting_acceptance(token):
             return
         if body_id in forwarding.outgoing:
-            forwarding.wanted = True
-        elif batch is None or not batch.asked:
+            forwarding.needs_acks = True
+        elif batch is None or not batch.acks_requested:
             forwarding.add({body_id: pending.body.raw}, now_ms, needs_ack=True)
 
     def _can_wait_for(self, body_id: BodyId, participant: ParticipantId | None) -> bool:
@@ -248,7 +250,7 @@ class ClientIntake:
         )
 
     def _adjust_checking_count(self, participant: ParticipantId | None, delta: int) -> None:
-        self._checking += delta
+        self._checking_count += delta
         if participant is not None:
             self._checking_by_bank[participant] = self._checking_by_bank.get(participant, 0) + delta
 

@@ -21,7 +21,7 @@ class Submission:
     wait: Wait
     body_ids: tuple[BodyId, ...]
     answers: list[Answer | None]
-    open: int
+    pending_count: int
     """Number of transactions that have not reached the requested state."""
 
 
@@ -77,8 +77,8 @@ class Submissions:
             return
         submission.answers[index] = answer
         if previous_rank < submission.wait <= rank:
-            submission.open -= 1
-            if not submission.open:
+            submission.pending_count -= 1
+            if not submission.pending_count:
                 self._complete(token, submission)
 
     def notify_waiters(self, answer: Answer) -> None:

@@ -103,12 +103,12 @@ class Batches:
             digest = batch_digest(ids)
             step.pairs[schema.BATCH + digest] = encode_bodies(raw_bodies)
             forwarding.retain(digest, len(ids))
-            forwarding.out[digest] = SentBatch(ids, needs_ack)
+            forwarding.sent_batches[digest] = SentBatch(ids, needs_ack)
             self._release(self.pool.assign_batch(ids, digest), step)
             frame = BODY_MESSAGE.encode(Forward(raw_bodies, needs_ack))
             recipients = self._allowed_recipients(ids)
             for recipient in (
-                (None,) if recipients is None else sorted(recipients - {self.pool.own})
+                (None,) if recipients is None else sorted(recipients - {self.pool.node_id})
             ):
                 step.send(Channel.BODIES, frame, recipient)
             step.durable.received.append(ids)
@@ -126,7 +126,7 @@ class Batches:
     def on_received(self, ids: tuple[BodyId, ...], step: Step) -> None:
         """Notify waiting clients that one of our own batches is now durable on this node."""
         digest = batch_digest(ids)
-        batch = self.forwarding.out.get(digest)
+        batch = self.forwarding.sent_batches.get(digest)
         self.submissions.mark_received(ids)
         if batch is not None:
             batch.durable = True

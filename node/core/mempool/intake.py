@@ -77,8 +77,8 @@ class DiskIntake:
             )
         new_bodies = batches.filter_orderable(valid_bodies)
         if new_bodies:
-            batches.add_stored(new_bodies, batches.pool.own, origin.batch)
-        elif origin.batch not in batches.forwarding.left:
+            batches.add_stored(new_bodies, batches.pool.node_id, origin.batch)
+        elif origin.batch not in batches.forwarding.pending_counts:
             # Otherwise a validator has forwarded the same batch in the meantime, and the row is
             # still needed.
             step.pairs[schema.BATCH + origin.batch] = None

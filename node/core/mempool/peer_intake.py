@@ -82,7 +82,7 @@ class PeerIntake:
     batches: Batches
     checks: PendingVerifications
     clock: WallClockTracker
-    given: PeerRateLimiter = field(
+    serve_limiter: PeerRateLimiter = field(
         default_factory=lambda: PeerRateLimiter(RESPONSE_CHARGE_BYTES_MIN)
     )
     """Rate limit on the transactions that each validator may request from us."""
@@ -114,9 +114,9 @@ class PeerIntake:
                 requested_bodies = tuple([raw for raw in bodies if id_of(raw) in requested_ids])
                 self._begin_check(sender, requested_bodies, (), step, sign=False)
             case BodiesRequest(ids):
-                serve_transactions(self.batches.pool, self.given, sender, ids, now_ms, step)
+                serve_transactions(self.batches.pool, self.serve_limiter, sender, ids, now_ms, step)
             case Held(digest, signature):
-                batch = self.batches.forwarding.out.get(digest)
+                batch = self.batches.forwarding.sent_batches.get(digest)
                 if batch is not None and sender not in batch.holders:
                     batch.claims[sender] = signature
                     if self.batches.submissions.accept_waiters:

@@ -87,7 +87,7 @@ class PendingUpgrades:
         self._leader = leader = engine.status().leader
         upgrade = self._find_unproposed_upgrade(leader)
         can_propose_upgrade = (
-            leader == pool.own and upgrade is not None and upgrade.body_id not in pool.proposed
+            leader == pool.node_id and upgrade is not None and upgrade.body_id not in pool.proposed
         )
         return (
             pool.proposable_count + can_propose_upgrade,
@@ -99,10 +99,10 @@ class PendingUpgrades:
         """Return the protocol upgrade to propose in our next block as leader, or None. Each upgrade
         is returned only once.
         """
-        upgrade = self._find_unproposed_upgrade(self.pool.own) if self.pool.apart else None
+        upgrade = self._find_unproposed_upgrade(self.pool.node_id) if self.pool.apart else None
         if upgrade is None or upgrade.body_id in self.pool.proposed:
             return None
-        self._tried_leaders.setdefault(upgrade.body_id, set()).add(self.pool.own)
+        self._tried_leaders.setdefault(upgrade.body_id, set()).add(self.pool.node_id)
         if self.ledger.block_fault(parent, time_ms, [upgrade]) is not None:
             return None
         self.pool.mark_proposed([upgrade.body_id])
@@ -133,7 +133,7 @@ class PendingUpgrades:
             return None
         status = engine.status()
         upgrade = self._find_unproposed_upgrade(status.leader)
-        if upgrade is None or status.leader == self.pool.own:
+        if upgrade is None or status.leader == self.pool.node_id:
             self._overdue_ticks = 0
             return None
         self._overdue_ticks += 1
@@ -146,11 +146,11 @@ class PendingUpgrades:
             candidates = [
                 member_id
                 for member_id in recipients
-                if member_id == self.pool.own or member_id in up
+                if member_id == self.pool.node_id or member_id in up
             ]
-            if not leader_is_unable or self.pool.own != min(candidates, default=None):
+            if not leader_is_unable or self.pool.node_id != min(candidates, default=None):
                 return None  # only one validator campaigns, to avoid a split vote
-        return CensorshipDetected(status.view, self.pool.bank_of(upgrade), leader_is_unable)
+        return CensorshipDetected(status.view, self.pool.look_up_bank(upgrade), leader_is_unable)
 
     def _find_unproposed_upgrade(self, leader: NodeId) -> CheckedBody | None:
         """Return the protocol upgrade that `leader` has yet to propose, or None."""

@@ -84,8 +84,8 @@ class Mempool:
     transactions at a time to reduce call overhead.
     """
 
-    own: NodeId
-    bank_of: Callable[[CheckedBody], int] = lambda _: UNKNOWN_BANK
+    node_id: NodeId
+    look_up_bank: Callable[[CheckedBody], int] = lambda _: UNKNOWN_BANK
     """Returns the bank of a transaction according to the certified state."""
     kinds: AbstractSet[type] = allowed_transaction_types(LEVELS[1])
     """The transaction types that blocks may contain at the certified protocol level."""
@@ -97,7 +97,7 @@ class Mempool:
     """The transactions in `apart` that are in a proposal on the current chain."""
     arrived: int = 0
     """Total number of transactions received. The leader uses it to measure load."""
-    _all: dict[BodyId, PendingTransaction] = field(default_factory=dict)
+    _transactions: dict[BodyId, PendingTransaction] = field(default_factory=dict)
     _proposable: dict[BodyId, PendingTransaction] = field(default_factory=dict)
     """Transactions that can be ordered and are not in a proposal on the current chain."""
     _too_early: dict[BodyId, PendingTransaction] = field(default_factory=dict)
@@ -122,14 +122,14 @@ class Mempool:
     """The number of transactions in this node's last block if it ran out of budget, else 0."""
 
     def __len__(self) -> int:
-        return len(self._all)
+        return len(self._transactions)
 
     def __contains__(self, body_id: object) -> bool:
-        return body_id in self._all
+        return body_id in self._transactions
 
     def filter_pending(self, body_ids: Iterable[BodyId]) -> set[BodyId]:
         """Return the subset of `body_ids` that are pending."""
-        return self._all.keys() & body_ids
+        return self._transactions.keys() & body_ids
 
     def filter_known(self, body_ids: Collection[BodyId]) -> set[BodyId]:
         """Return the subset of `body_ids` that are pending or were removed in the last few seconds.
@@ -159,7 +159,7 @@ class Mempool:
         """Number of transactions that can be ordered now, whether or not they have been
         proposed.
         """
-        return len(self._all) - len(self._too_early) - len(self.apart)
+        return len(self._transactions) - len(self._too_early) - len(self.apart)
 
     @property
     def pending_upgrades(self) -> list[PendingTransaction]:
@@ -171,23 +171,23 @@ class Mempool:
         ]
 
     def get(self, body_id: BodyId) -> PendingTransaction | None:
-        return self._all.get(body_id)
+        return self._transactions.get(body_id)
 
     def get_body(self, body_id: BodyId) -> CheckedBody | None:
         """Return the pending transaction with this body id, or None."""
-        pending = self._all.get(body_id)
+        pending = self._transactions.get(body_id)
         return pending.body if pending is not None else None
 
     def get_bodies(self, body_ids: Iterable[BodyId]) -> list[CheckedBody]:
         """Return the pending transactions among `body_ids`, in the given order."""
-        pending_by_id = self._all
+        pending_by_id = self._transactions
         return [pending_by_id[body_id].body for body_id in body_ids if body_id in pending_by_id]
 
     def remaining_capacity(self, entry_node: NodeId) -> int:
         """Return how many more transactions the mempool will accept from the given validator before
         that validator's quota is full.
         """
-        limit = OWN_WAITING_MAX if entry_node == self.own else PEER_PENDING_MAX
+        limit = OWN_WAITING_MAX if entry_node == self.node_id else PEER_PENDING_MAX
         return max(0, limit - self._count_by_entry_node.get(entry_node, 0))
 
     def remaining_bank_capacity(self, bank: int) -> int:
@@ -214,7 +214,7 @@ class Mempool:
         for number, pending in enumerate(new_transactions, self.arrived + 1):
             pending.number = number
         self.arrived += len(new_transactions)
-        self._all.update(new_by_id)
+        self._transactions.update(new_by_id)
         self._proposable.update(new_by_id)
         self._keys.update([pending.body.key for pending in new_transactions])
         deadlines = [pending.body.transaction.valid_until_ms for pending in new_transactions]
@@ -229,7 +229,7 @@ class Mempool:
         self._count_by_entry_node[entry_node] = self._count_by_entry_node.get(entry_node, 0) + len(
             new_transactions
         )
-        if entry_node == self.own:
+        if entry_node == self.node_id:
             for bank in map(self.bank, new_transactions):
                 self._own_count_by_bank[bank] = self._own_count_by_bank.get(bank, 0) + 1
         return new_by_id.keys()
@@ -259,14 +259,14 @@ class Mempool:
         necessary.
         """
         if waiting.bank == BANK_NOT_LOOKED_UP:
-            waiting.bank = self.bank_of(waiting.body)
+            waiting.bank = self.look_up_bank(waiting.body)
         return waiting.bank
 
     def list_for_accounts(self, accounts: Container[bytes]) -> list[PendingTransaction]:
         """Return the pending transactions of these accounts."""
         return [
             pending
-            for pending in self._all.values()
+            for pending in self._transactions.values()
             if pending.body.transaction.account in accounts
         ]
 
@@ -274,7 +274,7 @@ class Mempool:
         """Move a pending transaction to another bank's queue, keeping its place in the order of
         arrival.
         """
-        if waiting.entry == self.own:
+        if waiting.entry == self.node_id:
             self._own_count_by_bank[waiting.bank] -= 1
             self._own_count_by_bank[bank] = self._own_count_by_bank.get(bank, 0) + 1
         waiting.bank = bank
@@ -283,7 +283,7 @@ class Mempool:
         """Assign transactions to a stored batch. Return the previous batch digest of each
         transaction that had one.
         """
-        transactions = [self._all[body_id] for body_id in body_ids]
+        transactions = [self._transactions[body_id] for body_id in body_ids]
         previous_batches = [pending.batch for pending in transactions if pending.batch]
         for pending in transactions:
             pending.batch = batch
@@ -342,10 +342,12 @@ class Mempool:
             self._turns.clear()
             return
         turn = max(self._turns.values(), default=0) + 1
-        self._turns |= {self.bank(self._all[body.body_id]): turn for body in included}
+        self._turns |= {self.bank(self._transactions[body.body_id]): turn for body in included}
         proposable_ids = self._proposable.keys() | {body.body_id for body in left_out}
         self._proposable = {
-            body_id: pending for body_id, pending in self._all.items() if body_id in proposable_ids
+            body_id: pending
+            for body_id, pending in self._transactions.items()
+            if body_id in proposable_ids
         }
 
     def _build_bank_queues(self) -> dict[int, list[PendingTransaction]]:
@@ -369,7 +371,7 @@ class Mempool:
         """The arrival number of the oldest pending transaction, or the next number to be assigned
         if the mempool is empty.
         """
-        first = next(iter(self._all.values()), None)
+        first = next(iter(self._transactions.values()), None)
         return self.arrived + 1 if first is None else first.number
 
     def oldest(self, arrived_before: int, count: int) -> tuple[list[bytes], int]:
@@ -382,7 +384,9 @@ class Mempool:
         too_early = self._too_early
         excluded_ids = self._excluded_ids
         orderable = (
-            pending for pending in self._all.values() if pending.body.body_id not in excluded_ids
+            pending
+            for pending in self._transactions.values()
+            if pending.body.body_id not in excluded_ids
         )
         oldest = [
             pending for pending in islice(orderable, count) if pending.number <= arrived_before
@@ -418,7 +422,9 @@ class Mempool:
 
     def _requeue_as_new(self, body_id: BodyId) -> None:
         self.arrived += 1
-        pending = self._all[body_id] = self._proposable[body_id] = self._all.pop(body_id)
+        pending = self._transactions[body_id] = self._proposable[body_id] = self._transactions.pop(
+            body_id
+        )
         pending.number = self.arrived
 
     @property
@@ -436,7 +442,7 @@ class Mempool:
         excluded_ids = self._excluded_ids
         self._proposable = {
             body_id: pending
-            for body_id, pending in self._all.items()
+            for body_id, pending in self._transactions.items()
             if body_id not in excluded_ids
         }
         self.proposed.clear()
@@ -450,7 +456,7 @@ class Mempool:
         """
         duplicates: dict[bytes, list[BodyId]] = {}
         if not self._keys.isdisjoint(used_ids):
-            for body_id, pending in self._all.items():
+            for body_id, pending in self._transactions.items():
                 if used_ids.get(pending.body.key) == pending.body.digest:
                     duplicates.setdefault(pending.body.digest, []).append(body_id)
         return duplicates
@@ -462,8 +468,8 @@ class Mempool:
         if len(self._recently_removed) + len(body_ids) > RECENTLY_REMOVED_MAX // 2:
             self._previously_removed, self._recently_removed = self._recently_removed, set()
         self._recently_removed.update(body_ids)
-        keys_are_unique = len(self._keys) == len(self._all)
-        pending_by_id = self._all
+        keys_are_unique = len(self._keys) == len(self._transactions)
+        pending_by_id = self._transactions
         removed = list(
             map(
                 pending_by_id.pop,
@@ -481,7 +487,7 @@ class Mempool:
             self._keys.difference_update([pending.body.key for pending in removed])
         else:
             self._keys = {pending.body.key for pending in pending_by_id.values()}
-        by_entry, own_id = self._count_by_entry_node, self.own
+        by_entry, own_id = self._count_by_entry_node, self.node_id
         for pending in removed:
             by_entry[pending.entry] -= 1
             if pending.entry == own_id:
@@ -497,7 +503,7 @@ class Mempool:
         """
         if time_ms <= self._next_expiry_ms:
             return []
-        deadlines = {body_id: self._deadline_ms(body_id) for body_id in self._all}
+        deadlines = {body_id: self._deadline_ms(body_id) for body_id in self._transactions}
         self._next_expiry_ms = min(
             (until_ms for until_ms in deadlines.values() if until_ms >= time_ms),
             default=TIME_MS_MAX,
@@ -505,7 +511,7 @@ class Mempool:
         return [body_id for body_id, until_ms in deadlines.items() if until_ms < time_ms]
 
     def _deadline_ms(self, body_id: BodyId) -> int:
-        return self._all[body_id].body.transaction.valid_until_ms
+        return self._transactions[body_id].body.transaction.valid_until_ms
 
     def _mark_selected(self, selected: list[CheckedBody]) -> list[CheckedBody]:
         self.mark_proposed([body.body_id for body in selected])

@@ -38,7 +38,7 @@ class BlockBuilder:
         ledger = self.ledger
         parent = request.parent_link
         parameters = self.ledger.genesis.parameters
-        if not ledger.knows(parent) or ledger.next_block_epoch(parent) != ledger.members.epoch:
+        if not ledger.has_block(parent) or ledger.next_block_epoch(parent) != ledger.members.epoch:
             return None
         time_ms = choose_block_timestamp(
             self.clock.to_wall_ms(now_ms), ledger.height_and_time(parent)[1]

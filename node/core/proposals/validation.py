@@ -87,7 +87,7 @@ class ProposalValidator:
                 request, data, data.body_ids(), now_ms
             )
         deferred.request = request
-        self.hold(link, deferred.data, needed=True)
+        self.cache(link, deferred.data, needed=True)
         return self._try_validate(link, now_ms, step)
 
     def retry_deferred(self, now_ms: int, step: Step) -> list[BlockValidated]:
@@ -96,7 +96,7 @@ class ProposalValidator:
         return [result for result in results if result is not None]
 
     @property
-    def waits(self) -> bool:
+    def has_deferred(self) -> bool:
         """True if any proposal's validation is deferred."""
         return bool(self._deferred)
 
@@ -105,7 +105,7 @@ class ProposalValidator:
         """True if any transactions or blocks need to be requested, now or later."""
         return bool(self.missing_bodies or self.missing_blocks)
 
-    def hold(self, link: Link, data: BlockData, *, needed: bool) -> None:
+    def cache(self, link: Link, data: BlockData, *, needed: bool) -> None:
         """Cache a proposed block that is not final yet, unless the cache is full.
 
         `needed` is True if we vote for the block, validate it or requested it. Other blocks may use
@@ -119,7 +119,7 @@ class ProposalValidator:
         block = decode_block(encoded)
         if block is None or self.missing_blocks.pop(block.link, None) is None:
             return False
-        self.hold(block.link, get_block_content(block), needed=True)
+        self.cache(block.link, get_block_content(block), needed=True)
         return True
 
     def is_proposed_alone(self, body_id: BodyId) -> bool:
@@ -269,7 +269,7 @@ class ProposalValidator:
         still missing.
         """
         ledger = self.ledger
-        if ledger.knows(link):
+        if ledger.has_block(link):
             return True
         data = self.uncommitted.get(link)
         if data is None:

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from tallystick.contracts.replay_protection import TAKES_NO_ID
+from tallystick.contracts.replay_protection import ID_NOT_CONSUMED_REASONS
 from tallystick.network.proofs.merkle import leaf_hash, merkle_root
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome
@@ -67,7 +67,7 @@ def strip_block_bodies(record: BlockRecord) -> BlockRecord:
     entries.
     """
     bodies = [
-        raw if OUTCOME.decode(encoded).reason in TAKES_NO_ID else _OMITTED_BODY
+        raw if OUTCOME.decode(encoded).reason in ID_NOT_CONSUMED_REASONS else _OMITTED_BODY
         for raw, encoded in zip(record.bodies, transaction_outcomes(record), strict=True)
     ]
     parts = record.header, record.result, record.certificate
@@ -86,7 +86,7 @@ def build_outline(record: BlockRecord) -> BlockOutline:
     included_bodies = [
         raw
         for raw, encoded in zip(record.bodies, transaction_outcomes(record), strict=True)
-        if OUTCOME.decode(encoded).reason in TAKES_NO_ID
+        if OUTCOME.decode(encoded).reason in ID_NOT_CONSUMED_REASONS
     ]
     return BlockOutline(record.header, record.result, record.outcomes, tuple(included_bodies))
 
@@ -172,7 +172,9 @@ def check_outline(outline: BlockOutline) -> list[Outcome]:
             "block's own transactions must come first, followed by those of payments "
             "submitted in earlier blocks"
         )
-    expected_ids = [outcome.body_id for outcome in ordered if outcome.reason in TAKES_NO_ID]
+    expected_ids = [
+        outcome.body_id for outcome in ordered if outcome.reason in ID_NOT_CONSUMED_REASONS
+    ]
     if [body_id(raw) for raw in outline.alone] != expected_ids:
         raise _bad_proof_error(
             f"the peer sent the wrong transactions with the summary of block {height}: a "
@@ -200,7 +202,7 @@ def build_outline_rows(
         if outcome.cause != Cause.TRANSACTION:
             rows[schema.ENDED + outcome.digest] = schema.pack_position(height, index, time_ms)
             continue
-        if outcome.reason in TAKES_NO_ID:
+        if outcome.reason in ID_NOT_CONSUMED_REASONS:
             raw = next(included_bodies)
             valid_until_ms = decode(raw).valid_until_ms
             rows[schema.REJECTED + outcome.body_id] = schema.pack_position(

@@ -72,7 +72,7 @@ class CatchUpServer:
         if not self.allowance.is_within_limit(peer, now_ms):
             return step.trace("peer-asks-too-much", peer=peer)
         if isinstance(request, BlocksRequest):
-            response = CATCH_UP_MESSAGE.encode(serve(ledger, request.height))
+            response = CATCH_UP_MESSAGE.encode(serve_block_range(ledger, request.height))
         elif isinstance(request, BlockDataRequest):
             data = validator.uncommitted.get(Link(request.link))
             if data is None:
@@ -91,7 +91,7 @@ def _send_response(response: bytes, peer: NodeId, step: Step) -> None:
     return step.send(Channel.CATCH_UP, response, peer)
 
 
-def serve(ledger: Ledger, height: int) -> Blocks | BelowSnapshot:
+def serve_block_range(ledger: Ledger, height: int) -> Blocks | BelowSnapshot:
     """Return a range of final blocks that starts at `height` and ends with a block that has its own
     certificate.
     """

@@ -111,7 +111,7 @@ class CatchUp:
 
     # -- Requests ----------------------------------------------------------------------------------
 
-    def ask(self, now_ms: int, peers: list[NodeId]) -> tuple[NodeId, BlocksRequest] | None:
+    def next_request(self, now_ms: int, peers: list[NodeId]) -> tuple[NodeId, BlocksRequest] | None:
         """Return the peer to ask and the block request to send now, or None if no request is
         due.
         """
@@ -145,8 +145,8 @@ class CatchUp:
 
     @property
     def deadline_ms(self) -> int | None:
-        """The earliest time at which `ask` can return a request, or None while blocks are being
-        verified.
+        """The earliest time at which `next_request` can return a request, or None while blocks are
+        being verified.
         """
         if self.checking is not None:
             return None

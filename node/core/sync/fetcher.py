@@ -42,6 +42,6 @@ def request_missing_data(
         for link in links:
             step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(BlockDataRequest(link)), peer)
     if catch_up.needs_request:
-        request = catch_up.ask(now_ms, peers.sources)
+        request = catch_up.next_request(now_ms, peers.sources)
         if request is not None:
             step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(request[1]), request[0])

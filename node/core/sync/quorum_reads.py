@@ -36,14 +36,14 @@ class QuorumReads:
         self._confirmed: tuple[int, Height] = (-1, Height(0))
         """The latest answered round and its read index."""
 
-    def ask(self, token: int) -> None:
+    def register_read(self, token: int) -> None:
         """Register a linearizable read. It waits for the next time that a quorum confirms how far
         this node must catch up.
         """
         self._waiting[token] = self._round + 1
 
     @property
-    def waits(self) -> bool:
+    def has_waiting_readers(self) -> bool:
         """True if any reader is waiting."""
         return bool(self._waiting)
 

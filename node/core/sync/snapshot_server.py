@@ -206,6 +206,6 @@ class SnapshotServer:
 
 
 def _build_horizon_response(ledger: Ledger) -> HorizonResponse:
-    horizon = ledger.blocks.horizon
-    epochs = list_page_epochs(1, 0 if horizon is None else horizon.epoch)
-    return HorizonResponse(horizon, tuple(map(ledger.get_epoch_step, epochs)))
+    boundary = ledger.blocks.pruning_boundary
+    epochs = list_page_epochs(1, 0 if boundary is None else boundary.epoch)
+    return HorizonResponse(boundary, tuple(map(ledger.get_epoch_step, epochs)))

@@ -209,7 +209,7 @@ def verify_restored_ledger(
     if report.findings:
         extra_count = len(report.findings) - 1 + report.left_out
         raise OperationalError(
-            f"the backup's ledger failed verification: {report.findings[0].sentence()}"
+            f"the backup's ledger failed verification: {report.findings[0].describe()}"
             + (f", and {extra_count} more" if extra_count else "")
         )
     if report.rows != manifest.rows:

@@ -13,7 +13,7 @@ from tallystick.consensus.accountability.double_sign_guard import (
     GUARD_RECORD,
     DoubleSignGuard,
     GuardRecord,
-    first_view_of,
+    first_view_in_generation,
     generation_of,
 )
 from tallystick.consensus.pbft.state import RECORD as PBFT_RECORD
@@ -84,7 +84,7 @@ def apply_plan(
             double_sign_guard.has_used_generation or epoch > plan.epoch
         ):
             return ApplyResult(False, True, ledger.height)
-        if find_own_vote(ledger, node_id, first_view_of(plan.generation)) is not None:
+        if find_own_vote(ledger, node_id, first_view_in_generation(plan.generation)) is not None:
             raise OperationalError(
                 f"this validator already votes in generation {plan.generation} on another machine. "
                 "Shut this machine down permanently"
@@ -112,7 +112,7 @@ def _check_revival(plan: Plan, ledger: Ledger, records: list[GuardRecord], node_
             "this validator reported as a survivor, but this machine does not have its signing "
             f"history. Apply the plan on the machine that wrote the report. {_SPARE_ID_ADVICE}"
         )
-    first_view = first_view_of(plan.generation)
+    first_view = first_view_in_generation(plan.generation)
     has_recorded_use = any(
         record.floor > first_view or any(slot.view >= first_view for slot in record.slots)
         for record in records
@@ -156,7 +156,7 @@ def _build_pbft_record(plan: Plan, stored: bytes | None) -> bytes:
     own = None if stored is None else PBFT_RECORD.decode(stored).high
     certificates = [certificate for certificate in (own, plan.certificate) if certificate]
     high = max(certificates, key=rank_certificate, default=None)
-    return PBFT_RECORD.encode(PbftRecord(first_view_of(plan.generation), high, None))
+    return PBFT_RECORD.encode(PbftRecord(first_view_in_generation(plan.generation), high, None))
 
 
 def _build_raft_record(plan: Plan, stored: bytes | None) -> bytes | None:
@@ -180,4 +180,6 @@ def _build_raft_record(plan: Plan, stored: bytes | None) -> bytes | None:
             final_link=last_final.link,
             rows=log.rows[final_count:],
         )
-    return RAFT_RECORD.encode(replace(log, term=first_view_of(plan.generation), voted_for=None))
+    return RAFT_RECORD.encode(
+        replace(log, term=first_view_in_generation(plan.generation), voted_for=None)
+    )

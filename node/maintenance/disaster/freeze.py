@@ -177,7 +177,7 @@ def _compute_next_members(
         bodies = [
             body for body in map(checker.check, block.bodies) if isinstance(body, CheckedBody)
         ]
-        if ledger.knows(parent) and len(bodies) == len(block.data.body_ids()):
+        if ledger.has_block(parent) and len(bodies) == len(block.data.body_ids()):
             layer = ledger.execute(parent, header.time_ms, NodeId(header.proposer), bodies)
             if layer.changes.next_members is not None:
                 validator_sets.append(layer.changes.next_members)

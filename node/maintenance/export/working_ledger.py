@@ -163,5 +163,6 @@ class WorkingLedger:
         ledger = self.ledger
         mark = self._store.get(MARK_KEY)
         return iter_live_rows(
-            self._store, LiveRowFilter.after(ledger.time_ms, ledger.genesis.parameters, mark)
+            self._store,
+            LiveRowFilter.for_block_time(ledger.time_ms, ledger.genesis.parameters, mark),
         )

@@ -113,7 +113,7 @@ async def join_in_folder(
         staging.delete()
         raise OperationalError(
             "the downloaded ledger failed verification on this disk: "
-            f"{report.findings[0].sentence()}. The data was valid before it was written, so "
+            f"{report.findings[0].describe()}. The data was valid before it was written, so "
             "the disk or memory is faulty. The ledger was not installed"
         )
     staging.mark_ready()
@@ -131,7 +131,7 @@ async def _download_snapshot(
     """
     target = fetcher.target
     archived = ArchivedBlocks(archive) if archive is not None and archive.has_files else None
-    fetcher.own = None if archived is None else LocalBlocks(None, archived)
+    fetcher.local_blocks = None if archived is None else LocalBlocks(None, archived)
     try:
         height = await fetcher.run()
         if height and archive is not None:

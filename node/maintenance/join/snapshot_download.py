@@ -90,7 +90,7 @@ class SnapshotFetcher:
     progress: Progress = ignore_progress
     verify: Verify = verify_vote
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep
-    own: LocalBlocks | None = None
+    local_blocks: LocalBlocks | None = None
     """What remains of this node's ledger. The new ledger starts at the same height and uses it for
     blocks that the validators have pruned.
     """
@@ -134,18 +134,18 @@ class SnapshotFetcher:
         starting_point = local_blocks.find_history_start(builder.genesis_link)
         if starting_point is None:
             return
-        (horizon,) = starting_point
+        (boundary,) = starting_point
         for steps in await self._collect_epoch_steps(
-            0 if horizon is None else horizon.epoch, local_blocks
+            0 if boundary is None else boundary.epoch, local_blocks
         ):
             with suppress(Refused):  # damaged locally, or invalid
-                builder.set_starting_point(horizon, steps)
+                builder.set_starting_point(boundary, steps)
                 outlines = local_blocks.read_outlines(builder.height + 1)
                 if outlines is not None and builder.import_outlines(outlines):
                     return
             for peer in await self.sources.list_validators():
                 with suppress(Refused):
-                    builder.set_starting_point(horizon, steps)
+                    builder.set_starting_point(boundary, steps)
                     response = await self._request_with_retry(
                         peer, OutlinesRequest(builder.height + 1, HEIGHT_MAX)
                     )
@@ -196,8 +196,8 @@ class SnapshotFetcher:
         `first_available` is the first height that the peer still has.
         """
         previous_height = builder.height
-        while self.own is not None and builder.height + 1 < first_available:
-            outlines = self.own.read_outlines(builder.height + 1)
+        while self.local_blocks is not None and builder.height + 1 < first_available:
+            outlines = self.local_blocks.read_outlines(builder.height + 1)
             try:
                 if outlines is None or not builder.import_outlines(outlines):
                     break
@@ -205,7 +205,7 @@ class SnapshotFetcher:
                 break
         return builder.height > previous_height
 
-    async def _begin_at_horizon(self, builder: SnapshotBuilder) -> bool:
+    async def _begin_at_pruning_boundary(self, builder: SnapshotBuilder) -> bool:
         """Start the download at the oldest block that an honest validator has not pruned. Return
         False if no validator supplies valid blocks.
 
@@ -248,9 +248,9 @@ class SnapshotFetcher:
         if self._horizon_source is not None:
             self.dropped[self._horizon_source] = str(error)
             _log.warning("source dropped", source=self._horizon_source, why=str(error))
-        elif self.own is not None:
+        elif self.local_blocks is not None:
             _log.warning("begins where members do", why=str(error))
-            self.own = None
+            self.local_blocks = None
         else:
             self._record_failure()
         self._horizon_source = None
@@ -267,8 +267,8 @@ class SnapshotFetcher:
         """Validators whose last response contained no blocks."""
         pruned_peers: set[NodeId] = set()
         """Validators that have pruned the next blocks."""
-        if self.own is not None and not builder.height:
-            await self._begin_from_local_blocks(builder, self.own)
+        if self.local_blocks is not None and not builder.height:
+            await self._begin_from_local_blocks(builder, self.local_blocks)
         while builder.height < last_height:
             peer = await self._pick_next_peer(exhausted_peers)
             if peer is not None:
@@ -329,12 +329,12 @@ class SnapshotFetcher:
             self._failures = 0
             return True
         if not builder.height:
-            if await self._begin_at_horizon(builder):
+            if await self._begin_at_pruning_boundary(builder):
                 return True
         else:
             pruned_peers.add(peer)
             if not {*await self.sources.list_validators()} - {*self.dropped} - pruned_peers:
-                if self.own is not None:
+                if self.local_blocks is not None:
                     raise BoundaryTooRecent(f"no validator has block {builder.height + 1}")
                 raise Damaged(f"the validators no longer have blocks below {first_available}")
         self._record_failure()

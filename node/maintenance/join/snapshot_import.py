@@ -179,34 +179,34 @@ class SnapshotBuilder:
     # Blocks
 
     def set_starting_point(
-        self, horizon: PruningBoundary | None, epochs: Sequence[EpochStep] = ()
+        self, boundary: PruningBoundary | None, epochs: Sequence[EpochStep] = ()
     ) -> None:
         """Set the starting point of the new ledger: genesis, or the oldest block that a peer has
         not pruned.
 
-        `horizon` is the peer's pruning boundary, or None for genesis. It is stored with the first
+        `boundary` is the peer's pruning boundary, or None for genesis. It is stored with the first
         block range, whose certificate covers it.
         """
         self._pending_boundary = None
-        if horizon is None:
+        if boundary is None:
             self._progress, self.link, self.epoch = (
                 replace(self._progress, height=0),
                 self.genesis_link,
                 0,
             )
             return
-        pairs: Pairs = {schema.HORIZON: HORIZON.encode(horizon)}
+        pairs: Pairs = {schema.HORIZON: HORIZON.encode(boundary)}
         for step in epochs:
             self._epochs.apply_epoch_step(step)
             pairs[schema.height_key(schema.EPOCH, step.members.epoch)] = EPOCH_STEP.encode(step)
-        if len(epochs) != horizon.epoch or len(pairs) != 1 + horizon.epoch:
+        if len(epochs) != boundary.epoch or len(pairs) != 1 + boundary.epoch:
             raise _bad_proof_error(
-                f"the validator sets up to block {horizon.header.height} are missing or "
+                f"the validator sets up to block {boundary.header.height} are missing or "
                 "inconsistent"
             )
-        self._pending_boundary = horizon, pairs
-        self._progress = replace(self._progress, height=horizon.header.height)
-        self.link, self.epoch = horizon.link, horizon.epoch
+        self._pending_boundary = boundary, pairs
+        self._progress = replace(self._progress, height=boundary.header.height)
+        self.link, self.epoch = boundary.link, boundary.epoch
 
     @property
     def height(self) -> int:
@@ -356,12 +356,12 @@ class SnapshotBuilder:
         Raises `BoundaryTooRecent` if blocks below the pruning boundary may have used ids that are
         still reserved, because this node could not detect their reuse.
         """
-        horizon = load_boundary(self._target)
+        boundary = load_boundary(self._target)
         time_ms = read_block(self._target, self.height).header.time_ms
         since_ms = id_reuse_cutoff_ms(time_ms, self._genesis.parameters)
-        if horizon is not None and horizon.header.time_ms >= since_ms:
+        if boundary is not None and boundary.header.time_ms >= since_ms:
             raise BoundaryTooRecent(
-                f"the snapshot starts at block {horizon.first}, too late to include all "
+                f"the snapshot starts at block {boundary.first}, too late to include all "
                 "payment ids that are still reserved, so this node could not detect duplicate "
                 "payments"
             )
@@ -435,7 +435,7 @@ class SnapshotBuilder:
             check_windows(self._target, entry_count, findings)
         if findings.found:
             self.discard_state()
-            raise _bad_proof_error(findings.found[0].sentence())
+            raise _bad_proof_error(findings.found[0].describe())
         encoded_height = self.height.to_bytes(8, "big")
         pairs: Pairs = {
             schema.FINAL: encoded_height + self.link,

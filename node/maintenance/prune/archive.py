@@ -147,17 +147,17 @@ class ArchivedBlocks:
         for file in sorted(self._files, key=lambda file: file.last, reverse=True):
             rows = self._load_rows(file)
             try:
-                horizon = HORIZON.decode(rows[schema.HORIZON]) if schema.HORIZON in rows else None
+                boundary = HORIZON.decode(rows[schema.HORIZON]) if schema.HORIZON in rows else None
                 keys = [
                     schema.height_key(schema.BLOCK, height)
                     for height in range(file.first, file.last + 1)
                 ]
-                if len(rows) != len(keys) + (horizon is not None):
+                if len(rows) != len(keys) + (boundary is not None):
                     continue
                 records = [decode_block_record(rows[key]) for key in keys]
-                links = [] if horizon is not None else [genesis_link]
+                links = [] if boundary is not None else [genesis_link]
                 links += [compute_link(record.header, record.result) for record in records]
-                return advance_boundary(horizon, records[-1].header, records[-1].result, links)
+                return advance_boundary(boundary, records[-1].header, records[-1].result, links)
             except (Damaged, Refused, InvariantError, KeyError) as error:
                 self.read_errors[file.path] = f"{file.path}: {error}"
         return None

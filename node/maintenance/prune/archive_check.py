@@ -49,7 +49,7 @@ class ArchiveReport:
     """The lowest block that can be restored, or 0 if none can."""
     last: int
     """The highest block that was checked."""
-    faults: tuple[str, ...]
+    errors: tuple[str, ...]
     """One message per damaged file and per gap, including a gap between the archive and the
     ledger.
     """
@@ -143,7 +143,7 @@ def _build_placeholder_ledger(
                     "not record the changes: add --config to read them from the node's ledger"
                 )
             if record.certificate.height == header.height:
-                horizon = PruningBoundary(header, record.result, Peaks().to_bytes())
-                store.write([{schema.HORIZON: HORIZON.encode(horizon)}])
+                boundary = PruningBoundary(header, record.result, Peaks().to_bytes())
+                store.write([{schema.HORIZON: HORIZON.encode(boundary)}])
                 return store
     return store

@@ -75,14 +75,14 @@ class LocalBlocks:
         can be re-executed from genesis.
         """
         try:
-            horizon = None if self._source is None else read_horizon(self._source)
+            boundary = None if self._source is None else read_horizon(self._source)
         except Damaged:
             return False
         archived = self._archived
         return (
-            horizon is not None
+            boundary is not None
             and archived is not None
-            and archived.covers_up_to(horizon.header.height)
+            and archived.covers_up_to(boundary.header.height)
         )
 
     def find_records(self, height: int) -> Iterator[BlockRecord]:
@@ -107,8 +107,8 @@ class LocalBlocks:
         if self._source is not None:
             with suppress(Damaged):
                 return (read_horizon(self._source),)
-        horizon = None if self._archived is None else self._archived.find_end_horizon(genesis_link)
-        return None if horizon is None else (horizon,)
+        boundary = None if self._archived is None else self._archived.find_end_horizon(genesis_link)
+        return None if boundary is None else (boundary,)
 
     def read_epoch_steps(self, epoch: int) -> list[EpochStep] | None:
         """Return the validator set changes from genesis to `epoch`, or None if one is

@@ -25,7 +25,7 @@ from typing import Final
 import msgspec
 
 from tallystick.contracts import id_reuse_cutoff_ms
-from tallystick.contracts.replay_protection import TAKES_NO_ID
+from tallystick.contracts.replay_protection import ID_NOT_CONSUMED_REASONS
 from tallystick.network.proofs.expiry_windows import WINDOWS_KEY, WINDOWS_MARK, window_start
 from tallystick.network.proofs.merkle import merkle_root
 from tallystick.network.proofs.pending_records import PENDING_RECORD, PendingRecord, PendingState
@@ -99,7 +99,7 @@ class PruneResult:
     blocks: int
     """Number of blocks that were moved."""
     files: int
-    lacking: tuple[str, ...] = ()
+    missing_ranges: tuple[str, ...] = ()
     """After a restore, one message per gap and per damaged file."""
 
 
@@ -128,10 +128,10 @@ def next_prunable_range(
         if newest_checkpoint is None
         else min(final_height - 1, int.from_bytes(newest_checkpoint, "big"))
     )
-    horizon = load_boundary(store)
-    rows = [] if horizon is None else [(schema.HORIZON, HORIZON.encode(horizon))]
+    boundary = load_boundary(store)
+    rows = [] if boundary is None else [(schema.HORIZON, HORIZON.encode(boundary))]
     first = next_height = first_stored_height(store)
-    deletions = _DeletionSteps(store, horizon, can_reuse_ids, ended_ms)
+    deletions = _DeletionSteps(store, boundary, can_reuse_ids, ended_ms)
     times_ms: list[int] = []
     size = 0
     while next_height <= max_height and size < SEGMENT_BYTES:
@@ -171,15 +171,15 @@ def next_window_deletions(store: Store, genesis: Genesis) -> list[Pairs]:
     An expiry window's entries are deleted once all of its blocks are pruned. Each batch takes one
     write. Call again for any entries that remain.
     """
-    horizon = load_boundary(store)
+    boundary = load_boundary(store)
     window_ms = genesis.parameters.window_ms
-    if horizon is None:
+    if boundary is None:
         return []
     mark = require_present(
         store.get(schema.RECORD + WINDOWS_KEY),
         "the state record that tracks expiry windows is missing",
     )
-    end_ms = min(horizon.header.time_ms, WINDOWS_MARK.decode(mark).oldest_ms)
+    end_ms = min(boundary.header.time_ms, WINDOWS_MARK.decode(mark).oldest_ms)
     start_ms, row_number = first_stored_window_row(store)
     if not start_ms:
         start_ms = window_start(genesis.created_ms, window_ms)
@@ -233,19 +233,19 @@ class _DeletionSteps:
     def __init__(
         self,
         store: Store,
-        horizon: PruningBoundary | None,
+        boundary: PruningBoundary | None,
         can_reuse_ids: Callable[[int], bool],
         ended_ms: int,
     ) -> None:
-        """Start at `horizon`. Carry over the held payments that did not end before `ended_ms`."""
+        """Start at `boundary`. Carry over the held payments that did not end before `ended_ms`."""
         self._ended_ms = ended_ms
         self._carried: Pairs = {}
         self._store = store
         self._can_reuse_ids = can_reuse_ids
-        self._horizon = horizon
+        self._boundary = boundary
         self._steps: list[Pairs] = []
         self._pairs: Pairs = {}
-        self._links = [] if horizon is not None else [_require_link(store, 0)]
+        self._links = [] if boundary is not None else [_require_link(store, 0)]
         self._last_record: BlockRecord | None = None
 
     def add_block(self, record: BlockRecord, outcomes: Sequence[Outcome]) -> None:
@@ -268,10 +268,10 @@ class _DeletionSteps:
 
     def _finish_step(self) -> None:
         last_record = require_present(self._last_record, "pruning step contains no block")
-        self._horizon = advance_boundary(
-            self._horizon, last_record.header, last_record.result, self._links
+        self._boundary = advance_boundary(
+            self._boundary, last_record.header, last_record.result, self._links
         )
-        self._pairs[schema.HORIZON] = HORIZON.encode(self._horizon)
+        self._pairs[schema.HORIZON] = HORIZON.encode(self._boundary)
         self._steps.append(self._pairs)
         self._pairs, self._links = {}, []
 
@@ -288,7 +288,7 @@ class _DeletionSteps:
             if outcome.cause != Cause.TRANSACTION:
                 yield schema.ENDED + outcome.digest
                 continue
-            if outcome.reason in TAKES_NO_ID:
+            if outcome.reason in ID_NOT_CONSUMED_REASONS:
                 yield schema.REJECTED + outcome.body_id
                 continue
             key = schema.TAKEN + outcome.account + outcome.id

@@ -173,7 +173,7 @@ def build_restore_rows(
     path = file.path
     first = first_stored_height(store)
     try:
-        horizon, records = parse_archive_rows(file, rows)
+        boundary, records = parse_archive_rows(file, rows)
         records = [record for record in records if record.header.height < first]
         parent_link = require_present(
             load_boundary(store), "pruned ledger has no pruning boundary"
@@ -184,7 +184,7 @@ def build_restore_rows(
         _verify_blocks(
             store,
             genesis,
-            horizon,
+            boundary,
             [*records, *_iter_certifying_blocks(store, records)],
             check_vote,
         )
@@ -198,7 +198,7 @@ def build_restore_rows(
         outline_heights
     ):
         pairs[schema.COMPLETE_FROM] = (max(outline_heights) + 1).to_bytes(8, "big")
-    return pairs | {schema.HORIZON: None if horizon is None else HORIZON.encode(horizon)}
+    return pairs | {schema.HORIZON: None if boundary is None else HORIZON.encode(boundary)}
 
 
 def parse_archive_rows(
@@ -207,12 +207,12 @@ def parse_archive_rows(
     """Return an archive file's pruning boundary and blocks. Raises `Damaged` if the blocks do not
     match the file name.
     """
-    horizon = None
+    boundary = None
     if rows and rows[0][0] == schema.HORIZON:
-        horizon = HORIZON.decode(rows[0][1])
+        boundary = HORIZON.decode(rows[0][1])
         rows = rows[1:]
     heights = range(file.first, file.last + 1)
-    if len(rows) != len(heights) or (1 if horizon is None else horizon.first) != file.first:
+    if len(rows) != len(heights) or (1 if boundary is None else boundary.first) != file.first:
         raise Damaged("the archive file's blocks do not match the range in its name")
     records = []
     for (key, value), height in zip(rows, heights, strict=True):
@@ -220,7 +220,7 @@ def parse_archive_rows(
         if key != schema.height_key(schema.BLOCK, height) or record.header.height != height:
             raise Damaged("the archive file's blocks do not match the range in its name")
         records.append(record)
-    return horizon, records
+    return boundary, records
 
 
 def _build_block_rows(record: BlockRecord) -> Pairs:
@@ -251,7 +251,7 @@ def _iter_certifying_blocks(store: Store, records: list[BlockRecord]) -> Iterato
 def _verify_blocks(
     store: Store,
     genesis: Genesis,
-    horizon: PruningBoundary | None,
+    boundary: PruningBoundary | None,
     records: list[BlockRecord],
     check_vote: Verify,
 ) -> None:
@@ -265,11 +265,11 @@ def _verify_blocks(
     verifier = ChainVerifier(
         scratch_store, genesis, Epochs(genesis, check_vote), findings, merkle=True
     )
-    verifier.horizon = horizon
+    verifier.boundary = boundary
     verifier.whole_from = records[-1].header.height + 1  # outlines may be among them
     verifier.run(range(records[0].header.height, records[-1].header.height + 1), ignore_progress)
     if findings.found:
-        raise Damaged(findings.found[0].sentence())
+        raise Damaged(findings.found[0].describe())
 
 
 def _is_id_reused(store: Store, key: bytes, first: int) -> bool:
@@ -336,11 +336,11 @@ def _find_first_complete_window_ms(store: Store, genesis: Genesis) -> int:
 
     The time is rounded up to the start of an expiry window.
     """
-    horizon = load_boundary(store)
+    boundary = load_boundary(store)
     parameters = genesis.parameters
-    if horizon is None:
+    if boundary is None:
         return 0
-    latest_ms = horizon.header.time_ms + parameters.max_validity_ms
+    latest_ms = boundary.header.time_ms + parameters.max_validity_ms
     return window_start(latest_ms, parameters.window_ms) + parameters.window_ms
 
 

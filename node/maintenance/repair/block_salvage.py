@@ -42,10 +42,10 @@ def archive_intact_blocks(source: Store, archive: Archive, heights: range) -> se
 
 
 def _iter_segments(source: Store, heights: range) -> Iterator[tuple[int, int, list[Row]]]:
-    horizon = read_horizon(source)
-    links = [_require_link(source, 0)] if horizon is None else []
+    boundary = read_horizon(source)
+    links = [_require_link(source, 0)] if boundary is None else []
     """The block hashes above the pruning boundary `below`."""
-    rows: list[Row] = _build_horizon_rows(horizon)
+    rows: list[Row] = _build_horizon_rows(boundary)
     first_height, size = heights.start, 0
     last_record: BlockRecord | None = None
     """The last block added to the current file, or None if it is empty."""
@@ -54,9 +54,9 @@ def _iter_segments(source: Store, heights: range) -> Iterator[tuple[int, int, li
         record = _read_full_block(source, height)
         if last_record is not None and (record is None or size >= SEGMENT_BYTES):
             yield first_height, height - 1, rows
-            horizon = advance_boundary(horizon, last_record.header, last_record.result, links)
+            boundary = advance_boundary(boundary, last_record.header, last_record.result, links)
             links = []
-            rows = _build_horizon_rows(horizon)
+            rows = _build_horizon_rows(boundary)
             first_height = height
             size = 0
             last_record = None
@@ -64,10 +64,10 @@ def _iter_segments(source: Store, heights: range) -> Iterator[tuple[int, int, li
         if record is None:
             is_contiguous = False
         elif not is_contiguous:
-            horizon = advance_boundary(horizon, record.header, record.result, links)
+            boundary = advance_boundary(boundary, record.header, record.result, links)
             links = []
             is_contiguous = True
-            rows = _build_horizon_rows(horizon)
+            rows = _build_horizon_rows(boundary)
             first_height = height + 1
         else:
             row = _encode(record)
@@ -78,8 +78,8 @@ def _iter_segments(source: Store, heights: range) -> Iterator[tuple[int, int, li
         yield first_height, heights.stop - 1, rows
 
 
-def _build_horizon_rows(horizon: PruningBoundary | None) -> list[Row]:
-    return [] if horizon is None else [(schema.HORIZON, HORIZON.encode(horizon))]
+def _build_horizon_rows(boundary: PruningBoundary | None) -> list[Row]:
+    return [] if boundary is None else [(schema.HORIZON, HORIZON.encode(boundary))]
 
 
 def _require_link(source: Store, height: int) -> bytes:

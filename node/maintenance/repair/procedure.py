@@ -84,9 +84,9 @@ class RepairResult:
     link: bytes
     state_root: bytes
     rebuilt: bool
-    fetched: tuple[int, ...]
+    fetched_heights: tuple[int, ...]
     """Heights of the blocks that came from peers."""
-    kept: Path | None
+    old_ledger_folder: Path | None
     """The folder of the damaged ledger; None if it was not replaced."""
     lost_batches: tuple[str, ...]
     without: tuple[int, ...] = ()
@@ -198,7 +198,7 @@ async def repair_locked_folder(
         ledger.link,
         ledger.state.root,
         True,
-        (*fetched_heights, *rebuilder.fetched),
+        (*fetched_heights, *rebuilder.fetched_heights),
         old_ledger_path,
         commitments.lost_batches,
         outline_heights,
@@ -257,7 +257,9 @@ async def _initialize_from_snapshot(
     target = staging.open()
     try:
         return await _download_snapshot(
-            SnapshotFetcher(node.genesis, target, sources, progress, check_vote, own=local_blocks)
+            SnapshotFetcher(
+                node.genesis, target, sources, progress, check_vote, local_blocks=local_blocks
+            )
         )
     except OperationalError:
         if not local_blocks.reaches_genesis:
@@ -273,7 +275,7 @@ async def _download_snapshot(fetcher: SnapshotFetcher) -> list[int]:
     validators. Return the heights that validators supplied.
     """
     target = fetcher.target
-    local_blocks = require_present(fetcher.own, "repair has no local block source")
+    local_blocks = require_present(fetcher.local_blocks, "repair has no local block source")
     try:
         if not await fetcher.run():
             return []
@@ -369,7 +371,7 @@ def _verify_rebuilt(
     report = verify(target, node.genesis, Depth.MERKLE, progress, check_vote=check_vote)
     if report.findings:
         raise OperationalError(
-            f"the rebuilt ledger is also damaged: {report.findings[0].sentence()}. The disk or "
+            f"the rebuilt ledger is also damaged: {report.findings[0].describe()}. The disk or "
             "memory is faulty. Nothing was changed"
         )
 

@@ -50,9 +50,9 @@ class LedgerRebuilder:
     target: WritableStore
     request_blocks: AskPeers | None = None
     verify: Verify = verify_vote
-    own: LocalBlocks | None = None
+    local_blocks: LocalBlocks | None = None
     """All local sources of blocks, or None to use only `source`."""
-    fetched: list[int] = field(default_factory=list)
+    fetched_heights: list[int] = field(default_factory=list)
     """Heights of the blocks that came from peers."""
 
     async def run(self, floor: int, progress: Progress = ignore_progress) -> Ledger:
@@ -71,7 +71,7 @@ class LedgerRebuilder:
             if bodies is None:
                 bodies = await self._fetch_peer_blocks(catch_up, first_height)
                 catch_up.on_checked(tuple([check(raw) for raw in bodies]))
-                self.fetched.extend(range(first_height, ledger.height + 1))
+                self.fetched_heights.extend(range(first_height, ledger.height + 1))
             else:
                 catch_up.on_checked(tuple([check(raw) for raw in bodies]))
             self._write_rows(ledger)
@@ -84,7 +84,7 @@ class LedgerRebuilder:
             self.target.write([pairs])
 
     def _read_local_blocks(self, catch_up: CatchUp, first_height: int) -> tuple[bytes, ...] | None:
-        local_blocks = self.own or LocalBlocks(self.source, None)
+        local_blocks = self.local_blocks or LocalBlocks(self.source, None)
         return catch_up.on_blocks(read_local_block_range(local_blocks, first_height))
 
     async def _fetch_peer_blocks(self, catch_up: CatchUp, first_height: int) -> tuple[bytes, ...]:

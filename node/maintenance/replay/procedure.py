@@ -61,7 +61,7 @@ class ReplayReport:
     snapshots_written: tuple[Path, ...]
 
     @property
-    def verified(self) -> ReplayPosition:
+    def verified_height(self) -> ReplayPosition:
         """The last block up to which the history is verified without a gap."""
         failed = [position for _, status, position in self.segments if status is Status.FAILED]
         return failed[0] if failed else self.segments[-1][2]
@@ -107,7 +107,7 @@ class ParallelReplay:
                     [candidate for candidate in plan if candidate not in self._results]
                 )
                 self._total_blocks += sum(
-                    segment.last - segment.first + 1 for segment in pending_segments
+                    segment.last - segment.first_height + 1 for segment in pending_segments
                 )
                 await asyncio.gather(
                     *(self._execute_segment(pool, segment) for segment in pending_segments)
@@ -164,7 +164,7 @@ class ParallelReplay:
         that the ledger has not pruned.
         """
         sizes = self.history.estimate_range_bytes(
-            [(segment.first, segment.last) for segment in segments]
+            [(segment.first_height, segment.last) for segment in segments]
         )
         ledger_heights = {
             state.height for state in self.history.states if isinstance(state, StoredState)
@@ -223,5 +223,5 @@ class ParallelReplay:
         )
 
     def _report_progress(self, segment: Segment, height: int) -> None:
-        self._executed_blocks[segment] = height - segment.first + 1
+        self._executed_blocks[segment] = height - segment.first_height + 1
         self.progress("blocks", sum(self._executed_blocks.values()), self._total_blocks)

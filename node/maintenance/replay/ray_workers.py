@@ -69,7 +69,7 @@ def _is_http2_server(connection: socket.socket) -> bool:
 class RayActor:
     """A `workers.Transport` to an actor that reserves one CPU of the cluster."""
 
-    lost: tuple[type[BaseException], ...] = (
+    worker_lost_errors: tuple[type[BaseException], ...] = (
         ray.exceptions.RayActorError,
         ray.exceptions.ObjectLostError,
         ray.exceptions.OutOfMemoryError,

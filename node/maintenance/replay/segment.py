@@ -135,7 +135,7 @@ class SegmentExecutor:
             self._epochs = verify_head(self._genesis, head, height, self._check_vote)
         except Damaged as error:
             return str(error)
-        self._live_filter = LiveRowFilter.after(
+        self._live_filter = LiveRowFilter.for_block_time(
             head.horizon.header.time_ms, self._genesis.parameters
         )
         self._store.write([build_head_rows(head)])
@@ -183,7 +183,7 @@ class SegmentExecutor:
                 [{schema.WINDOWS_FROM: schema.pack_window_row(ledger.state.windows.oldest_ms, 0)}]
             )
             check_windows(self._store, 0, findings)
-        return findings.found[0].sentence() if findings.found else None
+        return findings.found[0].describe() if findings.found else None
 
     # Blocks
 
@@ -248,7 +248,7 @@ class SegmentExecutor:
         record = require_present(self._last_record, "no block was executed")
         parameters = self._genesis.parameters
         mark = self._store.get(MARK_KEY)
-        self._live_filter = LiveRowFilter.after(ledger.time_ms, parameters, mark)
+        self._live_filter = LiveRowFilter.for_block_time(ledger.time_ms, parameters, mark)
         self._rows = iter_live_rows(self._store, self._live_filter)
         return build_head(self._store, record, ledger.blocks.history.peaks(ledger.height + 1))
 
@@ -315,11 +315,11 @@ def iter_live_rows(store: WritableStore, live_filter: LiveRowFilter) -> Iterator
 
 def build_head_rows(head: Head) -> Pairs:
     """Return the rows from which a `Ledger` loads its last block and its validator sets."""
-    horizon, height = head.horizon, head.horizon.header.height
-    record = BlockRecord(horizon.header, horizon.result, head.certificate, (), ())
+    boundary, height = head.horizon, head.horizon.header.height
+    record = BlockRecord(boundary.header, boundary.result, head.certificate, (), ())
     return {
-        schema.HORIZON: HORIZON.encode(horizon),
-        schema.FINAL: height.to_bytes(8, "big") + horizon.link,
+        schema.HORIZON: HORIZON.encode(boundary),
+        schema.FINAL: height.to_bytes(8, "big") + boundary.link,
         schema.height_key(schema.BLOCK, height): msgspec.msgpack.encode(record),
         **{
             schema.height_key(schema.EPOCH, step.members.epoch): EPOCH_STEP.encode(step)

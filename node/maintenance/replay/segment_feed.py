@@ -32,11 +32,11 @@ class Segment:
     last: int
 
     @property
-    def first(self) -> int:
+    def first_height(self) -> int:
         return 1 if self.start is None else self.start.height + 1
 
     def __str__(self) -> str:
-        return f"blocks {self.first:,} to {self.last:,}"
+        return f"blocks {self.first_height:,} to {self.last:,}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,8 +160,8 @@ class SegmentFeed:
         due_ms = None
         certified_at = set[int]()
         try:
-            blocks = self.history.blocks(self.segment.first)
-            for height, (source, row, record) in enumerate(blocks, self.segment.first):
+            blocks = self.history.blocks(self.segment.first_height)
+            for height, (source, row, record) in enumerate(blocks, self.segment.first_height):
                 batch.append((source, row))
                 size += len(row)
                 certified_at.add(record.certificate.height)
@@ -184,7 +184,7 @@ class SegmentFeed:
         yield batch, False
 
     async def _write_snapshot(self, output: SnapshotOutput) -> None:
-        writer = SnapshotWriter(output.folder, output.keys, f"draft-{self.segment.first}")
+        writer = SnapshotWriter(output.folder, output.keys, f"draft-{self.segment.first_height}")
         try:
             head = await self.worker.call("head")
             while rows := await self.worker.call("next_rows"):

@@ -145,7 +145,9 @@ class SnapshotKeeper:
                     records.append(read_block(self._store, height))
                     continue
                 if key == MARK_KEY and records:
-                    live_filter = LiveRowFilter.after(records[0].header.time_ms, parameters, value)
+                    live_filter = LiveRowFilter.for_block_time(
+                        records[0].header.time_ms, parameters, value
+                    )
                 if live_filter.is_live(key, value):
                     yield key, value
             if self._stopping.wait(PAUSE_FACTOR * (time.thread_time() - cpu_s)):

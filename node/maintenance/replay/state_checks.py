@@ -21,23 +21,23 @@ def verify_head(genesis: Genesis, head: Head, height: int, check_vote: Verify) -
     sets. Raises `Damaged` otherwise.
     """
     epochs = Epochs(genesis, check_vote)
-    horizon = head.horizon
+    boundary = head.horizon
     certificate = head.certificate
-    if horizon.header.height != height:
-        raise Damaged(f"it contains the state of block {horizon.header.height}")
+    if boundary.header.height != height:
+        raise Damaged(f"it contains the state of block {boundary.header.height}")
     epoch_numbers = [step.members.epoch for step in head.epochs]
-    if len(epoch_numbers) != horizon.epoch or epoch_numbers != list(
+    if len(epoch_numbers) != boundary.epoch or epoch_numbers != list(
         range(1, len(epoch_numbers) + 1)
     ):
         raise Damaged("its list of validator sets is incomplete")
     certified_fields = certificate.commits, certificate.epoch, certificate.height, certificate.link
-    if certified_fields != (True, horizon.header.epoch, height, horizon.link):
+    if certified_fields != (True, boundary.header.epoch, height, boundary.link):
         raise Damaged("its certificate is not for its block")
     try:
         for step in head.epochs:
             epochs.apply_epoch_step(step)
         epochs.check(certificate)
-        Peaks(horizon.first, horizon.peaks)
+        Peaks(boundary.first, boundary.peaks)
     except Refused as error:
         raise Damaged(f"it has an invalid certificate: {error.detail}") from None
     except InvariantError:

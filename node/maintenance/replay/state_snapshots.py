@@ -67,10 +67,10 @@ _HEAD_CODEC: Final = Codec(_HeadFile, bytes_max=SEGMENT.bytes_max)
 
 def build_head(store: Store, record: BlockRecord, peaks: bytes) -> Head:
     """Return the head for the state after a block, given the peaks of the history tree."""
-    horizon = PruningBoundary(record.header, record.result, peaks)
-    keys = [schema.height_key(schema.EPOCH, epoch + 1) for epoch in range(horizon.epoch)]
+    boundary = PruningBoundary(record.header, record.result, peaks)
+    keys = [schema.height_key(schema.EPOCH, epoch + 1) for epoch in range(boundary.epoch)]
     steps = tuple(EPOCH_STEP.decode(store.get(key) or b"") for key in keys)
-    return Head(horizon, record.certificate, steps)
+    return Head(boundary, record.certificate, steps)
 
 
 @dataclass(slots=True)
@@ -82,7 +82,7 @@ class LiveRowFilter:
     oldest_window_ms: int = 0
 
     @classmethod
-    def after(
+    def for_block_time(
         cls, time_ms: int, parameters: Parameters, mark: bytes | None = None
     ) -> "LiveRowFilter":
         """Return the filter for a block time. `mark` is the row at `MARK_KEY`, if it is known."""

@@ -27,7 +27,7 @@ START_TIMEOUT_S: Final = 120.0
 class Transport(Protocol):
     """The connection to one `SegmentExecutor`, which executes calls in the order of submission."""
 
-    lost: tuple[type[BaseException], ...]
+    worker_lost_errors: tuple[type[BaseException], ...]
     """The exceptions that mean that the executor has died."""
 
     def submit(self, method: str, *arguments: object) -> Future[Any]: ...
@@ -58,7 +58,7 @@ class Worker:
     async def _call(self, method: str, arguments: tuple[object, ...]) -> Any:
         try:
             result = await asyncio.wrap_future(self.transport.submit(method, *arguments))
-        except self.transport.lost as error:
+        except self.transport.worker_lost_errors as error:
             raise WorkerLost(str(error).strip().rpartition("\n")[2]) from None
         if isinstance(result, OperationalError):
             raise result
@@ -144,7 +144,7 @@ class WorkerPool:
 class LocalProcess:
     """A `Transport` to a child process. The arguments are those of `SegmentExecutor`."""
 
-    lost: tuple[type[BaseException], ...] = (BrokenProcessPool,)
+    worker_lost_errors: tuple[type[BaseException], ...] = (BrokenProcessPool,)
 
     def __init__(self, genesis: bytes, check_vote: Verify, folder: str) -> None:
         context = spawn_context()

@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from tallystick.contracts import id_reservation_ms
-from tallystick.contracts.replay_protection import TAKES_NO_ID
+from tallystick.contracts.replay_protection import ID_NOT_CONSUMED_REASONS
 from tallystick.network.proofs.merkle import Log, merkle_root
 from tallystick.network.proofs.merkle import leaf_hash as tree_leaf
 from tallystick.network.proofs.quorum_certificates import Certificate
@@ -66,7 +66,7 @@ class ChainVerifier:
     """Epoch of the next block."""
     state_root: bytes = ZERO
     """State root of the last readable block."""
-    horizon: PruningBoundary | None = None
+    boundary: PruningBoundary | None = None
     """The ledger's pruning boundary, which is verified against the certified first block."""
     blocks: int = 0
     """Number of blocks that could be read."""
@@ -75,9 +75,9 @@ class ChainVerifier:
     """Height from which blocks must include their transactions
     (`node.core.sync.block_outlines`).
     """
-    taken: int = 0
+    used_id_count: int = 0
     rejected: int = 0
-    ended: int = 0
+    ended_count: int = 0
     _history: Log = field(default_factory=Log)
     _time_ms: int = 0
     _awaiting_certificate: list[tuple[int, BlockRecord]] = field(default_factory=list)
@@ -108,18 +108,18 @@ class ChainVerifier:
             self.findings.add(Depth.HEADERS, key, "does not match the genesis block hash", 0)
         self.state_root = genesis_ledger.state.root
         self._history.append(tree_leaf(self.link))
-        if self.horizon is not None:
-            self._start_at_horizon(self.horizon)
+        if self.boundary is not None:
+            self._start_at_horizon(self.boundary)
 
-    def _start_at_horizon(self, horizon: PruningBoundary) -> None:
+    def _start_at_horizon(self, boundary: PruningBoundary) -> None:
         """Start at the pruning boundary, after verifying each validator set change from genesis."""
-        for epoch in range(1, horizon.epoch + 1):
+        for epoch in range(1, boundary.epoch + 1):
             self._verify_validator_set(epoch, None)
-        self.epoch, self.link = horizon.epoch, horizon.link
-        self.state_root = horizon.result.state_root
-        self._time_ms = horizon.header.time_ms
+        self.epoch, self.link = boundary.epoch, boundary.link
+        self.state_root = boundary.result.state_root
+        self._time_ms = boundary.header.time_ms
         try:
-            self._history = Log((), horizon.first, horizon.peaks)
+            self._history = Log((), boundary.first, boundary.peaks)
         except InvariantError:
             self.findings.add(
                 Depth.HEADERS, schema.HORIZON, "its history tree peaks do not match its height"
@@ -308,7 +308,7 @@ class ChainVerifier:
             outcomes = [OUTCOME.decode(encoded) for encoded in transaction_outcomes(record)]
             stored_bodies = [raw or None for raw in record.bodies]
             if any(
-                raw is None and outcome.reason in TAKES_NO_ID
+                raw is None and outcome.reason in ID_NOT_CONSUMED_REASONS
                 for raw, outcome in zip(stored_bodies, outcomes, strict=True)
             ):
                 self._report_block_error(
@@ -326,7 +326,7 @@ class ChainVerifier:
         position.
         """
         height, time_ms = record.header.height, record.header.time_ms
-        uses_id = outcome.reason not in TAKES_NO_ID
+        uses_id = outcome.reason not in ID_NOT_CONSUMED_REASONS
         if uses_id:
             key, digest = schema.TAKEN + outcome.account + outcome.id, outcome.digest
         else:
@@ -345,7 +345,7 @@ class ChainVerifier:
         reusable_ms = time_ms + id_reservation_ms(self.genesis.parameters)
         if uses_id and position[0] > height and position[2] > reusable_ms:
             return None  # a later block reused the id, and the row is checked there
-        self.taken += uses_id
+        self.used_id_count += uses_id
         self.rejected += not uses_id
         if (row[: len(digest)], position[:2]) != (digest, (height, index)) or (
             uses_id and position[2] != time_ms
@@ -360,7 +360,7 @@ class ChainVerifier:
         manual review.
         """
         height, key = record.header.height, schema.ENDED + outcome.digest
-        self.ended += 1
+        self.ended_count += 1
         try:
             row = read(self.store, key)
         except Damaged as error:

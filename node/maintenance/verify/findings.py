@@ -73,7 +73,7 @@ class Finding:
     diverged: bool = False
     """True if re-executing this certified block gives a different result."""
 
-    def sentence(self) -> str:
+    def describe(self) -> str:
         key_suffix = f" {self.key.hex()}" if self.key else ""
         height_suffix = f" (height {self.height})" if self.height is not None else ""
         return f"{self.table}{key_suffix}{height_suffix}: {self.what}"

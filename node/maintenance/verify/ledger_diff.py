@@ -105,16 +105,16 @@ class StoredLedger:
         self.store: Store = store
         try:
             self.height = decode_final_row(read(store, schema.FINAL))[0]
-            self.horizon = read_horizon(store)
+            self.boundary = read_horizon(store)
         except Damaged as error:
             raise OperationalError(
                 f"{name}: the database record of the last final block {error}"
             ) from None
-        self.first = 1 if self.horizon is None else self.horizon.first
+        self.first = 1 if self.boundary is None else self.boundary.first
 
     def link(self, height: int) -> bytes:
-        if self.horizon is not None and height == self.first - 1:
-            return self.horizon.link
+        if self.boundary is not None and height == self.first - 1:
+            return self.boundary.link
         try:
             block_hash = read(self.store, schema.height_key(schema.LINK, height))
         except Damaged as error:

@@ -53,12 +53,12 @@ def verify(
     """
     findings = Findings()
     try:
-        horizon = read_horizon(store)
-        first_height = 1 if horizon is None else horizon.first
+        boundary = read_horizon(store)
+        first_height = 1 if boundary is None else boundary.first
     except Damaged as error:
         findings.add(Depth.RECORDS, schema.HORIZON, str(error))
         # Without the pruning boundary, the first block's parent is unknown.
-        horizon, first_height, depth = None, find_lowest_height(store), Depth.RECORDS
+        boundary, first_height, depth = None, find_lowest_height(store), Depth.RECORDS
     height, link, final_error = find_last_final_block(store, first_height)
     if final_error is not None:
         findings.add(Depth.RECORDS, schema.FINAL, final_error)
@@ -68,7 +68,7 @@ def verify(
     chain_verifier = ChainVerifier(
         store, genesis, Epochs(genesis, check_vote), findings, depth >= Depth.MERKLE
     )
-    chain_verifier.whole_from, chain_verifier.horizon = full_blocks_from, horizon
+    chain_verifier.whole_from, chain_verifier.boundary = full_blocks_from, boundary
     root = b""
     if depth >= Depth.HEADERS:
         chain_verifier.run(heights, progress)
@@ -80,10 +80,10 @@ def verify(
         progress("state", 0, 0)
         root = check_state(store, height, chain_verifier.state_root, findings)
         if chain_verifier.blocks == len(heights):
-            _check_row_count(schema.TAKEN, chain_verifier.taken, counts.of, findings)
-            _check_row_count(schema.REJECTED, chain_verifier.rejected, counts.of, findings)
-            _check_row_count(schema.ENDED, chain_verifier.ended, counts.of, findings)
-        check_windows(store, counts.of[schema.CONSUMED], findings)
+            _check_row_count(schema.TAKEN, chain_verifier.used_id_count, counts.by_table, findings)
+            _check_row_count(schema.REJECTED, chain_verifier.rejected, counts.by_table, findings)
+            _check_row_count(schema.ENDED, chain_verifier.ended_count, counts.by_table, findings)
+        check_windows(store, counts.by_table[schema.CONSUMED], findings)
     if depth >= Depth.EXECUTE:
         _verify_by_reexecution(store, genesis, height, findings, progress, scratch)
     return Report(

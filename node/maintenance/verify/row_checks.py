@@ -267,7 +267,7 @@ class RowCounts:
     """The number of rows read at verification depth 1, in total and per table."""
 
     rows: int = 0
-    of: dict[bytes, int] = field(default_factory=dict)
+    by_table: dict[bytes, int] = field(default_factory=dict)
     """Number of rows by table."""
 
 
@@ -297,13 +297,13 @@ def check_rows(
                 f"cannot read the row after this one: {error}",
                 parse_height_from_key(last_key),
             )
-        counts.of[table] = row_count
+        counts.by_table[table] = row_count
         counts.rows += row_count
     for table, extra_rows in (
         (schema.BLOCK, 0),
         (schema.LINK, 1),
     ):  # the genesis hash is never pruned
-        if counts.of[table] != len(heights) + extra_rows:
+        if counts.by_table[table] != len(heights) + extra_rows:
             _check_heights_complete(store, table, heights, findings)
     progress("records", counts.rows, counts.rows)
     return counts

@@ -41,7 +41,7 @@ class AccessRecorder:
         access = Access(_get_institution(viewer), now_ms, author, action, subject, digest)
         await self._books.database.write_durably(append_access, access)
 
-    async def view(self, viewer: Viewer, path: str, query: str, now_ms: int) -> None:
+    async def record_view(self, viewer: Viewer, path: str, query: str, now_ms: int) -> None:
         """Record a view unless it repeats a recent one. Raises `OperationalError` on failure.
 
         The query string distinguishes views but is not stored, because it may contain a name.
@@ -65,7 +65,7 @@ class AccessRecorder:
         try:
             async with asyncio.timeout(WRITE_TIMEOUT_S):
                 if action is AccessAction.VIEW:
-                    await self.view(viewer, subject, query, now_ms)
+                    await self.record_view(viewer, subject, query, now_ms)
                 else:
                     await self.record(viewer, action, subject, now_ms)
         except (OperationalError, TimeoutError) as error:

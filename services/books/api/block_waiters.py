@@ -59,7 +59,7 @@ class BlockWatcher:
         self._waiters: set[Waiter] = set()
         self._poll_task: asyncio.Task[None] | None = None
 
-    async def ask(
+    async def run_query_at_height(
         self,
         least: int,
         work: Callable[Concatenate[ReadSnapshot, P], T],

@@ -66,7 +66,7 @@ async def run_query(
     deps = request.app[BOOKS]
     required_height = parse_min_height(request)
     with retry_unknown_if_behind(deps, required_height):
-        return await deps.watch.ask(required_height, query, *args, **kwargs)
+        return await deps.watch.run_query_at_height(required_height, query, *args, **kwargs)
 
 
 @contextmanager

@@ -96,7 +96,7 @@ class StreamRegistry:
         )
         page_task = self._pages.get(cache_key)
         if page_task is None:
-            query = self.watcher.ask(0, encode_event_page, subscription, *after)
+            query = self.watcher.run_query_at_height(0, encode_event_page, subscription, *after)
             page_task = self._pages.put(cache_key, asyncio.create_task(query))
         try:
             return await asyncio.shield(page_task)
@@ -131,7 +131,7 @@ async def stream_events(request: web.Request) -> web.StreamResponse:
     after = None if position_text is None else parse_stream_position(position_text)
     required_height = parse_min_height(request)
     with retry_unknown_if_behind(request.app[BOOKS], required_height):
-        after = await streams.watcher.ask(
+        after = await streams.watcher.run_query_at_height(
             0, _find_start_cursor, subscription, after, required_height
         )
     response = web.StreamResponse(

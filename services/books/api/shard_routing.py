@@ -102,7 +102,7 @@ def _wrap_with_shard_check(route: Route, handler: Handler) -> Handler:
             if not (viewer.everything and route.path.startswith(_INSTANCE_LOCAL_PATHS)):
                 subject = _parse_subject(route, request)
                 if subject.place is not None:
-                    await deps.watch.ask(
+                    await deps.watch.run_query_at_height(
                         parse_min_height(request), _require_on_shard, viewer, subject
                     )
                 else:  # routes for user data also work while an upgrade rebuilds the tables

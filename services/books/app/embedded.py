@@ -34,15 +34,15 @@ class RunningBooks:
 
     server: BooksServer
     database: Database
-    following: asyncio.Task[None]
-    proving: asyncio.Task[None]
+    follower_task: asyncio.Task[None]
+    prover_task: asyncio.Task[None]
     stopping: asyncio.Event
 
     async def wait_for_height(self, height: int) -> None:
         """Wait until block `height` is indexed, the follower stops, or `LAG_S_MAX` has elapsed."""
         height_query = select(GENERATIONS.c.height).where(GENERATIONS.c.state == "current")
         deadline_s = time.monotonic() + LAG_S_MAX
-        while not self.following.done() and time.monotonic() < deadline_s:
+        while not self.follower_task.done() and time.monotonic() < deadline_s:
             with suppress(OperationalError):  # the database is not initialized yet
                 if (await self.database.read(lambda db: db.scalar(height_query)) or 0) >= height:
                     return
@@ -50,8 +50,8 @@ class RunningBooks:
 
     async def stop(self) -> None:
         self.stopping.set()
-        self.proving.cancel()
-        await asyncio.wait([self.following, self.proving])
+        self.prover_task.cancel()
+        await asyncio.wait([self.follower_task, self.prover_task])
         await self.server.stop()
         await self.database.close()
 

@@ -49,7 +49,7 @@ from tallystick.services.books.web.request_context import (
     PageHandler,
     PageRequest,
     WebDependencies,
-    problem,
+    render_error_page,
     require_sign_in,
 )
 from tallystick.services.books.web.sessions import Sessions
@@ -101,7 +101,7 @@ _AUTHENTICATED_PAGES: Final[tuple[tuple[str, PageHandler], ...]] = (
     ("/pending/{digest}", pending_payments.show_pending_payment_page),
     ("/accounts", account_list.show_accounts_page),
     ("/accounts/file", downloads.download_accounts),
-    ("/accounts/{account}", treasury.account),
+    ("/accounts/{account}", treasury.show_account_page),
     ("/accounts/{account}/controls", account_controls.show_account_controls_page),
     ("/accounts/{account}/history", account_detail.show_history_page),
     ("/accounts/{account}/statement", account_detail.show_statement_page),
@@ -193,7 +193,7 @@ def add_pages(
         (hdrs.METH_GET, "/sign-in/with/{name}", oidc_routes.start_oidc_sign_in),
         (hdrs.METH_GET, "/sign-in/back", oidc_routes.handle_oidc_callback),
         (hdrs.METH_POST, "/sign-out", login.sign_out),
-        (hdrs.METH_GET, "/static/{name}", renderer.statics.answer),
+        (hdrs.METH_GET, "/static/{name}", renderer.statics.serve),
     ]
     routes += [
         (hdrs.METH_HEAD, path, handler) for method, path, handler in routes if method == "GET"
@@ -262,8 +262,8 @@ async def _render_not_found(request: web.Request, handler: Handler) -> web.Strea
         ):
             raise
         dependencies = request.app[WEB_DEPENDENCIES]
-        identity = dependencies.sessions.of(request, dependencies.now_ms())
-        response = problem(request, RejectReason.NOT_FOUND, "", identity)
+        identity = dependencies.sessions.get_identity(request, dependencies.now_ms())
+        response = render_error_page(request, RejectReason.NOT_FOUND, "", identity)
         response.headers.update(SECURITY_HEADERS)
         return response
 

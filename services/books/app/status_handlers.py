@@ -157,7 +157,7 @@ def find_not_ready_reasons(deps: BooksDependencies, as_of: view_models.AsOf) -> 
     return [f"the latest indexed block is {age_ms} ms old; the limit is {deps.ready_lag_ms} ms"]
 
 
-async def status(request: web.Request) -> web.Response:
+async def get_status(request: web.Request) -> web.Response:
     """Return the service's height, lag, readiness and open alerts."""
     deps = request.app[BOOKS]
     viewer = get_viewer(request)

@@ -162,7 +162,7 @@ async def find_differences(books: Books) -> KeyStoreDifferences:
     # Reading in this order therefore never reports a key as missing because of a concurrent write.
     keyless = await books.database.read(_read_referenced_ids)
     keyless -= await asyncio.to_thread(vault.filter_not_erased, keyless)
-    logged_erasures = set(await asyncio.to_thread(vault.erased))
+    logged_erasures = set(await asyncio.to_thread(vault.read_erasure_log))
     applied_erasures = await books.database.write_durably(tables.fetch_erased_ids)
     surviving_keys = await asyncio.to_thread(vault.filter_not_erased, logged_erasures)
     replaces_query = select(STORES.c.replaces_another).where(
@@ -199,7 +199,7 @@ async def repair(
     vault = books.keys
     differences = await find_differences(books)
     await asyncio.to_thread(log_erasures, vault, sorted(differences.unfinished))
-    logged_erasures = await asyncio.to_thread(vault.erased)
+    logged_erasures = await asyncio.to_thread(vault.read_erasure_log)
     applied_erasures = await books.database.write_durably(tables.fetch_erased_ids)
     # Once the store has applied an erasure, records on its accounts are a returning customer's.
     marks_by_id = {

@@ -145,7 +145,7 @@ def _restore_files(
                     f"key database, and the backup's key file {manifest.keys_file} was not "
                     "found. Pass that key backup, or any later one, with --keys"
                 )
-            vault.begin(secret)
+            vault.initialize(secret)
             key_reconciliation.log_erasures(vault, [*(logged_erasures or ()), *source.erased])
         previous_store = None if source.keys_only else store.replace(store_file)
         return previous_store, is_paired or logged_erasures is not None

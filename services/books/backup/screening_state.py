@@ -17,9 +17,9 @@ from tallystick.services.books.compliance.alerts.store import AlertSource
 from tallystick.services.books.compliance.alerts.tables import ALERTS
 from tallystick.services.books.compliance.screening.lists import (
     ListVersion,
+    activate_list,
     list_versions,
     load_list_content,
-    put_list,
     require_imports,
 )
 from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, LISTS, SETTINGS
@@ -98,7 +98,7 @@ def merge_screening_state(
     for version, content in replaced.lists:
         latest_ms = max(version.imported_ms, version.checked_ms)
         if latest_ms > changed_ms.get((version.bank, version.name), -1):
-            put_list(connection, version, content)
+            activate_list(connection, version, content)
             list_count += 1
     require_imports(connection)
     for hit in (candidate for candidate in replaced.hits if candidate["state"] == "confirmed"):

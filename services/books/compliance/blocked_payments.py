@@ -14,7 +14,7 @@ from tallystick.services.books.database.cursor import Place, parse_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import KnownPayment, Page
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import PaymentQuery, payments
+from tallystick.services.books.queries import PaymentQuery, list_payments
 from tallystick.services.books.web.formatting import Day
 
 PAGE_SIZE: Final = 100
@@ -45,7 +45,7 @@ class BlockedPaymentFilters:
         reason = {} if self.reason is None else {"reason": self.reason.code}
         return reason | ({} if self.bank is None else {"bank": str(self.bank)})
 
-    def address(self, day: Day, after: Place | None = None) -> str:
+    def build_url(self, day: Day, after: Place | None = None) -> str:
         """Return the URL of this list for `day`, starting at the beginning or after the position
         `after`.
         """
@@ -100,7 +100,7 @@ def fetch_blocked_payments(
     # To a customer, this list would reveal that a rule is behind the neutral reason.
     visible_reasons = () if viewer.is_customer else reasons
     pages = [
-        payments(snapshot, viewer, replace(query, reason=reason)) for reason in visible_reasons
+        list_payments(snapshot, viewer, replace(query, reason=reason)) for reason in visible_reasons
     ]
     matches = sorted(
         (payment for page in pages for payment in page.lines), key=lambda payment: payment.place

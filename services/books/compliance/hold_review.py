@@ -120,7 +120,7 @@ async def prepare_decision(page_request: PageRequest) -> web.StreamResponse:
     if draft is None:
         return redirect(f"/waiting/{case.digest.hex()}")
     domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
-    return page_request.page(
+    return page_request.render_page(
         "decide_sign.html",
         case=case,
         verdict=form["verdict"],
@@ -275,7 +275,7 @@ async def _render_case(
         signers = (payer.account,)
     elif can_decide and not is_refresh:
         signers = await _fetch_reviewers(page_request, bank, root)
-    return page_request.page(
+    return page_request.render_page(
         "case.html",
         details.as_of,
         status,

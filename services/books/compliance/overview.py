@@ -32,7 +32,7 @@ from tallystick.services.books.compliance.fraud_alerts.views import (
     FraudAlertView,
     FraudServiceStatus,
 )
-from tallystick.services.books.compliance.holds.queries import list_ended_holds, waiting
+from tallystick.services.books.compliance.holds.queries import list_ended_holds, query_held_payments
 from tallystick.services.books.database.cursor import Place, parse_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import (
@@ -76,13 +76,13 @@ class Worklist:
     waiting: CasePage
     decided: CasePage
     """Holds that ended on this day."""
-    ruled: Page[KnownPayment]
+    blocked: Page[KnownPayment]
     """The day's first page of blocked payments, ignoring the filters. The heading counts these."""
     listed: Page[KnownPayment]
     """The blocked payments that match the filters."""
     reasons: tuple[RejectionCount, ...]
     near: tuple[Usage, ...]
-    noticed: DayFraudAlerts
+    fraud_alerts: DayFraudAlerts
     notices: Mapping[Place, FraudAlertView]
     """Fraud scores of the held payments, by position."""
     scoring: FraudServiceStatus | None
@@ -94,14 +94,14 @@ class Worklist:
 async def show_worklist_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the compliance worklist for the selected day (today by default)."""
     day = page_request.day
-    texts = map(page_request.field, Cursors._fields)
+    texts = map(page_request.query_parameter, Cursors._fields)
     cursors = Cursors(*(parse_position(text) if text else None for text in texts))
     banks = await page_request.pages.books.load_banks()
     filters, errors = parse_blocked_filters(page_request.request.query, banks)
     as_of, worklist = await page_request.run_query_for_day(
         day, load_worklist, day, page_request.now_ms, cursors, filters
     )
-    return page_request.page(
+    return page_request.render_page(
         "compliance.html",
         as_of,
         work=worklist,
@@ -127,7 +127,7 @@ def load_worklist(
 ) -> Worklist:
     """Load a day's worklist as of the end of that day, or as of now for today."""
     blocked_page = fetch_blocked_payments(snapshot, viewer, day, BlockedPaymentFilters())
-    held_page = waiting(snapshot, viewer, CASES_PAGE_SIZE, cursors.held_after)
+    held_page = query_held_payments(snapshot, viewer, CASES_PAGE_SIZE, cursors.held_after)
     first_height = find_height_at(snapshot, day.from_ms - 1) + 1
     last_height = snapshot.as_of.height
     return Worklist(
@@ -135,13 +135,13 @@ def load_worklist(
         decided=list_ended_holds(
             snapshot, viewer, first_height, last_height, CASES_PAGE_SIZE, cursors.ended_after
         ),
-        ruled=blocked_page,
+        blocked=blocked_page,
         listed=blocked_page
         if filters == BlockedPaymentFilters()
         else fetch_blocked_payments(snapshot, viewer, day, filters),
         reasons=count_rejections(snapshot, viewer, day.from_ms, day.to_ms),
         near=find_accounts_near_limit(snapshot, viewer, limit=NEAR_LIMIT_MAX),
-        noticed=load_day_fraud_alerts(snapshot, viewer, day, cursors.before),
+        fraud_alerts=load_day_fraud_alerts(snapshot, viewer, day, cursors.before),
         notices=load_fraud_alerts_at(
             snapshot, viewer, (case.payment.place for case in held_page.cases)
         ),

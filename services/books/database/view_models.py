@@ -119,7 +119,7 @@ class Line(_GatewayDetails):
     """
     refunds: Place | None = None
     """Position of the payment that this one refunds."""
-    waited: HoldOutcome | None = None
+    hold_outcome: HoldOutcome | None = None
     """For a pending payment, its digest and final outcome."""
     limit_findings: tuple[Finding2, ...] = ()
     """The findings of limit rows and restrictions. The first leg has those of the whole payment."""
@@ -177,7 +177,7 @@ class KnownPayment(_GatewayDetails):
     """
     refunds: Place | None = None
     """Position of the payment that this one refunds."""
-    waited: HoldOutcome | None = None
+    hold_outcome: HoldOutcome | None = None
     """For a pending payment, its digest and final outcome."""
     limit_findings: tuple[Finding2, ...] = ()
     """The findings of limit rows and restrictions. The first leg has those of the whole payment."""

@@ -196,7 +196,7 @@ class Viewer:
         """Whether the viewer has access to no accounts."""
         return not (self.everything or self.accounts or self.participant is not None)
 
-    def side(
+    def get_side(
         self, payer: bytes, payer_bank: int | None, payee: bytes | None, payee_bank: int | None
     ) -> ViewerSide:
         """Return the viewer's relationship to a payment, such as payer, payee's bank or supervisor.

@@ -55,7 +55,7 @@ class AccountCache:
         holder = Holder(row.account, row.address)
         return self._accounts.put(key, CachedAccount(holder, row.number, row.participant))
 
-    def asset(self, snapshot: ReadSnapshot, code: str) -> int:
+    def get_asset_number(self, snapshot: ReadSnapshot, code: str) -> int:
         """Return the internal number of an existing asset."""
         key = snapshot.tables.generation, code
         asset_number = self._assets.get(key)

@@ -22,7 +22,7 @@ class DigestCache:
         self._count = 0
         self._lock = Lock()
 
-    def at(self, connection: Connection, place: Place) -> bytes:
+    def get_digest(self, connection: Connection, place: Place) -> bytes:
         """Return the EIP-712 digest of the transaction at a position."""
         digests = self._blocks.get(place.height)
         if digests is None:

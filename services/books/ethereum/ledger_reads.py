@@ -123,7 +123,7 @@ class LedgerReads:
         candidates = self._fetch_payments(self._select_legs(suffix_matches))
         return next((candidate for candidate in candidates if candidate.digest == digest), None)
 
-    def opened(self, account: bytes) -> tuple[int, int] | None:
+    def find_opening_position(self, account: bytes) -> tuple[int, int] | None:
         accounts = self._snapshot.tables.accounts.c
         position = self._snapshot.connection.execute(
             select(accounts.opened).where(accounts.account == account)
@@ -150,7 +150,7 @@ class LedgerReads:
         return PAYMENT_PROOFS.encode(pack_proofs(built_receipts, blocks))
 
     def _can_see_receipt(self, row: Row[Any]) -> bool:
-        side = self._viewer.side(row.payer, row.payer_bank, row.payee, row.payee_bank)
+        side = self._viewer.get_side(row.payer, row.payer_bank, row.payee, row.payee_bank)
         return self._can_see_payment(row) and PaymentDetail.RECEIPT in VISIBLE_DETAILS[side]
 
     def transfers(self, query: LogQuery) -> Sequence[EthereumPayment]:
@@ -167,7 +167,7 @@ class LedgerReads:
             statement = statement.where(self._has_entry_condition(payees, _PAYEE, query))
         elif payers and ZERO_ADDRESS not in (query.payers or ()):
             statement = statement.where(self._has_entry_condition(payers, _PAYER, query))
-        elif self.reach(query.first, query.last) < query.last:
+        elif self.last_scannable_height(query.first, query.last) < query.last:
             raise RpcError(
                 LIMIT_EXCEEDED,
                 f"The block range has more than {SCANNED_MAX:,} payments. Request fewer blocks, "
@@ -193,7 +193,7 @@ class LedgerReads:
             )
         return sorted(self._build_legs(rows), key=lambda leg: (leg.height, leg.log_index))
 
-    def reach(self, first: int, last: int) -> int:
+    def last_scannable_height(self, first: int, last: int) -> int:
         position = self._snapshot.tables.payments.c.position
         first_excluded = self._snapshot.connection.execute(
             select(position)
@@ -381,7 +381,7 @@ class LedgerReads:
             if self._can_see_payment(row):
                 legs.append(
                     EthereumPayment(
-                        digest=self._digests.at(self._snapshot.connection, place),
+                        digest=self._digests.get_digest(self._snapshot.connection, place),
                         height=place.height,
                         index=place.index,
                         link=row.link,
@@ -399,7 +399,7 @@ class LedgerReads:
         return legs
 
     def _can_see_payment(self, row: Row[Any]) -> bool:
-        side = self._viewer.side(row.payer, row.payer_bank, row.payee, row.payee_bank)
+        side = self._viewer.get_side(row.payer, row.payer_bank, row.payee, row.payee_bank)
         settled = row.status == Status.SETTLED
         return (PaymentDetail.SETTLED if settled else PaymentDetail.UNSETTLED) in VISIBLE_DETAILS[
             side
@@ -411,7 +411,7 @@ class LedgerReads:
         cached = self._accounts.find(self._snapshot, holder.account)
         if cached is None or not self._viewer.owns(holder.account, cached.participant):
             raise Refused(RejectReason.FOREIGN_ACCOUNT)
-        asset_number = self._accounts.asset(self._snapshot, asset)
+        asset_number = self._accounts.get_asset_number(self._snapshot, asset)
         latest_minor = (
             read_latest_balance(self._snapshot, cached.number, asset_number)
             if height == self.height
@@ -426,7 +426,7 @@ class LedgerReads:
     def supply_minor(self, asset: str, height: int) -> int:
         payments = self._snapshot.tables.payments.c
         settled = (
-            payments.asset == self._accounts.asset(self._snapshot, asset),
+            payments.asset == self._accounts.get_asset_number(self._snapshot, asset),
             payments.position <= last_position_in(height),
             payments.status == int(Status.SETTLED),
         )
@@ -444,7 +444,7 @@ class LedgerReads:
         high, low = self._snapshot.connection.execute(sums).one()
         return (int(high or 0) << 32) + int(low or 0)
 
-    def fault(
+    def find_rejection_reason(
         self, payer: Holder | None, payee: Holder, asset: str, amount_minor: int
     ) -> RejectReason | None:
         if payer is None:

@@ -112,7 +112,7 @@ class RpcHandler:
         try:
             if short and not min_block_height:
                 return await self._batcher.ask(run)
-            return await self.watch.ask(min_block_height, run)
+            return await self.watch.run_query_at_height(min_block_height, run)
         except (Refused, OperationalError) as error:
             raise _to_rpc_error(error) from None
 

@@ -64,7 +64,7 @@ class OpenWebSockets:
 
 @dataclass(slots=True)
 class _Subscription:
-    question: FilterQuery
+    query: FilterQuery
     height: int
     """The last block for which notifications were sent."""
 
@@ -103,7 +103,7 @@ async def serve_websocket(
 class _Connection:
     socket: web.WebSocketResponse
     speaker: Callable[[], Principal]
-    answering: RpcHandler
+    rpc_handler: RpcHandler
     subscriptions: dict[str, _Subscription] = field(default_factory=dict)
     subscribed: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when the first subscription is created."""
@@ -135,7 +135,7 @@ class _Connection:
                             await self._subscribe(request.method, get_positional_params(request)),
                         )
                     )
-        return await self.answering.handle_message(viewer, body)
+        return await self.rpc_handler.handle_message(viewer, body)
 
     async def _subscribe(self, method: str, params: Any) -> object:
         """Handle `eth_subscribe` or `eth_unsubscribe` and return the result, which may be an
@@ -151,8 +151,8 @@ class _Connection:
             )
         try:
             query = _parse_subscription(params)
-            assets = self.answering.assets
-            start_height = await self.answering.ask(
+            assets = self.rpc_handler.assets
+            start_height = await self.rpc_handler.ask(
                 build_viewer(self.speaker()),
                 lambda reads: filter_start_height(reads, assets, query),
             )
@@ -166,7 +166,7 @@ class _Connection:
     async def send_notifications(self) -> None:
         """Send notifications to all subscriptions until the connection closes."""
         await self.subscribed.wait()
-        watcher = self.answering.watch
+        watcher = self.rpc_handler.watch
         try:
             with watcher.wait(lambda _: True, -1) as waiter:
                 while True:
@@ -188,13 +188,13 @@ class _Connection:
             await self.socket.close(code=WSCloseCode.INTERNAL_ERROR)
 
     async def _notify_subscription(self, subscription_id: str, subscription: _Subscription) -> None:
-        assets = self.answering.assets
+        assets = self.rpc_handler.assets
 
         def read_changes(reads: LedgerReads) -> FilterChanges:
-            return fetch_filter_changes(reads, assets, subscription.question, subscription.height)
+            return fetch_filter_changes(reads, assets, subscription.query, subscription.height)
 
         try:
-            changes: FilterChanges = await self.answering.ask(
+            changes: FilterChanges = await self.rpc_handler.ask(
                 build_viewer(self.speaker()), read_changes
             )
         except RpcError as error:

@@ -63,16 +63,16 @@ async def show_rules_page(page_request: PageRequest) -> web.StreamResponse:
     query = parse_change_filters(page_request)
     as_of, rules = await page_request.run_query_for_day(day, load_rules_page, query)
     fields = {"asset": query.asset or "", "kind": "" if query.kind is None else query.kind.value}
-    return page_request.page("rules.html", as_of, rules=rules, day=day, fields=fields)
+    return page_request.render_page("rules.html", as_of, rules=rules, day=day, fields=fields)
 
 
 def parse_change_filters(page_request: PageRequest) -> ChangeQuery:
     """Parse the change history filters from the query string. An unknown `kind` is ignored."""
-    kind = page_request.field("kind")
-    before = page_request.field("before")
+    kind = page_request.query_parameter("kind")
+    before = page_request.query_parameter("before")
     return ChangeQuery(
         kind=ChangeKind(kind) if kind in set(ChangeKind) else None,
-        asset=page_request.field("asset").upper() or None,
+        asset=page_request.query_parameter("asset").upper() or None,
         before=parse_position(before) if before else None,
     )
 

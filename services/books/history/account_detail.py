@@ -76,9 +76,9 @@ async def show_history_page(page_request: PageRequest) -> web.StreamResponse:
     banks = await page_request.pages.books.load_banks()
     assets = await page_request.ask(queries.list_asset_codes)
     filters = parse_list_filters(page_request.request.query, banks, page_request.pages.zone, assets)
-    page = await page_request.ask(queries.history, account, filters.wanted)
+    page = await page_request.ask(queries.history, account, filters.query)
     path = f"/accounts/{account.hex()}"
-    return page_request.page(
+    return page_request.render_page(
         "history.html",
         page.as_of,
         page=page,
@@ -98,14 +98,14 @@ async def show_statement_page(page_request: PageRequest) -> web.StreamResponse:
     account = parse_account(page_request.request.match_info["account"])
     zone = page_request.pages.zone
     today = zone.day_containing(page_request.now_ms).date
-    period = page_request.field("period") or (today - timedelta(days=1)).isoformat()
+    period = page_request.query_parameter("period") or (today - timedelta(days=1)).isoformat()
     assets = await page_request.ask(queries.list_asset_codes)
     filters = parse_list_filters(
         page_request.request.query, await page_request.pages.books.load_banks(), zone, assets
     )
     statement = await page_request.ask(load_statement, account, period, zone, filters)
     begin, end = parse_period(period)
-    return page_request.page(
+    return page_request.render_page(
         "statement.html",
         statement.page.as_of,
         statement=statement,
@@ -132,9 +132,7 @@ def load_statement(
 ) -> Statement:
     """Load the statement for a period such as `2026-12-22`, `2026-12` or `2026`."""
     blocks = resolve_statement_period(snapshot, account, period, zone.info)
-    query = replace(
-        filters.wanted, from_ms=None, to_ms=None, status=Status.SETTLED, limit=PAGE_SIZE
-    )
+    query = replace(filters.query, from_ms=None, to_ms=None, status=Status.SETTLED, limit=PAGE_SIZE)
     totals = fetch_period_totals(snapshot, viewer, account, blocks)
     number = require_readable_account(snapshot, viewer, account)
     holder = parties_by_number(snapshot, [number])[number]

@@ -45,7 +45,7 @@ async def show_accounts_page(page_request: PageRequest) -> web.StreamResponse:
     banks = await page_request.pages.books.load_banks()
     query, fields, error_message = parse_account_filters(page_request, banks)
     as_of, page_data = await page_request.run_query_for_day(day, load_accounts_page, query)
-    return page_request.page(
+    return page_request.render_page(
         "accounts.html",
         as_of,
         found=page_data,
@@ -80,13 +80,13 @@ def parse_account_filters(
     """Parse the account filters. Return the query, the form's field values and an error message
     (empty if the filters are valid).
     """
-    fields = {name: page_request.field(name) for name in ("bank", "asset", "least")}
+    fields = {name: page_request.query_parameter(name) for name in ("bank", "asset", "least")}
     fields["asset"] = asset = fields["asset"].upper()
     genesis = page_request.pages.books.genesis
     bank_ids = {str(bank.id): int(bank.id) for bank in banks}
     min_balance_minor = 1
     error_message = ""
-    after = page_request.field("after")
+    after = page_request.query_parameter("after")
     if fields["least"] and not asset:
         error_message = "Select an asset to filter by minimum balance."
     elif fields["least"]:

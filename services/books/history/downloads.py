@@ -35,7 +35,7 @@ from tallystick.services.books.queries import (
     list_accounts_with_balances,
     list_asset_codes,
     list_governance_changes,
-    payments,
+    list_payments,
 )
 from tallystick.services.books.queries.account_lookup import ACCOUNTS_MAX
 from tallystick.services.books.queries.entry_advice import advice_for_entry
@@ -107,7 +107,7 @@ async def download_payments(page_request: PageRequest) -> web.StreamResponse:
     return await _send_download(
         page_request,
         "payments",
-        Table("Payments", PAYMENT_COLUMNS, _iter_payment_rows(page_request, filters.wanted)),
+        Table("Payments", PAYMENT_COLUMNS, _iter_payment_rows(page_request, filters.query)),
     )
 
 
@@ -146,7 +146,7 @@ async def _iter_payment_rows(
 ) -> AsyncIterator[Sequence[Row]]:
     next_query: PaymentQuery | None = replace(query, limit=LIMIT_MAX)
     while next_query is not None:
-        result_page = await page_request.ask(payments, next_query)
+        result_page = await page_request.ask(list_payments, next_query)
         yield [_build_payment_row(payment) for payment in result_page.lines]
         next_query = next_query.next(result_page)
 

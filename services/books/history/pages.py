@@ -33,7 +33,7 @@ from tallystick.services.books.queries import (
     get_payment,
     list_asset_codes,
     list_governance_changes,
-    payments,
+    list_payments,
 )
 from tallystick.services.books.queries.entry_advice import advice_for_entry
 from tallystick.services.books.queries.payee_names import with_payee_names
@@ -65,8 +65,8 @@ async def show_payments_page(page_request: PageRequest) -> web.StreamResponse:
         assets,
         MarkerFilter.REJECTIONS,
     )
-    page = await page_request.ask(payments, filters.wanted)
-    return page_request.page(
+    page = await page_request.ask(list_payments, filters.query)
+    return page_request.render_page(
         "payments.html",
         page.as_of,
         page=page,
@@ -150,7 +150,7 @@ async def show_payment_page(page_request: PageRequest) -> web.StreamResponse:
         instruction,
         offer,
     ) = data
-    return page_request.page(
+    return page_request.render_page(
         "payment.html",
         as_of,
         payment=known_payment,
@@ -164,7 +164,8 @@ async def show_payment_page(page_request: PageRequest) -> web.StreamResponse:
         signed=instruction,
         settled=known_payment.status is Status.SETTLED,
         before=BEFORE in page_request.request.query,
-        has_ended=known_payment.waited is not None and known_payment.waited.ended is not None,
+        has_ended=known_payment.hold_outcome is not None
+        and known_payment.hold_outcome.ended is not None,
         has_receipt=can_read_receipt(page_request.viewer, known_payment),
         uetr=parse_uetr_id(known_payment.id),
         advice=(offer and offer.advice) or advice_for_entry(known_payment),

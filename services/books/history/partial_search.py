@@ -14,7 +14,7 @@ from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import KnownPayment
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import LIMIT_MAX, PaymentQuery, payments
+from tallystick.services.books.queries import LIMIT_MAX, PaymentQuery, list_payments
 from tallystick.services.books.web.formatting import extract_uetr
 from tallystick.services.personal_data.identifiers import fold_text
 
@@ -42,7 +42,7 @@ def search_partial_matches(
     matches = list[KnownPayment]()
     for _ in range(PAGES_SCANNED_MAX):
         query = PaymentQuery(before=before, limit=LIMIT_MAX, markers=MarkerFilter.REJECTIONS)
-        page = payments(snapshot, viewer, query)
+        page = list_payments(snapshot, viewer, query)
         matches += filter(is_match, page.lines)
         if len(matches) > limit:
             return tuple(matches[:limit]), matches[limit - 1].place

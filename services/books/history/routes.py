@@ -122,7 +122,7 @@ async def get_history(request: web.Request) -> web.Response:
     )
 
 
-async def payments(request: web.Request) -> web.Response:
+async def get_payments(request: web.Request) -> web.Response:
     """Return one page of matching payments among those that the caller may see."""
     payment_query = parse_search_query(
         read_query_params(request, _SEARCH_PARAMS), request.app[BOOKS].zone
@@ -131,7 +131,7 @@ async def payments(request: web.Request) -> web.Response:
     def search_payments(
         snapshot: ReadSnapshot, viewer: Viewer
     ) -> view_models.Page[view_models.KnownPayment]:
-        page = queries.payments(snapshot, viewer, payment_query)
+        page = queries.list_payments(snapshot, viewer, payment_query)
         return replace(page, lines=attach_messages(snapshot, viewer, page.lines))
 
     page = await run_query(request, search_payments, get_viewer(request))

@@ -23,7 +23,7 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf, KnownPayment
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.history.partial_search import search_partial_matches
-from tallystick.services.books.queries import PaymentQuery, list_asset_codes, payments
+from tallystick.services.books.queries import PaymentQuery, list_asset_codes, list_payments
 from tallystick.services.books.queries.payee_names import find_payee_accounts
 from tallystick.services.books.queries.periods import get_block_time_ms
 from tallystick.services.books.web.amount_input import parse_possible_amounts
@@ -69,14 +69,14 @@ class SearchResults:
 
 async def show_search_page(page_request: PageRequest) -> web.StreamResponse:
     """Redirect to the only match for the search text, or render all matches."""
-    text = " ".join(page_request.field("q").split())
+    text = " ".join(page_request.query_parameter("q").split())
     text = quoted[1] if (quoted := _QUOTED.fullmatch(text)) else text
     if not text:
         return _redirect("/payments")
     if (path := _find_direct_link(text)) is not None:
         return _redirect(path)
     before, parts_before = (
-        parse_position(cursor_text) if (cursor_text := page_request.field(name)) else None
+        parse_position(cursor_text) if (cursor_text := page_request.query_parameter(name)) else None
         for name in ("before", "parts_before")
     )
     day = page_request.pages.zone.parse_day(text) if not text.isalnum() else None
@@ -86,7 +86,7 @@ async def show_search_page(page_request: PageRequest) -> web.StreamResponse:
     groups = results.finds
     if len(groups) == 1 and len(groups[0].payments) == 1 and results.searched_to is None:
         return _redirect(f"/payments/{groups[0].payments[0].place}")
-    return page_request.page("search.html", results.as_of, sought=text, found=results)
+    return page_request.render_page("search.html", results.as_of, sought=text, found=results)
 
 
 def _redirect(path: str) -> web.Response:
@@ -160,7 +160,7 @@ def _run_search_query(
     """
     matches: list[KnownPayment] = []
     for _ in range(SCAN_ROUNDS_MAX):
-        page = payments(snapshot, viewer, query)
+        page = list_payments(snapshot, viewer, query)
         matches += [
             known_payment for known_payment in page.lines if _has_exponent(known_payment, exponent)
         ]

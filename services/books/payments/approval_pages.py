@@ -55,12 +55,12 @@ async def show_approvals_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the approvals that await signatures, and the earlier ones."""
     values: dict[str, object] = {}
     for name in ("open", "earlier"):
-        text = page_request.field(name)
+        text = page_request.query_parameter(name)
         cursor = parse_int_param(text, name) if text else None
         page = await page_request.ask(list_approvals, name == "open", cursor, page_request.now_ms)
         rows = await page_request.ask(_describe_all, page.approvals, page_request.pages.zone)
         values[name] = {"rows": rows, "next": page.next, "is_later": cursor is not None}
-    return page_request.page("approvals.html", page.as_of, 200, **values)
+    return page_request.render_page("approvals.html", page.as_of, 200, **values)
 
 
 async def show_approval_page(page_request: PageRequest) -> web.StreamResponse:
@@ -140,7 +140,7 @@ async def _render_approval(
     ((_, description),) = await page_request.ask(_describe_all, [view], page_request.pages.zone)
     pseudonym = await _build_actions(page_request).pseudonym()
     signers = [step.author for step in view.stored.signing_steps]
-    return page_request.page(
+    return page_request.render_page(
         "approval.html",
         view.as_of,
         status,

@@ -84,7 +84,7 @@ def render_sign_page(
     """Render the page on which the user checks and signs `draft`, and then returns to `back`."""
     domain = _signing_domain(page_request)
     is_queue = isinstance(draft, ManageQueue | Resolve)
-    return page_request.page(
+    return page_request.render_page(
         "control_sign.html",
         heading=title,
         facts=facts,
@@ -143,7 +143,7 @@ async def submit_signed_control(page_request: PageRequest) -> web.StreamResponse
 def _render_failure_page(
     page_request: PageRequest, title: str, error_message: str, back_url: str, status: int
 ) -> web.Response:
-    return page_request.page(
+    return page_request.render_page(
         "control_sign.html", status=status, heading=title, fault=error_message, back=back_url
     )
 

@@ -135,8 +135,10 @@ cannot pay twice.
 async def show_payment_form(page_request: PageRequest) -> web.StreamResponse:
     """Render the payment form, filled in from the query string."""
     names = ("payer", "payee", "amount", "asset", "priority")
-    values = PaymentFormInput(**{name: page_request.field(name) for name in names})
-    return await _render_payment_form(page_request, values, occasion=page_request.field("occasion"))
+    values = PaymentFormInput(**{name: page_request.query_parameter(name) for name in names})
+    return await _render_payment_form(
+        page_request, values, occasion=page_request.query_parameter("occasion")
+    )
 
 
 async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
@@ -207,7 +209,7 @@ def render_signing_page(
     network_hash = genesis_hash(page_request.pages.books.genesis)
     domain = Domain(chain_of(network_hash), network_hash)
     signed_values = _to_form_input(terms, transfer)
-    return page_request.page(
+    return page_request.render_page(
         "sign.html",
         wish=form_input,
         asked=payment_request,
@@ -346,7 +348,7 @@ def _render_outcome_unknown(
     reason: str,
 ) -> web.Response:
     """Render the page for a payment whose outcome is unknown, with a button to check again."""
-    return page_request.page(
+    return page_request.render_page(
         "pay_open.html",
         status=202,
         wish=form_input,
@@ -372,7 +374,7 @@ async def _render_retry(
     """
     if not form_data.get("request"):
         return await _render_payment_form(page_request, form_input, form_error, 400)
-    return page_request.page(
+    return page_request.render_page(
         "asked_again.html",
         status=400,
         wish=form_input,
@@ -390,7 +392,7 @@ async def _render_payment_form(
     occasion: str = "",
 ) -> web.Response:
     as_of, accounts, assets = await page_request.ask(load_payment_form_options)
-    return page_request.page(
+    return page_request.render_page(
         "pay.html",
         as_of,
         status,

@@ -73,7 +73,7 @@ async def prepare_issuance(page_request: PageRequest) -> web.StreamResponse:
 async def _render_issuance_form(
     page_request: PageRequest, form: Mapping[str, str], error_message: str = ""
 ) -> web.Response:
-    return page_request.page(
+    return page_request.render_page(
         "issue.html",
         None,
         400 if error_message else 200,

@@ -78,7 +78,7 @@ async def _render_redemption_form(
     page_request: PageRequest, form: Mapping[str, str], error_message: str = ""
 ) -> web.Response:
     as_of, codes, account, holdings = await page_request.ask(_load_holdings)
-    return page_request.page(
+    return page_request.render_page(
         "redeem.html",
         as_of,
         400 if error_message else 200,

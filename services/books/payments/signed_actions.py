@@ -109,7 +109,7 @@ async def render_signing_page(
     if (approval_page := await offer_approval(page_request, draft, back)) is not None:
         return approval_page
     domain = _signing_domain(page_request)
-    return page_request.page(
+    return page_request.render_page(
         "action_sign.html",
         None,
         200,
@@ -173,7 +173,7 @@ def _render_unconfirmed(
     reason: str,
     is_refused: bool = False,
 ) -> web.Response:
-    return page_request.page(
+    return page_request.render_page(
         "action_open.html",
         status=400 if is_refused else 202,
         id=payment_id.hex(),

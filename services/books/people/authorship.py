@@ -58,7 +58,7 @@ def conceal_plain_authors(connection: Connection, vault: Vault) -> None:
 
 
 def _is_user(subject: DataSubject) -> bool:
-    return any(mark.startswith(USER) for mark in subject.marks)
+    return any(mark.startswith(USER) for mark in subject.identifiers)
 
 
 def _is_authored_by(column: Column[Any], subject: DataSubject) -> ColumnElement[bool]:
@@ -99,7 +99,7 @@ def _list_user_actions(connection: Connection, vault: Vault, subject: DataSubjec
 
 
 def _erase_authorship(connection: Connection, subject: DataSubject) -> int:
-    if subject.marks and not _is_user(subject):
+    if subject.identifiers and not _is_user(subject):
         return 0
     return sum(
         connection.execute(

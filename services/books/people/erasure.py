@@ -102,7 +102,7 @@ async def load_subject_data(
     vault = books.keys
     kinds = [kind for kind in kinds if not kind.is_confidential]
     subject = DataSubject(*await asyncio.to_thread(vault.same, person))
-    hold = await asyncio.to_thread(vault.held, person)
+    hold = await asyncio.to_thread(vault.get_legal_hold, person)
 
     def read(snapshot: ReadSnapshot) -> SubjectData:
         records = {
@@ -150,7 +150,7 @@ def count_protected_records(
     ids, marks = vault.list_held_subjects()
     held_subject = DataSubject(
         tuple(person_id for person_id in ids if person_id not in subject.ids),
-        tuple(mark for mark in marks if mark not in subject.marks),
+        tuple(mark for mark in marks if mark not in subject.identifiers),
     )
     if not held_subject.ids:
         return 0
@@ -225,7 +225,7 @@ async def erase_subject(
 
     def delete_unless_held(connection: Connection) -> dict[str, int]:
         # A hold may have been placed while the operator was reading the confirmation prompt.
-        if hold := vault.held(subject.ids[0]):
+        if hold := vault.get_legal_hold(subject.ids[0]):
             raise OperationalError(f"nothing was erased: a legal hold applies: {hold[0]}")
         if protected_count := count_protected_records(connection, vault, kinds, subject):
             raise OperationalError(
@@ -281,7 +281,7 @@ async def destroy_keys(
     index encrypted records for search.
     """
     vault = books.keys
-    if (shared_id := await asyncio.to_thread(vault.known, ANYBODY)) is not None:
+    if (shared_id := await asyncio.to_thread(vault.find_person, ANYBODY)) is not None:
         await books.database.write_durably(delete_records, kinds, DataSubject((shared_id,), ()))
         await asyncio.to_thread(vault.destroy_keys, [shared_id])
     await asyncio.to_thread(vault.add_search_secret)

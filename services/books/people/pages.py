@@ -46,7 +46,7 @@ async def search_payees(page_request: PageRequest) -> web.StreamResponse:
     if not text:
         return await _render_payees_page(page_request)
     (match,) = await page_request.ask(payee_directory.match_payees, [text])
-    error = f"{text} {match.fault}." if match.fault and not match.payees else ""
+    error = f"{text} {match.error}." if match.error and not match.payees else ""
     return await _render_payees_page(
         page_request, text=text, found=match.payees, faults=[error] if error else []
     )
@@ -69,14 +69,14 @@ async def import_payee_file(page_request: PageRequest) -> web.StreamResponse:
     file = (await page_request.request.post()).get("file")
     content = file.file.read() if isinstance(file, web.FileField) else b""
     payees = parse_payees(content, form.get("encoding", ""))
-    errors = [str(error) for error in payees.faults]
+    errors = [str(error) for error in payees.errors]
     result = AddPayeesResult()
     if not errors and payees.lines:
         result = await _store_payees(page_request, [line.texts for line in payees.lines], form)
         lines = payees.lines
         errors = [
             str(
-                payees.fault(
+                payees.make_error(
                     lines[invalid_payee.place].line, invalid_payee.field, invalid_payee.sentence
                 )
             )
@@ -148,8 +148,8 @@ async def _render_payees_page(
 
     If `found` is given, it contains the results of the search for `text`.
     """
-    ended = page_request.field("ended") == "yes"
-    before = page_request.field("before")
+    ended = page_request.query_parameter("ended") == "yes"
+    before = page_request.query_parameter("before")
     has_more = False
     if found is None:
         cursor = bytes.fromhex(before) if re.fullmatch("[0-9a-fA-F]{32}", before) else None
@@ -161,7 +161,7 @@ async def _render_payees_page(
     lacks_scope = not page_request.identity.gateway and await page_request.ask(
         payee_directory.has_gateway
     )
-    return page_request.page(
+    return page_request.render_page(
         "payees.html",
         status=400 if faults else 200,
         text=text,

@@ -50,7 +50,7 @@ class PayeeMatches:
 
     payees: tuple[DirectoryPayee, ...]
     """One payee per matching account, at most `MATCHES_MAX`."""
-    fault: str
+    error: str
     """Describes the problem if the text itself is malformed. Empty otherwise."""
 
 
@@ -113,7 +113,7 @@ def match_payees(
 ) -> list[PayeeMatches]:
     """Return the matching payees for each text. The user must choose if a text matches several."""
     queries = [parse_payee_query(text) for text in texts]
-    marks = {mark for query in queries for mark in query.marks}
+    marks = {mark for query in queries for mark in query.identifiers}
     entries_by_mark = payees.find_entries(
         snapshot.connection, require_vault(snapshot), require_directory_bank(viewer), marks
     )
@@ -126,11 +126,11 @@ def match_payees(
             _select_candidates(
                 [
                     payees_by_id[entry.id]
-                    for mark in query.marks
+                    for mark in query.identifiers
                     for entry in entries_by_mark.get(mark, ())
                 ]
             ),
-            query.fault,
+            query.error,
         )
         for query in queries
     ]
@@ -163,7 +163,7 @@ def resolve_payee(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> Party:
             )
             raise Refused(RejectReason.BAD_FIELD, message) from None
         problem = (
-            matches.fault
+            matches.error
             or "is neither an account id (40 hex digits) nor a payee in your directory"
         )
         raise Refused(RejectReason.BAD_FIELD, f"{text!r} {problem}.") from None

@@ -39,11 +39,11 @@ async def apply_corrections(books: Books, kinds: Sequence[RecordKind], person: P
     subject, entries = await _load_subject_and_entries(books, person)
     if len({name_mark(entry.payee.name) for entry in entries}) <= 1:
         return False
-    parts = partition_identifiers(subject.marks, entries)
+    parts = partition_identifiers(subject.identifiers, entries)
     owner_marks = await books.database.write_durably(
         _assign_entries, books.keys, subject, entries, parts
     )
-    if len(parts) == 1 and set(owner_marks.values()) <= set(subject.marks):
+    if len(parts) == 1 and set(owner_marks.values()) <= set(subject.identifiers):
         return False
     await _split_person(books, kinds, subject, parts, owner_marks)
     return True
@@ -60,7 +60,7 @@ async def separate_person(
         OperationalError: No identifier would remain, or an active entry links the two people.
     """
     subject, entries = await _load_subject_and_entries(books, person)
-    remaining_marks = {mark for mark in subject.marks if not mark.startswith(NAME)} - set(
+    remaining_marks = {mark for mark in subject.identifiers if not mark.startswith(NAME)} - set(
         moved_marks
     )
     if not remaining_marks:
@@ -70,7 +70,7 @@ async def separate_person(
         )
     parts = [PersonIdentity(remaining_marks), PersonIdentity(set(moved_marks))]
     for entry in (candidate for candidate in entries if candidate.ended_ms is None):
-        matching_parts = [part for part in parts if find_entry_marks(entry, part.marks)]
+        matching_parts = [part for part in parts if find_entry_marks(entry, part.identifiers)]
         if len(matching_parts) > 1:
             raise OperationalError(
                 "cannot split this person's record in two: the payee directory entry for "
@@ -117,7 +117,7 @@ def _assign_entries(
         or _find_corrected_mark(connection, vault, entry)
         or entry_marks[0]
         for entry in entries
-        if (entry_marks := find_entry_marks(entry, subject.marks))
+        if (entry_marks := find_entry_marks(entry, subject.identifiers))
     }
 
 
@@ -160,7 +160,7 @@ async def _split_person(
     def split_keys(keys: Connection) -> tuple[Separation, list[set[bytes]]]:
         owners = person_keys.split_shared_keys(keys, cipher, subject.ids[0])
         ids = person_keys.fetch_person_ids(keys, subject.ids[0])
-        moved_groups = [{owners[mark] for mark in part.marks} for part in parts[1:]]
+        moved_groups = [{owners[mark] for mark in part.identifiers} for part in parts[1:]]
         separation = Separation(
             frozenset(map(PersonId, ids)), {mark: PersonId(id_) for mark, id_ in owners.items()}
         )

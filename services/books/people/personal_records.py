@@ -14,11 +14,11 @@ from tallystick.services.books.database.store.approvals import decrypt_approvals
 from tallystick.services.books.database.store.encryption import (
     REFERENCE_PURPOSE,
     WEBHOOK_PURPOSE,
-    approval_purpose,
+    approval_associated_data,
     decode_people,
     encode_people,
-    note_purpose,
-    reference_purpose,
+    note_associated_data,
+    reference_associated_data,
 )
 from tallystick.services.books.database.store.payment_references import (
     PaymentKey,
@@ -221,7 +221,7 @@ def _subject_condition(table: Table, subject: DataSubject) -> ColumnElement[bool
 
     If the person's identifiers are lost, it matches by person id, which requires a full scan.
     """
-    if subject.marks:
+    if subject.identifiers:
         return table.c.account.in_(subject.accounts)
     return table.c.people.in_(subject.ids)
 
@@ -251,15 +251,15 @@ def _count_shared_webhooks(
 
 
 def _reassign_references(connection: Connection, vault: Vault, separation: Separation) -> None:
-    _reassign_rows(connection, vault, separation, REFERENCES, reference_purpose)
+    _reassign_rows(connection, vault, separation, REFERENCES, reference_associated_data)
 
 
 def _reassign_notes(connection: Connection, vault: Vault, separation: Separation) -> None:
-    _reassign_rows(connection, vault, separation, NOTES, note_purpose)
+    _reassign_rows(connection, vault, separation, NOTES, note_associated_data)
 
 
 def _reassign_approvals(connection: Connection, vault: Vault, separation: Separation) -> None:
-    _reassign_rows(connection, vault, separation, APPROVALS, approval_purpose)
+    _reassign_rows(connection, vault, separation, APPROVALS, approval_associated_data)
 
 
 def _reassign_rows(
@@ -276,7 +276,7 @@ def _reassign_rows(
             purpose = get_purpose(account, row.id)
             if (data := vault.open(decode_people(row.people), row.sealed, purpose)) is not None:
                 key = [column == row._mapping[column] for column in table.primary_key]
-                sealed = vault.seal([owner], data, purpose)
+                sealed = vault.encrypt([owner], data, purpose)
                 connection.execute(
                     update(table).where(*key).values(people=encode_people([owner]), sealed=sealed)
                 )

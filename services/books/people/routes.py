@@ -211,7 +211,7 @@ async def find_payees(request: web.Request) -> web.Response:
     texts = (await parse_json_body(request, WantedPayees)).texts
     viewer = get_viewer(request)
     results = [
-        MeantPayees(payees=[_serialize_payee(payee) for payee in match.payees], fault=match.fault)
+        MeantPayees(payees=[_serialize_payee(payee) for payee in match.payees], fault=match.error)
         for match in await run_query(request, payee_directory.match_payees, viewer, texts)
     ]
     return _json_response(FoundPayees(found=results))

@@ -387,8 +387,8 @@ async def send_test_event(request: web.Request) -> web.Response:
     )
     time_fields = event_time_fields(unix_ms())
     body = json.dumps({"type": "test", **time_fields, "data": {}}).encode()
-    attempt = await request.app[WEBHOOK_SENDER].attempt(webhook, f"test-{time.time_ns()}", body)
-    return _json_response(Tested(arrived=not attempt.why, why=attempt.why))
+    attempt = await request.app[WEBHOOK_SENDER].deliver(webhook, f"test-{time.time_ns()}", body)
+    return _json_response(Tested(arrived=not attempt.error, why=attempt.error))
 
 
 async def list_undelivered_events(request: web.Request) -> web.Response:

@@ -39,7 +39,7 @@ from tallystick.services.books.queries.payments import (
     find_affected_accounts,
     get_payment,
     list_entries,
-    payments,
+    list_payments,
 )
 from tallystick.services.books.queries.periods import (
     Period,
@@ -78,10 +78,10 @@ __all__ = [
     "list_entries",
     "list_governance_changes",
     "list_open_alerts",
+    "list_payments",
     "list_throughput",
     "list_validator_statuses",
     "parse_named_period",
-    "payments",
     "read_balances",
     "resolve_period",
     "snapshot_as_of",

@@ -104,8 +104,8 @@ def get_current_roles(
     compliance role is assigned.
     """
     del viewer
-    history = _ChangeHistory.of(snapshot)
-    holders = {GOVERNOR: (history.root(snapshot.genesis.governor).account, 0)}
+    history = _ChangeHistory.from_snapshot(snapshot)
+    holders = {GOVERNOR: (history.root_account(snapshot.genesis.governor).account, 0)}
     for settled_change in load_rule_changes(snapshot):
         if settled_change.height <= snapshot.as_of.height:
             for role in settled_change.change.roles:
@@ -145,37 +145,37 @@ def _fetch_change_rows(snapshot: ReadSnapshot, query: ChangeQuery, end: int) -> 
 class _ChangeReader:
     """Converts rows of signed governance changes into audit entries with old and new values."""
 
-    look: ReadSnapshot
+    snapshot: ReadSnapshot
     viewer: Viewer
-    wanted: ChangeQuery
+    query: ChangeQuery
     history: "_ChangeHistory" = field(init=False)
 
     def __post_init__(self) -> None:
-        self.history = _ChangeHistory.of(self.look)
+        self.history = _ChangeHistory.from_snapshot(self.snapshot)
 
     def iter_rule_changes(self, end: int) -> Iterator[SignedChange]:
         """Yield the matching changes of limits, tiers, new assets and roles, newest first."""
-        while rows := _fetch_change_rows(self.look, self.wanted, end):
-            yield from self.of(rows)
+        while rows := _fetch_change_rows(self.snapshot, self.query, end):
+            yield from self.iter_matching_changes(rows)
             end = rows[-1].position - 1
 
     def iter_bank_changes(self, end: int) -> Iterator[SignedChange]:
         """Yield the matching changes of banks and of assets' terms, newest first."""
-        for change in iter_bank_changes(self.look, end):
+        for change in iter_bank_changes(self.snapshot, end):
             if decisions := tuple(filter(self._matches_query, change.decisions)):
                 yield replace(change, decisions=decisions)
 
-    def of(self, rows: Sequence[AnyRow]) -> Iterator[SignedChange]:
+    def iter_matching_changes(self, rows: Sequence[AnyRow]) -> Iterator[SignedChange]:
         """Yield the changes that match the query, omitting details that the viewer may not see."""
         changes = [decode_change(row.body) for row in rows]
         parties = self._load_parties(changes)
         holders = (tier.holder for change in changes for tier in change.tiers)
-        tiers = _load_previous_tiers(self.look, [row.position for row in rows], holders)
+        tiers = _load_previous_tiers(self.snapshot, [row.position for row in rows], holders)
         for row, change in zip(rows, changes, strict=True):
             decisions = list(self._iter_decisions(row.position, change, parties, tiers))
             visible = tuple(decision for decision in decisions if self._matches_query(decision))
-            is_unfiltered = self.wanted == ChangeQuery(
-                before=self.wanted.before, limit=self.wanted.limit
+            is_unfiltered = self.query == ChangeQuery(
+                before=self.query.before, limit=self.query.limit
             )
             if visible or (is_unfiltered and not decisions):
                 yield SignedChange(
@@ -194,10 +194,10 @@ class _ChangeReader:
             account_ids.add(change.account)
             account_ids.update(tier.holder for tier in change.tiers)
             account_ids.update(role.holder for role in change.roles)
-        return parties_by_account(self.look, account_ids)
+        return parties_by_account(self.snapshot, account_ids)
 
     def _matches_query(self, decision: Decision) -> bool:
-        query, account = self.wanted, decision.account
+        query, account = self.query, decision.account
         if account is not None and not self.viewer.owns(account.account, account.participant):
             return False
         if query.account is not None and (account is None or account.account != query.account):
@@ -220,7 +220,7 @@ class _ChangeReader:
             yield Decision(
                 ChangeKind.LIMIT,
                 max(limit.from_height, next_height),
-                asset=self.history.asset(limit.asset),
+                asset=self.history.get_asset(limit.asset),
                 rule=limit.rule,
                 tier=limit.tier,
                 before=self.history.limits.get((position, _limit_key(limit))),
@@ -238,9 +238,9 @@ class _ChangeReader:
             yield Decision(
                 ChangeKind.ASSET,
                 next_height,
-                asset=self.history.asset(asset.code),
+                asset=self.history.get_asset(asset.code),
                 after=asset.supply_cap_minor,
-                holder=self.history.root(asset.issuer),
+                holder=self.history.root_account(asset.issuer),
             )
         for role in change.roles:
             previous_holder = self.history.roles.get((position, role.role))
@@ -273,21 +273,23 @@ def _load_previous_tiers(
 class _ChangeHistory:
     """The previous value of each limit and role at every change to it."""
 
-    look: ReadSnapshot
+    snapshot: ReadSnapshot
     chain: int
     limits: dict[tuple[int, _LimitKey], int] = field(default_factory=dict)
     roles: dict[tuple[int, str], bytes] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, look: ReadSnapshot) -> "_ChangeHistory":
-        genesis = look.genesis
-        history = cls(look, chain_of(genesis_hash(genesis)))
+    def from_snapshot(cls, snapshot: ReadSnapshot) -> "_ChangeHistory":
+        genesis = snapshot.genesis
+        history = cls(snapshot, chain_of(genesis_hash(genesis)))
         limits = {
             key: genesis_limit.limit_minor
             for key, genesis_limit in latest_limits(build_genesis_limits(genesis.rules)).items()
         }
-        roles = dict.fromkeys((GOVERNOR, COMPLIANCE), history.root(genesis.governor).account)
-        for position, change in load_rule_changes(look):
+        roles = dict.fromkeys(
+            (GOVERNOR, COMPLIANCE), history.root_account(genesis.governor).account
+        )
+        for position, change in load_rule_changes(snapshot):
             for limit in change.limits:
                 if _limit_key(limit) in limits:
                     history.limits[position, _limit_key(limit)] = limits[_limit_key(limit)]
@@ -298,14 +300,14 @@ class _ChangeHistory:
                 roles[role.role] = role.holder
         return history
 
-    def asset(self, code: str) -> Asset:
-        exponents = {entry.code: entry.exponent for entry in self.look.genesis.assets}
+    def get_asset(self, code: str) -> Asset:
+        exponents = {entry.code: entry.exponent for entry in self.snapshot.genesis.assets}
         return Asset(code, exponents.get(code, asset_decimals(code)))
 
-    def root(self, bank: int) -> Party:
+    def root_account(self, bank: int) -> Party:
         """Return a bank's root account."""
         account = account_id(self.chain, ParticipantId(bank), 0)
-        return Party(account, bank, bank_name(self.look, bank))
+        return Party(account, bank, bank_name(self.snapshot, bank))
 
 
 def _limit_key(limit: NewLimit) -> _LimitKey:

@@ -78,7 +78,7 @@ def iter_entry_ranges(
         if asset_filter in (None, held_asset):
             in_range = and_(entries.c.account == account, entries.c.asset == held_asset)
             yield IndexRange(
-                found=_select_entry_rows(snapshot, joined).where(in_range, *filters),
+                statement=_select_entry_rows(snapshot, joined).where(in_range, *filters),
                 scanned_positions=select(entries.c.position).where(in_range),
                 position=entries.c.position,
                 is_filtered=bool(filters),
@@ -93,7 +93,7 @@ def counterparty_range(
     in_range = entries.c.other == counterparty
     joined = entries.join(snapshot.tables.payments, entry_join_condition(snapshot))
     return IndexRange(
-        found=_select_entry_rows(snapshot, joined).where(
+        statement=_select_entry_rows(snapshot, joined).where(
             in_range, settled_condition(snapshot), *conditions
         ),
         scanned_positions=select(entries.c.position).where(in_range),
@@ -113,7 +113,7 @@ def payment_range(
     """
     payments = snapshot.tables.payments
     return IndexRange(
-        found=_select_payment_rows(snapshot, payments, payments.c.payer.label("side")).where(
+        statement=_select_payment_rows(snapshot, payments, payments.c.payer.label("side")).where(
             *index_conditions, *conditions
         ),
         scanned_positions=select(payments.c.position).where(*index_conditions),
@@ -158,7 +158,7 @@ def side_range(
         balance.scalar_subquery().label("balance_minor"),
     )
     return IndexRange(
-        found=_select_payment_rows(snapshot, snapshot.tables.payments, *columns).where(
+        statement=_select_payment_rows(snapshot, snapshot.tables.payments, *columns).where(
             *index_conditions, payments.asset.is_not(None), has_entry, *conditions
         ),
         scanned_positions=select(payments.position).where(*index_conditions),

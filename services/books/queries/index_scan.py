@@ -51,7 +51,7 @@ class PositionSpan:
 class IndexRange:
     """A contiguous range of rows in an index, in ledger order."""
 
-    found: Select[Any]
+    statement: Select[Any]
     """Selects the matching rows. Must include the columns `position` (first), `leg` and `side`."""
     scanned_positions: Select[Any]
     """Selects the `position` of every row in the range, whether or not it matches."""
@@ -195,7 +195,7 @@ def _merge_ranges(
         row
         for index_range in ranges
         for row in _fetch_span_rows(
-            snapshot, index_range, index_range.found, span, newest_first, limit, 0
+            snapshot, index_range, index_range.statement, span, newest_first, limit, 0
         )
     ]
     if rows and (len(ranges) > 1 or len({row[0] for row in rows}) < len(rows)):

@@ -33,7 +33,7 @@ def attach_messages(
     """Set `message` in each of these visible entries that has one."""
     if snapshot.messages is None or viewer.staff_bank is None:
         return tuple(entries)
-    owners = parties_by_account(snapshot, _accounts_of_lines(entries))
+    owners = parties_by_account(snapshot, _collect_line_accounts(entries))
     keys = [_entry_payment_key(entry, owners) for entry in entries]
     pairs = [(entry, key) for entry, key in zip(entries, keys, strict=True) if key is not None]
     payments = [key for entry, key in pairs if not entry.is_marker]
@@ -73,7 +73,7 @@ def payment_key(
     return PaymentKey(id_, *sides, asset.code, amount_minor)
 
 
-def _accounts_of_lines(entries: Sequence[Line | KnownPayment]) -> set[bytes]:
+def _collect_line_accounts(entries: Sequence[Line | KnownPayment]) -> set[bytes]:
     return {entry.account for entry in entries if isinstance(entry, Line)}
 
 

@@ -312,7 +312,7 @@ def _is_cacheable(snapshot: ReadSnapshot, rows: Sequence[AnyRow], names: Resolve
 
     A missing account or asset may be created later, which would change its bank or decimal places.
     """
-    if any(party.participant is None for party in names.people.values()):
+    if any(party.participant is None for party in names.parties.values()):
         return False
     if all(row.status == Status.SETTLED for row in rows):
         return True
@@ -328,7 +328,7 @@ def _encode_page(snapshot: ReadSnapshot, result: FoundRows, names: ResolvedNames
         CachedPage(
             since=CachedAt(snapshot.as_of.height, snapshot.as_of.time_ms),
             rows=[tuple(row) for row in result.rows],
-            people=dict(names.people),
+            people=dict(names.parties),
             codes=dict(names.codes),
             next=None if result.next is None else result.next.position,
             searched_to=None if result.searched_to is None else result.searched_to.position,

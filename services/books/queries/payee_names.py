@@ -49,7 +49,7 @@ def find_payee_accounts(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> Ma
     """Return the accounts and names of the payees that match a name, IBAN or account number."""
     if snapshot.vault is None or not _has_directory(viewer):
         return {}
-    marks = parse_payee_query(text).marks
+    marks = parse_payee_query(text).identifiers
     matches = find_entries(snapshot.connection, snapshot.vault, viewer.bank or 0, marks, ended=True)
     payees = [entry.payee for entries in matches.values() for entry in entries]
     return {payee.account: payee.name for payee in payees}

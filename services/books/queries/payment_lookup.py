@@ -72,7 +72,7 @@ def _find_by_reference(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> set
     for account, payment_id in payment_references.find_payments_by_reference(
         snapshot.connection, snapshot.vault, text
     ):
-        side = viewer.side(account, lookup_participant(snapshot, account), None, None)
+        side = viewer.get_side(account, lookup_participant(snapshot, account), None, None)
         if PaymentDetail.REFERENCE in VISIBLE_DETAILS[side]:
             positions |= _find_by_ids(snapshot, [payment_id], _payer_condition(snapshot, account))
     return positions

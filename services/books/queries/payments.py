@@ -76,7 +76,7 @@ _REASONS_NOT_USING_ID: Final = (
 """Rejections that do not consume the idempotency key, which may belong to another payment."""
 
 
-def payments(
+def list_payments(
     snapshot: ReadSnapshot, viewer: Viewer, payment_query: PaymentQuery
 ) -> Page[KnownPayment]:
     """Return one page of the payments that the viewer may see, oldest or newest first."""
@@ -208,7 +208,7 @@ def get_payment_legs(
 
 
 def _select_payment(snapshot: ReadSnapshot, locator: Place | tuple[bytes, bytes]) -> Select[Any]:
-    statement = payment_range(snapshot, (), ()).found
+    statement = payment_range(snapshot, (), ()).statement
     columns = snapshot.tables.payments.c
     if isinstance(locator, Place):
         return statement.where(columns.position == locator.position).order_by(columns.leg)

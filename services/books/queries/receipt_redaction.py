@@ -40,7 +40,7 @@ def can_read_receipt(viewer: Viewer, payment: KnownPayment) -> bool:
     payer, payee = payment.payer, payment.payee
     payee_fields = (None, None) if payee is None else (payee.account, payee.participant)
     return PaymentDetail.RECEIPT in _get_visible_details(
-        viewer.side(payer.account, payer.participant, *payee_fields), payment.kind
+        viewer.get_side(payer.account, payer.participant, *payee_fields), payment.kind
     )
 
 
@@ -66,7 +66,7 @@ def redact_receipt(snapshot: ReadSnapshot, viewer: Viewer, receipt: Receipt) -> 
     if viewer.everything:
         return receipt
     payer = receipt.outcome.account
-    side = viewer.side(payer, lookup_participant(snapshot, payer), None, None)
+    side = viewer.get_side(payer, lookup_participant(snapshot, payer), None, None)
     if side is ViewerSide.NOBODY:  # they may see the payment, so they are on the payee's side
         side = ViewerSide.PAYEE if viewer.is_customer else ViewerSide.PAYEE_BANK
     if side is ViewerSide.PAYER_BANK and _is_foreign_order(snapshot, viewer, receipt):

@@ -87,7 +87,7 @@ AnyRow: TypeAlias = Any
 class ResolvedNames:
     """The accounts and assets that a set of rows refers to, keyed by their internal numbers."""
 
-    people: Mapping[int, Party]
+    parties: Mapping[int, Party]
     codes: Mapping[int, Asset]
 
 
@@ -113,7 +113,7 @@ def build_lines(
     Pass `resolved` if the rows' accounts and assets have already been looked up.
     """
     resolved = resolved or resolve_names(snapshot, rows, LINE_PARTIES)
-    parties_by_number = attach_payee_names(snapshot, viewer, resolved.people)
+    parties_by_number = attach_payee_names(snapshot, viewer, resolved.parties)
     assets_by_number = resolved.codes
     references = _fetch_references(snapshot, viewer, rows, parties_by_number)
     refunds = find_refund_originals(snapshot, rows)
@@ -148,7 +148,7 @@ def build_lines(
                 findings=_visible_findings(row, visible_details),
                 request=get_request_hash(row),
                 refunds=refunds.get((row.position, row.leg)),
-                waited=hold_outcomes.get(row.position),
+                hold_outcome=hold_outcomes.get(row.position),
                 limit_findings=_visible_limit_findings(row, visible_details),
                 detail=LegDetail(row.kind, row.leg, row.side % 2 == 0)
                 if row.kind in DETAILED_KINDS
@@ -192,7 +192,7 @@ def build_payments(
     `resolved` is the same as in `build_lines`.
     """
     resolved = resolved or resolve_names(snapshot, rows, PAYMENT_PARTIES)
-    parties_by_number = attach_payee_names(snapshot, viewer, resolved.people)
+    parties_by_number = attach_payee_names(snapshot, viewer, resolved.parties)
     assets_by_number = resolved.codes
     references = _fetch_references(snapshot, viewer, rows, parties_by_number)
     refunds = find_refund_originals(snapshot, rows)
@@ -221,7 +221,7 @@ def build_payments(
             findings=_visible_findings(row, visible_details),
             request=get_request_hash(row),
             refunds=refunds.get((row.position, row.leg)),
-            waited=hold_outcomes.get(row.position),
+            hold_outcome=hold_outcomes.get(row.position),
             limit_findings=_visible_limit_findings(row, visible_details),
             leg=row.leg,
             is_marker=is_marker_row(row.kind, row.payer, row.payee, row.request),
@@ -289,8 +289,8 @@ def _get_visible_details(
     viewer: Viewer, payer: Party, payee: Party | None
 ) -> frozenset[PaymentDetail]:
     if payee is None:
-        return VISIBLE_DETAILS[viewer.side(payer.account, payer.participant, None, None)]
-    side = viewer.side(payer.account, payer.participant, payee.account, payee.participant)
+        return VISIBLE_DETAILS[viewer.get_side(payer.account, payer.participant, None, None)]
+    side = viewer.get_side(payer.account, payer.participant, payee.account, payee.participant)
     return VISIBLE_DETAILS[side]
 
 

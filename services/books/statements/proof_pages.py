@@ -35,16 +35,16 @@ class ProofStatus:
     first: int
     last: int
     are_there: bool
-    wish: ProofJob | None
+    job: ProofJob | None
 
 
 async def show_proofs_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the status of a period's proofs: ready, in progress or not yet requested."""
     account = parse_account(page_request.request.match_info["account"])
-    period = page_request.field("period")
+    period = page_request.query_parameter("period")
     as_of, proofs = await page_request.ask(_load_proof_status, account, period, page_request)
     path = f"/accounts/{account.hex()}/statement"
-    return page_request.page(
+    return page_request.render_page(
         "proofs.html", as_of, proofs=proofs, account=account, path=path, text=period
     )
 
@@ -68,7 +68,7 @@ def _load_proof_status(
 async def request_proofs(page_request: PageRequest) -> web.StreamResponse:
     """Queue proof generation for the period, then redirect to the status page."""
     account = parse_account(page_request.request.match_info["account"])
-    period = page_request.field("period")
+    period = page_request.query_parameter("period")
     form = await page_request.request.post()
     if not page_request.pages.sessions.is_csrf_token_valid(
         page_request.request.cookies.get(CSRF_COOKIE, ""), str(form.get("mark"))
@@ -87,7 +87,7 @@ async def request_proofs(page_request: PageRequest) -> web.StreamResponse:
 async def download_proven_statement(page_request: PageRequest) -> web.StreamResponse:
     """Send the statement with its proofs as a download."""
     account = parse_account(page_request.request.match_info["account"])
-    period = page_request.field("period")
+    period = page_request.query_parameter("period")
     _, proofs = await page_request.ask(_load_proof_status, account, period, page_request)
     with page_request.request.app[PROOF_LIMITER].reserve(page_request.viewer.name, 1):
         statement = await build_proven_statement(

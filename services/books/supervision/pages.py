@@ -69,7 +69,7 @@ class SupervisionPageData:
     """Empty for a past day."""
 
     @property
-    def up(self) -> int | None:
+    def online_count(self) -> int | None:
         """The number of validators that are online; None until all have been checked."""
         if any(member.state is MemberState.UNKNOWN for member in self.members):
             return None
@@ -83,11 +83,11 @@ class SupervisionPageData:
 async def show_supervision_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the supervision page for the selected day (today by default)."""
     day = page_request.day
-    asset = page_request.field("asset").upper()
+    asset = page_request.query_parameter("asset").upper()
     as_of, data = await page_request.run_query_for_day(
         day, load_supervision_data, day, asset, page_request.now_ms
     )
-    return page_request.page(
+    return page_request.render_page(
         "supervision.html", as_of, screen=data, day=day, window_days=WINDOW_DAYS
     )
 

@@ -43,7 +43,7 @@ from tallystick.services.books.queries import (
     get_payment,
     history,
     list_bank_positions,
-    payments,
+    list_payments,
     resolve_period,
     snapshot_as_of,
 )
@@ -155,7 +155,7 @@ async def show_treasury_page(page_request: PageRequest) -> web.StreamResponse:
     viewer = page_request.viewer
     if viewer.bank is None:
         if not viewer.accounts:
-            return page_request.page("nothing.html")
+            return page_request.render_page("nothing.html")
         return await _render_treasury_page(page_request, min(viewer.accounts))
     return await _render_treasury_page(
         page_request, _bank_root_account(page_request.pages.books.genesis, viewer.bank)
@@ -172,7 +172,7 @@ def _chain_id(genesis: Genesis) -> int:
     return chain_of(genesis_hash(genesis))
 
 
-async def account(page_request: PageRequest) -> web.StreamResponse:
+async def show_account_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the treasury page for the account in the URL, if the user may see it."""
     return await _render_treasury_page(
         page_request, parse_account(page_request.request.match_info["account"])
@@ -183,11 +183,13 @@ async def _render_treasury_page(
     page_request: PageRequest, account_bytes: bytes
 ) -> web.StreamResponse:
     day = page_request.day
-    asset = page_request.field("asset").upper()
+    asset = page_request.query_parameter("asset").upper()
     zone = page_request.pages.zone.info
     data = await page_request.ask(load_treasury_data, account_bytes, asset, day, zone)
     is_owner = not page_request.viewer.everything
-    return page_request.page("treasury.html", data.as_of, screen=data, day=day, owns=is_owner)
+    return page_request.render_page(
+        "treasury.html", data.as_of, screen=data, day=day, owns=is_owner
+    )
 
 
 def load_treasury_data(
@@ -353,7 +355,7 @@ def _load_rejection_groups(
             from_ms=since_ms,
             markers=MarkerFilter.REJECTIONS,
         )
-        self_transfers, has_more = _fill_page(partial(payments, snapshot, viewer), query)
+        self_transfers, has_more = _fill_page(partial(list_payments, snapshot, viewer), query)
         results.append(([entry for entry in self_transfers if entry.is_marker], has_more))
     failures = [(entry, has_more) for entries, has_more in results for entry in entries]
     failures.sort(key=lambda failure: failure[0].place, reverse=True)

@@ -129,7 +129,7 @@ class Day:
     to_ms: int
 
     @property
-    def before(self) -> str:
+    def previous_day(self) -> str:
         """The previous day in ISO format, for use in URLs."""
         return (self.date - timedelta(days=1)).isoformat()
 
@@ -152,7 +152,7 @@ class Zone:
 
     info: ZoneInfo
 
-    def at(self, ms: int) -> datetime:
+    def to_local_time(self, ms: int) -> datetime:
         """Convert a block time to a local datetime."""
         return (datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=ms)).astimezone(self.info)
 
@@ -166,7 +166,7 @@ class Zone:
 
     def day_containing(self, ms: int) -> Day:
         """Return the day that contains the time `ms`."""
-        return self.day(self.at(ms).date())
+        return self.day(self.to_local_time(ms).date())
 
     def parse_day(self, text: str) -> Day | None:
         """Parse a date in the format `2026-12-23` or `23.12.2026`. Return None if it is invalid."""
@@ -182,20 +182,20 @@ class Zone:
             return None
         return self.day(parsed) if 1970 < parsed.year <= _YEAR_MAX else None
 
-    def clock(self, ms: int) -> str:
+    def format_time(self, ms: int) -> str:
         """Format a time of day, as in `14:03:22`."""
-        return self.at(ms).strftime("%H:%M:%S")
+        return self.to_local_time(ms).strftime("%H:%M:%S")
 
-    def when(self, ms: int) -> str:
+    def format_datetime(self, ms: int) -> str:
         """Format a date and time, as in `23 Dec 2026, 14:03:22`."""
-        local_time = self.at(ms)
+        local_time = self.to_local_time(ms)
         return f"{local_time.day} {local_time:%b %Y, %H:%M:%S}"
 
     def name(self, ms: int) -> str:
         """Return the zone's name and its abbreviation at time `ms`, as in `Europe/Zurich (CET)`.
         Omit the abbreviation if it equals the name.
         """
-        abbreviation = self.at(ms).tzname() or ""
+        abbreviation = self.to_local_time(ms).tzname() or ""
         return (
             self.info.key
             if abbreviation in {"", self.info.key}

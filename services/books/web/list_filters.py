@@ -33,25 +33,25 @@ _NON_FILTER_PARAMS: Final = ("before", "after", "period", "day")
 class Filters:
     """A list's parsed filters, with the values and errors to show in its form."""
 
-    wanted: PaymentQuery
-    chosen: dict[str, str]
+    query: PaymentQuery
+    values: dict[str, str]
     """The text of each filter that is set, by name."""
-    faults: tuple[str, ...]
+    errors: tuple[str, ...]
     assets: Sequence[str]
     """Asset codes to offer, including assets added after genesis."""
     banks: Banks
 
     def text(self, name: str) -> str:
         """Return the text of the filter `name`, or "" if it is not set."""
-        return self.chosen.get(name, "")
+        return self.values.get(name, "")
 
-    def address(self, path: str, place: Place | None, newest_first: bool = True) -> str:
+    def next_page_url(self, path: str, place: Place | None, newest_first: bool = True) -> str:
         """Return the URL of the list's next page, with the same filters.
 
         `place` is the paging cursor: the page starts after that ledger position.
         """
         cursor_param = "before" if newest_first else "after"
-        fields = self.chosen | ({} if place is None else {cursor_param: str(place)})
+        fields = self.values | ({} if place is None else {cursor_param: str(place)})
         return f"{path}?{urlencode(fields)}" if fields else path
 
 

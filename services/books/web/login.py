@@ -32,7 +32,7 @@ async def show_sign_in_page(request: web.Request) -> web.Response:
     pages = request.app[WEB_DEPENDENCIES]
     now_ms = pages.now_ms()
     next_path = safe_redirect_path(request.query.get("next", "/"))
-    if pages.sessions.of(request, now_ms) is not None:
+    if pages.sessions.get_identity(request, now_ms) is not None:
         return web.Response(status=303, headers={hdrs.LOCATION: next_path})
     return render_sign_in_form(request, next_path)
 
@@ -67,7 +67,7 @@ def render_sign_in_form(
     """
     pages = request.app[WEB_DEPENDENCIES]
     provider_names = () if pages.issuers is None else pages.issuers.provider_names()
-    return pages.rendering.page(
+    return pages.renderer.render_page(
         request,
         "sign_in.html",
         pages.now_ms(),
@@ -109,7 +109,7 @@ async def sign_out(request: web.Request) -> web.Response:
         return web.Response(status=303, headers={hdrs.LOCATION: "/"})
     logout_url = _provider_logout_url(request)
     if logout_url:
-        response = pages.rendering.page(
+        response = pages.renderer.render_page(
             request, "arriving.html", pages.now_ms(), address=logout_url
         )
     else:
@@ -122,7 +122,7 @@ async def sign_out(request: web.Request) -> web.Response:
 def _provider_logout_url(request: web.Request) -> str:
     """Return the identity provider's sign-out URL, or "" if the user signed in with a token."""
     pages = request.app[WEB_DEPENDENCIES]
-    identity = pages.sessions.of(request, pages.now_ms())
+    identity = pages.sessions.get_identity(request, pages.now_ms())
     if pages.issuers is None or identity is None or not identity.issuer:
         return ""
     id_token = (

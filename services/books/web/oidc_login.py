@@ -131,7 +131,7 @@ class IssuerSignIn:
             params["acr_values"] = " ".join(sorted(login.acr))
         return _append_query(endpoints.sign_in, params), pending
 
-    async def end(
+    async def complete(
         self, pending: PendingSignIn | None, params: Mapping[str, str]
     ) -> CompletedSignIn:
         """Complete the sign-in from the provider's callback parameters. Raise `Refused` with a

@@ -60,8 +60,8 @@ async def handle_oidc_callback(request: web.Request) -> web.Response:
     if pending is not None and pages.now_ms() >= pending.ends_ms:
         pending = None
     try:
-        completed = await pages.issuers.end(pending, request.query)
-        response = pages.rendering.page(
+        completed = await pages.issuers.complete(pending, request.query)
+        response = pages.renderer.render_page(
             request, "arriving.html", pages.now_ms(), address=completed.next
         )
         session_length = await begin_session(response, pages, completed.identity)

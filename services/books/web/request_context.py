@@ -42,7 +42,7 @@ class WebDependencies:
     books: Books
     sign_in: SignIn
     sessions: Sessions
-    rendering: PageRenderer
+    renderer: PageRenderer
     zone: Zone
     now_ms: Callable[[], int]
     recorder: AccessRecorder
@@ -70,7 +70,7 @@ class PageRequest:
     def viewer(self) -> Viewer:
         return self.identity.viewer
 
-    def field(self, name: str) -> str:
+    def query_parameter(self, name: str) -> str:
         """Return the query parameter `name` without surrounding whitespace, or "" if it is
         absent.
         """
@@ -86,7 +86,7 @@ class PageRequest:
         """The day given by the `day` parameter, or today. Raises `Refused(BAD_REQUEST)` for an
         invalid or future date.
         """
-        text = self.field("day")
+        text = self.query_parameter("day")
         day = self.pages.zone.parse_day(text) if text else self.today
         if day is None:
             raise Refused(
@@ -138,7 +138,7 @@ class PageRequest:
         """Return the uncleared sanctions hits on a pending payment that the user may see."""
         return await self.ask(self.pages.list_payment_hits, digest, self.identity.compliance)
 
-    def page(
+    def render_page(
         self, template: str, as_of: AsOf | None = None, status: int = 200, **values: object
     ) -> web.Response:
         """Render `template` as the response. Pages for past days do not refresh themselves."""
@@ -147,7 +147,7 @@ class PageRequest:
         values |= {"today": self.today.date, "is_today": is_today} | (
             {} if is_today else {"poll": None}
         )
-        return self.pages.rendering.page(
+        return self.pages.renderer.render_page(
             self.request, template, self.now_ms, self.identity, as_of, status, **values
         )
 
@@ -164,7 +164,7 @@ def require_sign_in(handler: PageHandler) -> Handler:
     async def handle_request(request: web.Request) -> web.StreamResponse:
         pages = request.app[WEB_DEPENDENCIES]
         now_ms = pages.now_ms()
-        identity = pages.sessions.of(request, now_ms)
+        identity = pages.sessions.get_identity(request, now_ms)
         if identity is None or not pages.sign_in.is_trusted(identity):
             return _redirect_to_sign_in(request, pages, now_ms)
         page_request = PageRequest(request, pages, identity, now_ms)
@@ -178,7 +178,7 @@ def require_sign_in(handler: PageHandler) -> Handler:
             await _log_view(page_request)
             return await handler(page_request)
         except Refused as refusal:
-            return problem(request, refusal.reason, refusal.detail, identity)
+            return render_error_page(request, refusal.reason, refusal.detail, identity)
         except ConnectionError:
             raise  # the client has disconnected
         except OperationalError as error:
@@ -240,7 +240,7 @@ def _redirect_to_sign_in(request: web.Request, pages: WebDependencies, now_ms: i
     ):
         # The user followed a cross-site link, as in an email. Browsers withhold the session cookie
         # until one of our own pages navigates.
-        return pages.rendering.page(request, "arriving.html", now_ms, address=request.path_qs)
+        return pages.renderer.render_page(request, "arriving.html", now_ms, address=request.path_qs)
     response = web.Response(status=303, headers={hdrs.LOCATION: url})
     if SESSION_COOKIE in request.cookies:
         delete_cookie(response, SESSION_COOKIE)
@@ -257,13 +257,13 @@ _STATUS_BY_REASON: Final = {
 }
 
 
-def problem(
+def render_error_page(
     request: web.Request, reason: RejectReason, detail: str, identity: Identity | None
 ) -> web.Response:
     """Render the error page for a refused request, with the HTTP status that matches `reason`."""
     pages = request.app[WEB_DEPENDENCIES]
     status = _STATUS_BY_REASON.get(reason, 400)
-    page = pages.rendering.page(
+    page = pages.renderer.render_page(
         request,
         "problem.html",
         pages.now_ms(),
@@ -282,4 +282,4 @@ def _render_failure(
     request: web.Request, identity: Identity, template: str, status: int
 ) -> web.Response:
     pages = request.app[WEB_DEPENDENCIES]
-    return pages.rendering.page(request, template, pages.now_ms(), identity, status=status)
+    return pages.renderer.render_page(request, template, pages.now_ms(), identity, status=status)

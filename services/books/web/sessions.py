@@ -134,7 +134,7 @@ class Sessions:
         except (ValueError, InvalidTag, msgspec.MsgspecError):
             return None
 
-    def of(self, request: web.Request, now_ms: int) -> Identity | None:
+    def get_identity(self, request: web.Request, now_ms: int) -> Identity | None:
         """Return the identity in the request's session cookie, or None if there is no valid
         session.
         """

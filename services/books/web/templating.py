@@ -109,10 +109,10 @@ class StaticFiles:
                 )
         return stylesheet
 
-    def address(self, name: str) -> str:
+    def url(self, name: str) -> str:
         return f"/static/{name}?{self._content_hashes[name]}"
 
-    async def answer(self, request: web.Request) -> web.Response:
+    async def serve(self, request: web.Request) -> web.Response:
         """Serve a static file. It may be cached indefinitely if the URL has the current content
         hash.
         """
@@ -153,11 +153,11 @@ class PageRenderer:
         self._environment.globals |= {
             "network": genesis.name,
             "exponents": _Decimals({asset.code: asset.exponent for asset in genesis.assets}),
-            "static": self.statics.address,
+            "static": self.statics.url,
             "zone_key": zone.info.key,
-            "when": zone.when,
-            "clock": zone.clock,
-            "iso": lambda ms: zone.at(ms).isoformat(timespec="milliseconds"),
+            "when": zone.format_datetime,
+            "clock": zone.format_time,
+            "iso": lambda ms: zone.to_local_time(ms).isoformat(timespec="milliseconds"),
             "plain": format_amount,
             "money": rejection_advice.format_money,
             "percent": formatting.format_percent,
@@ -186,7 +186,7 @@ class PageRenderer:
             "strongest": rejection_advice.most_severe_finding,
         }
 
-    def page(
+    def render_page(
         self,
         request: web.Request,
         name: str,
@@ -254,8 +254,8 @@ class PageRenderer:
     def _make_time_formatter(self, from_ms: int, to_ms: int) -> object:
         def format_time(ms: int) -> str:
             if from_ms <= ms < to_ms:
-                return self._zone.clock(ms)
-            moment = self._zone.at(ms)
+                return self._zone.format_time(ms)
+            moment = self._zone.to_local_time(ms)
             return f"{moment.day} {moment:%b, %H:%M}"
 
         return format_time

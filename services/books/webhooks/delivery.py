@@ -42,7 +42,7 @@ RETRY_AFTER_S_MAX: Final = 86_400
 class DeliveryAttempt:
     """The result of sending one event once."""
 
-    why: str = ""
+    error: str = ""
     """Why the event was not delivered; empty if it was."""
     is_gone: bool = False
     """Whether the receiver responded with 410 Gone, which disables the webhook."""
@@ -120,7 +120,7 @@ class WebhookSender:
             timeout=aiohttp.ClientTimeout(total=ATTEMPT_TIMEOUT_S),
         )
 
-    async def attempt(self, webhook: Webhook, event_id: str, body: bytes) -> DeliveryAttempt:
+    async def deliver(self, webhook: Webhook, event_id: str, body: bytes) -> DeliveryAttempt:
         """Send the event once. It is delivered if the receiver answers 2xx within
         `ATTEMPT_TIMEOUT_S`.
         """

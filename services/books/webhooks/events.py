@@ -33,13 +33,13 @@ class LedgerEvents:
     def __init__(self, books: Books) -> None:
         self._books = books
 
-    async def after(self, webhook: Webhook, most: int) -> tuple[Sequence[Event], int]:
+    async def read_events_after(self, webhook: Webhook, most: int) -> tuple[Sequence[Event], int]:
         """Return a webhook's next page of events, and the ledger position up to which that page is
         complete.
         """
         return await self._books.ask(_read_events_after, webhook, most)
 
-    async def at(self, webhook: Webhook, position: int, side: int) -> Event | None:
+    async def read_event_at(self, webhook: Webhook, position: int, side: int) -> Event | None:
         """Reload a single payment event to retry its delivery. Return None if the webhook's owner
         may no longer see it.
         """

@@ -338,8 +338,10 @@ def encrypt_webhook_columns(vault: Vault, viewer: str, secrets: Sequence[str]) -
     customer's webhooks use that customer's key, so they are erased with the customer.
     """
     accounts = [bytes.fromhex(account) for account in json.loads(viewer)[3]]
-    people = lookup_account_owners(vault, accounts) or [vault.person(BANK_PERSON_MARK)]
-    ciphertext = vault.seal(people, json.dumps([viewer, *secrets]).encode(), WEBHOOK_PURPOSE)
+    people = lookup_account_owners(vault, accounts) or [
+        vault.get_or_create_person(BANK_PERSON_MARK)
+    ]
+    ciphertext = vault.encrypt(people, json.dumps([viewer, *secrets]).encode(), WEBHOOK_PURPOSE)
     return {"people": encode_people(people), "sealed": ciphertext}
 
 

@@ -47,15 +47,15 @@ class Event:
 class EventSource(Protocol):
     """A source of webhook events."""
 
-    async def after(self, webhook: Webhook, most: int) -> tuple[Sequence[Event], int]:
+    async def read_events_after(self, webhook: Webhook, most: int) -> tuple[Sequence[Event], int]:
         """Return up to `most` new events for a webhook, and the position up to which the list is
         complete.
 
-        Like `at`, it raises `Refused` while the books service cannot provide events.
+        Like `read_event_at`, it raises `Refused` while the books service cannot provide events.
         """
         ...
 
-    async def at(self, webhook: Webhook, position: int, side: int) -> Event | None:
+    async def read_event_at(self, webhook: Webhook, position: int, side: int) -> Event | None:
         """Return the event at a position for a retry, or None if the webhook's owner may no longer
         see it.
         """
@@ -149,7 +149,7 @@ class WebhookWorker:
         """
         if not await self._database.read(subscriptions.has_queue_capacity, webhook.number):
             return webhook.position
-        events, position = await self._events.after(webhook, CONCURRENT_DELIVERIES)
+        events, position = await self._events.read_events_after(webhook, CONCURRENT_DELIVERIES)
         if position != webhook.position:
             deliveries = [Delivery(event.position, event.side, 0, None, "") for event in events]
             await self._send_batch(webhook, list(zip(deliveries, events, strict=True)), position)
@@ -161,7 +161,7 @@ class WebhookWorker:
             subscriptions.list_due_deliveries, webhook.number, self._now_ms(), CONCURRENT_DELIVERIES
         )
         pairs = [
-            (delivery, await self._events.at(webhook, delivery.position, delivery.side))
+            (delivery, await self._events.read_event_at(webhook, delivery.position, delivery.side))
             for delivery in due
         ]
         if pairs:
@@ -177,11 +177,11 @@ class WebhookWorker:
             if event is None:
                 return DeliveryAttempt()
             event_id = subscriptions.format_event_id(event.position, event.side)
-            return await self._sender.attempt(webhook, event_id, event.body)
+            return await self._sender.deliver(webhook, event_id, event.body)
 
         attempts = await asyncio.gather(*(deliver_event(event) for _, event in pairs))
         results = [
-            replace(pair[0], why=result.why) for pair, result in zip(pairs, attempts, strict=True)
+            replace(pair[0], why=result.error) for pair, result in zip(pairs, attempts, strict=True)
         ]
         delivered = [delivery for delivery in results if not delivery.why]
         failed = [delivery for delivery in results if delivery.why]

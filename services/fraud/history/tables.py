@@ -57,8 +57,8 @@ class ExportedTable:
     def fields(self, row: Row) -> dict[str, str]:
         """Return a row's text by field. Raise `ValueError` if it does not fit the header."""
         cells = row.cells
-        if row.fault:
-            raise ValueError(row.fault)
+        if row.error:
+            raise ValueError(row.error)
         if len(cells) <= max(self.columns.values()) or any(cells[len(self.header) :]):
             raise ValueError(
                 f"found {len(cells)} cells, but the header has {len(self.header)}; check the "

@@ -103,12 +103,14 @@ class Backtest:
             self.first_ms, self.last_ms = self.first_ms or payment.time_ms, payment.time_ms
             for rule in self.draft.rules:
                 self.rules[rule.name].in_scope += any(map(rule.scope.includes, observed))
-            draft_hits = [hit for observation in observed for hit in self.draft.hits(observation)]
+            draft_hits = [
+                hit for observation in observed for hit in self.draft.find_hits(observation)
+            ]
             active_hits = [
                 hit
                 for observation in observed
                 if self.active
-                for hit in self.active.hits(observation)
+                for hit in self.active.find_hits(observation)
             ]
             self._record_finding(Finding(labelled, draft_hits, active_hits))
         self._history.record_payment(payment)

@@ -64,7 +64,7 @@ class RuleMonitor:
         """
         for store in self._stores:
             try:
-                version = store.state().active
+                version = store.read_state().active
                 current = self.active.get(store.bank)
                 if version is not None and (current is None or current.version != version):
                     self.active[store.bank] = store.load(version)
@@ -91,7 +91,7 @@ class RuleMonitor:
 
         def collect_hold_hits(history: PaymentHistory, timed_payment: ObservedPayment) -> None:
             observation = Observation(history, timed_payment, "outgoing")
-            hits.extend(hit for hit in rules.hits(observation) if hit.rule.action == "hold")
+            hits.extend(hit for hit in rules.find_hits(observation) if hit.rule.action == "hold")
 
         features = in_flight.compute_features(payment, collect_hold_hits)
         if hits:
@@ -104,7 +104,7 @@ class RuleMonitor:
         for bank in dict.fromkeys((payment.bank, payment.payee_bank)):
             if (rules := self.active.get(bank)) is not None:
                 for observation in iter_observations(bank, history, payment):
-                    hits |= {(bank, hit.rule.name): hit for hit in rules.hits(observation)}
+                    hits |= {(bank, hit.rule.name): hit for hit in rules.find_hits(observation)}
         if payment.went.is_new:
             # The reviewer needs the values that caused the hold, even if they have changed since.
             hold_hits = self._hold_hits.get((payment.payer, payment.digest_end)) or ()

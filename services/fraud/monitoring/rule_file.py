@@ -102,9 +102,9 @@ def parse_rules(content: bytes, source: str, decimals: Mapping[str, int]) -> Rul
             else {"": top_level_lines.get("rule", 0)}
         )
         reader = _RuleReader(row, field_lines, lines, errors)
-        rule = reader.rule(decimals)
+        rule = reader.parse_rule(decimals)
         if rule.name and rule.name.casefold() in names:
-            reader.error("name", f"another rule is already named {rule.name!r}; rename one")
+            reader.record_error("name", f"another rule is already named {rule.name!r}; rename one")
         names.add(rule.name.casefold())
         if row.get("enabled", True):
             rules.append(rule)
@@ -162,7 +162,7 @@ class _RuleReader:
         self._lines = lines
         self._errors = errors
 
-    def error(self, field: str, message: str, quoted: str = "") -> None:
+    def record_error(self, field: str, message: str, quoted: str = "") -> None:
         """Record an error at the field's line, or at the later line that contains `quoted`."""
         first_line = self._field_lines.get(field) or self._field_lines[""]
         matching_lines = (
@@ -174,30 +174,34 @@ class _RuleReader:
             (next(matching_lines, first_line) if quoted and first_line else first_line, message)
         )
 
-    def rule(self, decimals: Mapping[str, int]) -> Rule:
+    def parse_rule(self, decimals: Mapping[str, int]) -> Rule:
         """Return the rule, which is usable only if no error was recorded."""
         for field in self._row:
             if field == "bank":
-                self.error(field, "bank applies to the whole file; move it above the first rule")
+                self.record_error(
+                    field, "bank applies to the whole file; move it above the first rule"
+                )
             elif field not in _FIELDS:
-                self.error(field, f"unknown field {field!r}{_format_suggestion(field, _FIELDS)}")
+                self.record_error(
+                    field, f"unknown field {field!r}{_format_suggestion(field, _FIELDS)}"
+                )
         name = self._row.get("name")
         description = self._row.get("description", "")
         if not isinstance(name, str) or not _NAME.fullmatch(name):
             hint = 'of up to 64 letters, digits, spaces and hyphens, such as name = "fan-in"'
-            self.error("name", f"the rule needs a name {hint}")
+            self.record_error("name", f"the rule needs a name {hint}")
             name = ""
         if not isinstance(description, str) or len(description) > DESCRIPTION_MAX:
-            self.error(
+            self.record_error(
                 "description", f"description must be text of up to {DESCRIPTION_MAX} characters"
             )
         if not isinstance(self._row.get("enabled", True), bool):
-            self.error("enabled", "enabled must be true or false, without quotation marks")
+            self.record_error("enabled", "enabled must be true or false, without quotation marks")
         scope = self._parse_scope()
         action: Action = self._read_choice("action", get_args(Action))
         if action == "hold" and scope.direction == "incoming":
             hint = 'only the payer\'s bank can hold a payment; use action = "alert"'
-            self.error("action", f"an incoming payment cannot be held: {hint}")
+            self.record_error("action", f"an incoming payment cannot be held: {hint}")
         code = min(scope.assets) if len(scope.assets) == 1 else ""
         asset = Asset(code, decimals.get(code, asset_decimals(code)))
         conditions = self._parse_conditions(scope.direction, asset)
@@ -207,13 +211,17 @@ class _RuleReader:
         assets = [code.upper() for code in self._read_strings("asset")]
         for code in assets:
             if not _ASSET.fullmatch(code):
-                self.error("asset", f'{code!r} is not an asset code; write a code such as "USD"')
+                self.record_error(
+                    "asset", f'{code!r} is not an asset code; write a code such as "USD"'
+                )
         exempt = set()
         for account in self._read_strings("exempt"):
             if match := _ACCOUNT.fullmatch(account.lower()):
                 exempt.add(bytes.fromhex(match[1]))
             else:
-                self.error("exempt", f"{account!r} is not an account id of 40 hex digits", account)
+                self.record_error(
+                    "exempt", f"{account!r} is not an account id of 40 hex digits", account
+                )
         return Scope(
             direction=self._read_choice("direction", get_args(Direction)),
             assets=frozenset(assets),
@@ -230,17 +238,17 @@ class _RuleReader:
         raw = self._row.get(field, [])
         values = raw if isinstance(raw, list) else [raw]
         if not all(type(value) in (str, int) for value in values):
-            self.error(field, f"{field} must be quoted text, or a list of quoted texts")
+            self.record_error(field, f"{field} must be quoted text, or a list of quoted texts")
             return []
         if field in self._row and not values and field != "exempt":
-            self.error(field, f"{field} is an empty list; add a value")
+            self.record_error(field, f"{field} is an empty list; add a value")
         return [str(value).strip() for value in values]
 
     def _read_choices(self, field: str, allowed: Collection[str]) -> list[str]:
         values = [value.lower() for value in self._read_strings(field)]
         for value in values:
             if value not in allowed:
-                self.error(
+                self.record_error(
                     field, f"{field} cannot be {value!r}{_format_suggestion(value, allowed)}"
                 )
         return [value for value in values if value in allowed]
@@ -249,15 +257,17 @@ class _RuleReader:
         """Return the field's only value. The default is the first allowed value."""
         values = self._read_choices(field, allowed)
         if len(values) > 1:
-            self.error(field, f"a rule has only one {field}; write a separate rule for each")
+            self.record_error(field, f"a rule has only one {field}; write a separate rule for each")
         return values[0] if values else allowed[0]
 
     def _parse_conditions(self, direction: Direction, asset: Asset) -> tuple[Condition, ...]:
         if "when" not in self._row:
-            self.error("", 'the rule needs conditions, such as when = ["amount >= 2,500.00"]')
+            self.record_error(
+                "", 'the rule needs conditions, such as when = ["amount >= 2,500.00"]'
+            )
         texts = self._read_strings("when")
         if len(texts) > CONDITIONS_MAX:
-            self.error("when", f"a rule can have at most {CONDITIONS_MAX} conditions")
+            self.record_error("when", f"a rule can have at most {CONDITIONS_MAX} conditions")
             return ()
         conditions: list[Condition] = []
         for text in texts:
@@ -265,14 +275,14 @@ class _RuleReader:
                 conditions.append(_parse_condition(text, direction, asset))
                 _check_satisfiable(conditions, asset)
             except ValueError as error:
-                self.error("when", str(error), text)
+                self.record_error("when", str(error), text)
         variables = {condition.variable for condition in conditions}
         band_variables = sorted(name for name in variables if name.startswith("in_band_"))
         if band_variables and "amount" not in variables and len(conditions) == len(texts):
             reason = (
                 "counts payments that meet the rule's conditions on amount; add such a condition"
             )
-            self.error("when", f"{band_variables[0]} {reason}", band_variables[0])
+            self.record_error("when", f"{band_variables[0]} {reason}", band_variables[0])
         return tuple(conditions)
 
 

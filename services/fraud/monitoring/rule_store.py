@@ -64,7 +64,7 @@ class RuleStore:
         self._settings, self._decimals = settings, decimals
         self._log = DecisionLogReader(self.folder, settings.keys, settings.trusted_until, _POLICY)
 
-    def state(self) -> ApprovalState:
+    def read_state(self) -> ApprovalState:
         """Verify the log, and return the active version (`running`) and the proposed one
         (`shadow`).
         """
@@ -90,7 +90,7 @@ class RuleStore:
 
     def resolve_version(self, prefix: str) -> str:
         """Return the only proposed version that starts with `prefix`."""
-        versions = self.state().authors
+        versions = self.read_state().authors
         matches = [version for version in versions if prefix and version.startswith(prefix.lower())]
         if len(matches) != 1:
             latest_versions = ", ".join(version[:12] for version in list(versions)[-5:]) or "none"
@@ -121,7 +121,7 @@ class RuleStore:
 
     def activate(self, version: str, signer_name: str, signer: SigningKey) -> None:
         """Activate the proposed version. The signer must not be its author."""
-        state = self.state()
+        state = self.read_state()
         if version not in (state.shadow, state.active):
             raise OperationalError(
                 f"version {version[:12]} is not the current proposal; to use it, propose "
@@ -132,7 +132,7 @@ class RuleStore:
 
     def roll_back(self, signer_name: str, signer: SigningKey) -> None:
         """Reactivate the version that was active before the current one."""
-        for previous in self.state().approved[-2:-1]:
+        for previous in self.read_state().approved[-2:-1]:
             self.load(previous)
         self._record_decision("back", "", signer_name, signer)
 

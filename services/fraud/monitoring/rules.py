@@ -116,7 +116,7 @@ class RuleSet:
     version: str = ""
     """The hash of the proposed file, or empty for a draft."""
 
-    def hits(self, seen: Observation) -> Iterator["Hit"]:
+    def find_hits(self, seen: Observation) -> Iterator["Hit"]:
         """Yield a hit for each rule that matches."""
         for rule in self.rules:
             if rule.scope.includes(seen) and (values := rule.evaluate(seen)) is not None:

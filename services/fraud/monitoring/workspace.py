@@ -108,7 +108,7 @@ class Workspace:
         if all(entry.bank != bank for entry in self._config.monitoring):
             return None
         store = self.open_store(bank)
-        version = store.state().active
+        version = store.read_state().active
         return None if version is None else store.load(version)
 
     def replay_ledger(self, backtest: Backtest) -> None:

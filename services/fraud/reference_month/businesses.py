@@ -66,7 +66,7 @@ def _add_merchant_launch(town: SimulatedTown, merchant: int) -> None:
     """A new merchant attracts many first-time customers."""
     rng = town.rng
     median = rng.log_normal(80, 0.8)
-    for day in rng.days(rng.log_normal(1.5, 0.7), town.first_day(merchant), TOTAL_DAYS):
+    for day in rng.event_days(rng.log_normal(1.5, 0.7), town.first_day(merchant), TOTAL_DAYS):
         amount = rng.billed_amount(rng.log_normal(median, 0.6))
         town.pay(
             random_time(rng, day), rng.choice(town.residents), merchant, amount, "new_merchant"
@@ -78,7 +78,7 @@ def _add_agency_payments(town: SimulatedTown, agency: int) -> None:
     rng = town.rng
     suppliers = rng.sample(town.suppliers, 5)
     commission = rng.uniform(0.02, 0.12)
-    for day in rng.days(rng.log_normal(0.7, 0.4), 0, TOTAL_DAYS):
+    for day in rng.event_days(rng.log_normal(0.7, 0.4), 0, TOTAL_DAYS):
         time = random_time(rng, day)
         amount = rng.billed_amount(rng.log_normal(750, 1.0))
         town.pay(time, rng.choice(town.residents), agency, amount, "agency")
@@ -96,7 +96,7 @@ def _add_invoices(town: SimulatedTown, business: int) -> None:
     rng = town.rng
     regular_suppliers = rng.sample(town.suppliers, rng.integer(3, 8))
     median = rng.log_normal(2600, 0.6)
-    for day in rng.days(rng.log_normal(0.5, 0.5), town.first_day(business), TOTAL_DAYS):
+    for day in rng.event_days(rng.log_normal(0.5, 0.5), town.first_day(business), TOTAL_DAYS):
         if rng.chance(0.86):
             payee = rng.choose_popular(regular_suppliers)
         else:  # a new supplier or a self-employed contractor
@@ -105,8 +105,8 @@ def _add_invoices(town: SimulatedTown, business: int) -> None:
         if dollars > 10_000 and rng.chance(0.3):  # two instalments within an approval limit
             dollars = rng.uniform(8000, 9990)
             time = random_time(rng, nearest_business_day(day + rng.integer(2, 14)), OFFICE)
-            town.pay(time, business, payee, rng.typed(dollars), "invoice")
-        amount = rng.typed(dollars) if rng.chance(0.45) else rng.billed_amount(dollars)
+            town.pay(time, business, payee, rng.typed_amount(dollars), "invoice")
+        amount = rng.typed_amount(dollars) if rng.chance(0.45) else rng.billed_amount(dollars)
         town.pay(
             random_time(rng, nearest_business_day(day), OFFICE), business, payee, amount, "invoice"
         )

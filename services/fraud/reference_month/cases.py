@@ -51,7 +51,7 @@ class _Case:
         opened_day = day - 1 - int(rng.log_normal(25, 1.3))
         account = town.open(kind, random_time(rng, opened_day))
         if rng.chance(0.6):  # ordinary purchases make the account look established
-            for cover_day in rng.days(0.1, town.first_day(account), TOTAL_DAYS):
+            for cover_day in rng.event_days(0.1, town.first_day(account), TOTAL_DAYS):
                 amount = rng.billed_amount(rng.log_normal(28, 0.9))
                 town.pay(
                     random_time(rng, cover_day),
@@ -66,7 +66,7 @@ class _Case:
         """Send proceeds to an exchange. Otherwise they leave unseen, by card or in cash."""
         rng = self.rng
         if rng.chance(probability):
-            amount = rng.typed(amount_minor * rng.uniform(0.75, 0.97) / 100)
+            amount = rng.typed_amount(amount_minor * rng.uniform(0.75, 0.97) / 100)
             time = random_time_after(rng, time_ms, rng.choice((25, 120, 700)))
             self.pay(time, account, rng.choice(self.town.exchanges), amount)
 
@@ -78,11 +78,11 @@ class _Case:
         payees = [self.pick_receiving_account(day) for _ in range(rng.choose_popular((1, 2, 3)))]
         pace_minutes = rng.choice((4, 12, 45, 900))
         if rng.chance(0.35):
-            self.pay(time, victim, payees[0], rng.typed(rng.log_normal(4, 1.0)))
+            self.pay(time, victim, payees[0], rng.typed_amount(rng.log_normal(4, 1.0)))
         for _ in range(rng.integer(1, 5)):
             time = random_time_after(rng, time, pace_minutes)
             payee = rng.choice(payees)
-            amount = rng.typed(rng.log_normal(median_dollars, 0.5))
+            amount = rng.typed_amount(rng.log_normal(median_dollars, 0.5))
             self.pay(time, victim, payee, amount)
             self.cash_out(time, payee, amount, 0.15)
 
@@ -111,7 +111,9 @@ def _build_purchase_scam(case: _Case) -> None:
     start = case.pick_start_day(duration)
     seller = case.pick_receiving_account(start, 0.35)
     median = rng.log_normal(120, 0.8)
-    round_amount = rng.billed_amount if case.town.holders[seller].kind == "business" else rng.typed
+    round_amount = (
+        rng.billed_amount if case.town.holders[seller].kind == "business" else rng.typed_amount
+    )
     latest_ms = total = 0
     for victim in rng.sample(case.town.residents, rng.integer(5, 18)):
         time = random_time(rng, start + rng.integer(0, duration - 1))
@@ -132,7 +134,7 @@ def _build_romance_scam(case: _Case) -> None:
     growth = rng.uniform(1.25, 1.8)
     for _ in range(rng.integer(4, 8)):
         time = random_time(rng, day)
-        amount = rng.typed(rng.log_normal(dollars, 0.25))
+        amount = rng.typed_amount(rng.log_normal(dollars, 0.25))
         case.pay(time, victim, payee, amount)
         case.cash_out(time, payee, amount, 0.1)
         day = day + rng.integer(2, 6)
@@ -150,11 +152,11 @@ def _build_investment_scam(case: _Case) -> None:
         payee = platform
         for deposit in range(rng.integer(2, 4)):
             time = random_time(rng, day)
-            amount = rng.typed(dollars)
+            amount = rng.typed_amount(dollars)
             case.pay(time, victim, payee, amount)
             case.cash_out(time, payee, amount, 0.15)
             if deposit == 0 and rng.chance(0.4):
-                profit = rng.typed(dollars * rng.uniform(0.1, 0.4))
+                profit = rng.typed_amount(dollars * rng.uniform(0.1, 0.4))
                 case.pay(random_time(rng, day + 1), payee, victim, profit)
             day = day + rng.integer(2, 7)
             dollars = dollars * rng.uniform(1.4, 3.6)
@@ -176,10 +178,10 @@ def _build_impersonation(case: _Case) -> None:
         victim = rng.choice(town.residents)
         payee = case.pick_receiving_account(day)
         time = random_time(rng, day)
-        amount = rng.typed(rng.log_normal(3500, 0.8))
+        amount = rng.typed_amount(rng.log_normal(3500, 0.8))
     case.pay(time, victim, payee, amount)
     if rng.chance(0.25):
-        second_amount = rng.typed(amount * rng.uniform(0.3, 1.1) / 100)
+        second_amount = rng.typed_amount(amount * rng.uniform(0.3, 1.1) / 100)
         case.pay(random_time_after(rng, time, 60), victim, payee, second_amount)
     case.cash_out(time, payee, amount, 0.35)
 
@@ -199,7 +201,7 @@ def _build_mule_chain(case: _Case) -> None:
         payer = rng.choice(town.residents)
         dollars = rng.log_normal(median, 0.5)
         for payee in chain:
-            case.pay(time, payer, payee, rng.typed(dollars))
+            case.pay(time, payer, payee, rng.typed_amount(dollars))
             time = random_time_after(rng, time, pace_minutes)
             payer = payee
             dollars *= rng.uniform(0.88, 0.99)
@@ -216,7 +218,7 @@ def _build_structuring(case: _Case) -> None:
     longest_gap = rng.integer(1, 4)
     time = random_time(rng, day)
     for _ in range(rng.integer(3, 7)):
-        amount = rng.typed(rng.uniform(lowest, REPORTING_THRESHOLD_MINOR / 100 - 30))
+        amount = rng.typed_amount(rng.uniform(lowest, REPORTING_THRESHOLD_MINOR / 100 - 30))
         case.pay(time, payer, rng.choice(payees), amount)
         gap = rng.integer(0, longest_gap)
         time = random_time(rng, day_index(time) + gap) if gap else random_time_after(rng, time, 90)

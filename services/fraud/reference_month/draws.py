@@ -51,7 +51,7 @@ class RandomSource:
             factor *= factor
         return median * factor
 
-    def days(self, per_day: float, first: int, end: int) -> Iterator[int]:
+    def event_days(self, per_day: float, first: int, end: int) -> Iterator[int]:
         """Yield the day of each event in `[first, end)`, for irregular events at a mean rate."""
         expected = per_day * (end - first)
         for _ in range(int(expected * self.uniform(0.7, 1.3) + self.unit())):
@@ -65,7 +65,7 @@ class RandomSource:
         whole_dollars_minor = max(1, int(dollars)) * 100
         return whole_dollars_minor if style < 0.85 else whole_dollars_minor - 1
 
-    def typed(self, dollars: float) -> int:
+    def typed_amount(self, dollars: float) -> int:
         """Return cents as a payer would enter them: mostly a round number."""
         style = self.unit()
         if style < 0.15:

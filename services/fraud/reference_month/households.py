@@ -39,7 +39,7 @@ def add_households(town: SimulatedTown, incomes: dict[int, float]) -> None:
         _add_rare_use(town, account)
     for account in town.newcomers:
         time = random_time(rng, town.first_day(account))
-        amount = rng.typed(rng.log_normal(900, 1.3))
+        amount = rng.typed_amount(rng.log_normal(900, 1.3))
         town.pay(time, rng.choice(town.residents), account, amount, "first_deposit")
 
 
@@ -47,12 +47,12 @@ def _add_bills(town: SimulatedTown, person: int, income: float) -> None:
     rng = town.rng
     if rng.chance(0.6):
         landlord = rng.choice(town.landlords)
-        rent = rng.typed(income * rng.uniform(0.2, 0.4))
+        rent = rng.typed_amount(income * rng.uniform(0.2, 0.4))
         hours = rng.choice((BATCH, WAKING))
         for day in monthly_days(rng.choice((1, 1, 1, 2, 3, 15))):
             if rng.chance(0.025):  # a move: a new landlord and a security deposit
                 landlord = rng.choice(town.landlords)
-                rent = rng.typed(income * 0.33)
+                rent = rng.typed_amount(income * 0.33)
                 town.pay(random_time(rng, day - rng.integer(3, 12)), person, landlord, rent, "rent")
             delay = rng.integer(1, 5) if rng.chance(0.12) else 0
             town.pay(random_time(rng, day + delay, hours), person, landlord, rent, "rent")
@@ -78,7 +78,7 @@ def _add_shopping(town: SimulatedTown, person: int, income: float) -> None:
     hours = LATE if rng.chance(0.1) else WAKING
     basket = 18 + income / 300
     favourites = [rng.choose_popular(town.shops) for _ in range(rng.integer(3, 8))]
-    for day in rng.days(0.39 * activity, first_day, TOTAL_DAYS):
+    for day in rng.event_days(0.39 * activity, first_day, TOTAL_DAYS):
         shop = rng.choose_popular(favourites) if rng.chance(0.85) else rng.choice(town.shops)
         time = random_time(rng, day, hours)
         town.pay(time, person, shop, rng.billed_amount(rng.log_normal(basket, 0.9)), "shop")
@@ -91,12 +91,12 @@ def _add_shopping(town: SimulatedTown, person: int, income: float) -> None:
                 amount,
                 "shop",
             )
-    for day in rng.days(0.12 * activity, first_day, TOTAL_DAYS):
+    for day in rng.event_days(0.12 * activity, first_day, TOTAL_DAYS):
         merchant = rng.choose_popular(town.online_merchants)
         amount = rng.billed_amount(rng.log_normal(basket * 1.8, 1.15))
         town.pay(random_time(rng, day, hours), person, merchant, amount, "online_purchase")
-    for day in rng.days(0.012, first_day, TOTAL_DAYS):
-        amount = rng.typed(rng.log_normal(130, 1.1))
+    for day in rng.event_days(0.012, first_day, TOTAL_DAYS):
+        amount = rng.typed_amount(rng.log_normal(130, 1.1))
         seller = rng.choice(town.residents)
         town.pay(random_time(rng, day, hours), person, seller, amount, "private_sale")
 
@@ -106,11 +106,11 @@ def _add_services(town: SimulatedTown, person: int) -> None:
     rng = town.rng
     providers = town.dealers + town.suppliers + town.residents[-town.count(90) :]
     regular_providers = rng.sample(providers, 2)
-    for day in rng.days(rng.log_normal(0.085, 0.6), town.first_day(person), TOTAL_DAYS):
+    for day in rng.event_days(rng.log_normal(0.085, 0.6), town.first_day(person), TOTAL_DAYS):
         provider = (
             rng.choose_popular(regular_providers) if rng.chance(0.75) else rng.choice(providers)
         )
-        amount = rng.typed(rng.log_normal(230, 0.9))
+        amount = rng.typed_amount(rng.log_normal(230, 0.9))
         town.pay(random_time(rng, day), person, provider, amount, "services")
 
 
@@ -118,10 +118,10 @@ def _add_friend_payments(town: SimulatedTown, person: int, friends: list[int]) -
     rng = town.rng
     first_day = town.first_day(person)
     activity = rng.log_normal(1.0, 0.7)
-    for day in rng.days(0.045 * activity, first_day, TOTAL_DAYS):
-        amount = rng.typed(rng.log_normal(40, 1.1))
+    for day in rng.event_days(0.045 * activity, first_day, TOTAL_DAYS):
+        amount = rng.typed_amount(rng.log_normal(40, 1.1))
         town.pay(random_time(rng, day), person, rng.choose_popular(friends), amount, "friends")
-    for day in rng.days(0.015 * activity, first_day, TOTAL_DAYS):
+    for day in rng.event_days(0.015 * activity, first_day, TOTAL_DAYS):
         time = random_time(rng, day, LATE)
         share = rng.log_normal(30, 0.7)
         guests = rng.sample(friends, rng.integer(1, 5))
@@ -129,14 +129,20 @@ def _add_friend_payments(town: SimulatedTown, person: int, friends: list[int]) -
         town.pay(time, person, rng.choice(town.shops), bill, "shop")
         for guest in dict.fromkeys(guests):
             town.pay(
-                random_time_after(rng, time, 90), guest, person, rng.typed(share), "split_bill"
+                random_time_after(rng, time, 90),
+                guest,
+                person,
+                rng.typed_amount(share),
+                "split_bill",
             )
-    for day in rng.days(0.006, first_day, TOTAL_DAYS):  # a coffee, or a share of a parking fee
-        amount = rng.typed(rng.log_normal(3, 0.8))
+    for day in rng.event_days(
+        0.006, first_day, TOTAL_DAYS
+    ):  # a coffee, or a share of a parking fee
+        amount = rng.typed_amount(rng.log_normal(3, 0.8))
         town.pay(random_time(rng, day), person, rng.choice(friends), amount, "friends")
-    for day in rng.days(0.0012, first_day, TOTAL_DAYS):
+    for day in rng.event_days(0.0012, first_day, TOTAL_DAYS):
         friend = rng.choice(friends)
-        amount = rng.typed(rng.log_normal(700, 1.0))
+        amount = rng.typed_amount(rng.log_normal(700, 1.0))
         if town.pay(random_time(rng, day), person, friend, amount, "loan"):
             town.pay(random_time(rng, day + rng.integer(3, 50)), friend, person, amount, "loan")
 
@@ -149,17 +155,23 @@ def _add_savings(town: SimulatedTown, person: int, income: float) -> int | None:
     is_new = rng.chance(0.15)
     account = town.open("person", random_time(rng, rng.integer(0, 85)) if is_new else None)
     town.holders[account] = town.holders[account]._replace(name=town.holders[person].name)
-    monthly_minor = rng.typed(income * rng.uniform(0.04, 0.25))
+    monthly_minor = rng.typed_amount(income * rng.uniform(0.04, 0.25))
     for day in monthly_days(rng.integer(1, 28)):
         town.pay(random_time(rng, day, BATCH), person, account, monthly_minor, "savings")
-    for day in rng.days(0.025, 0, TOTAL_DAYS):
+    for day in rng.event_days(0.025, 0, TOTAL_DAYS):
         payer, payee = rng.sample((person, account), 2)
         town.pay(
-            random_time(rng, day), payer, payee, rng.typed(rng.log_normal(1200, 1.2)), "savings"
+            random_time(rng, day),
+            payer,
+            payee,
+            rng.typed_amount(rng.log_normal(1200, 1.2)),
+            "savings",
         )
     if is_new or rng.chance(0.12):  # a lump sum, moved in parts because of a daily limit
         start = max(town.first_day(account), 0 if is_new else rng.integer(0, 87))
-        instalment_minor = rng.typed(rng.choice((2500, 5000, 5000, 9000, 9500, 9900, 10_000)))
+        instalment_minor = rng.typed_amount(
+            rng.choice((2500, 5000, 5000, 9000, 9500, 9900, 10_000))
+        )
         for day in range(start, start + rng.integer(1, 3)):
             town.pay(random_time(rng, day), person, account, instalment_minor, "savings")
     return account
@@ -167,18 +179,24 @@ def _add_savings(town: SimulatedTown, person: int, income: float) -> int | None:
 
 def _add_large_purchases(town: SimulatedTown, person: int, savings: int | None) -> None:
     rng = town.rng
-    for day in rng.days(0.005, town.first_day(person), TOTAL_DAYS):
+    for day in rng.event_days(0.005, town.first_day(person), TOTAL_DAYS):
         seller = rng.choice(town.dealers if rng.chance(0.7) else town.residents)
         time = random_time(rng, day)
         dollars = rng.log_normal(3200, 1.1)
         if savings is not None:
-            town.pay(time, savings, person, rng.typed(dollars), "savings")
+            town.pay(time, savings, person, rng.typed_amount(dollars), "savings")
         elif rng.chance(0.15):
-            town.pay(time, rng.choice(town.residents), person, rng.typed(dollars), "family")
+            town.pay(time, rng.choice(town.residents), person, rng.typed_amount(dollars), "family")
         if rng.chance(0.15):  # a small payment first, to check the account details
-            town.pay(time, person, seller, rng.typed(rng.log_normal(3, 1.0)), "large_purchase")
+            town.pay(
+                time, person, seller, rng.typed_amount(rng.log_normal(3, 1.0)), "large_purchase"
+            )
         town.pay(
-            random_time_after(rng, time, 40), person, seller, rng.typed(dollars), "large_purchase"
+            random_time_after(rng, time, 40),
+            person,
+            seller,
+            rng.typed_amount(dollars),
+            "large_purchase",
         )
 
 
@@ -189,7 +207,7 @@ def _add_family_support(town: SimulatedTown, person: int, income: float) -> None
     growth = rng.choice((1.0, 1.0, 1.0, 1.12))
     first_day = rng.integer(0, 80) if rng.chance(0.3) else rng.integer(0, 6)
     for day in range(first_day, TOTAL_DAYS, rng.choice((7, 14, 30))):
-        amount = rng.typed(dollars * (rng.uniform(2, 6) if rng.chance(0.08) else 1))
+        amount = rng.typed_amount(dollars * (rng.uniform(2, 6) if rng.chance(0.08) else 1))
         town.pay(random_time(rng, day + rng.integer(0, 2)), person, relative, amount, "family")
         dollars *= growth
 
@@ -197,9 +215,9 @@ def _add_family_support(town: SimulatedTown, person: int, income: float) -> None
 def _add_investments(town: SimulatedTown, person: int, income: float) -> None:
     rng = town.rng
     exchange = rng.choice(town.exchanges)
-    for day in rng.days(rng.log_normal(0.06, 0.6), 0, TOTAL_DAYS):
+    for day in rng.event_days(rng.log_normal(0.06, 0.6), 0, TOTAL_DAYS):
         payer, payee = (person, exchange) if rng.chance(0.8) else (exchange, person)
-        amount = rng.typed(rng.log_normal(income * 0.16, 1.3))
+        amount = rng.typed_amount(rng.log_normal(income * 0.16, 1.3))
         town.pay(random_time(rng, day), payer, payee, amount, "investment_or_remittance")
 
 
@@ -211,7 +229,7 @@ def _add_group_collection(town: SimulatedTown) -> None:
     share = rng.log_normal(25 if rng.chance(0.75) else 260, 0.5)
     total = 0
     for giver in rng.sample(town.residents, rng.integer(5, 24)):
-        amount = rng.typed(rng.log_normal(share, 0.3))
+        amount = rng.typed_amount(rng.log_normal(share, 0.3))
         time = random_time(rng, start + rng.choose_popular(range(5)))
         if town.pay(time, giver, organiser, amount, "collection"):
             total += amount
@@ -228,18 +246,20 @@ def _add_private_sales(town: SimulatedTown) -> None:
     median = rng.log_normal(120, 0.7)
     for buyer in rng.sample(town.residents, rng.integer(3, 14)):
         time = random_time(rng, start + rng.integer(0, 8))
-        town.pay(time, buyer, seller, rng.typed(rng.log_normal(median, 0.6)), "private_sale")
+        town.pay(time, buyer, seller, rng.typed_amount(rng.log_normal(median, 0.6)), "private_sale")
 
 
 def _add_rare_use(town: SimulatedTown, account: int) -> None:
     rng = town.rng
     relative = rng.choice(town.residents)
-    for day in rng.days(rng.choice((0.0, 0.006, 0.015, 0.04)), 0, TOTAL_DAYS):
+    for day in rng.event_days(rng.choice((0.0, 0.006, 0.015, 0.04)), 0, TOTAL_DAYS):
         time = random_time(rng, day, rng.choice((WAKING, OFFICE)))
         if rng.chance(0.3):
-            town.pay(time, relative, account, rng.typed(rng.log_normal(300, 1.2)), "rare_use")
+            town.pay(
+                time, relative, account, rng.typed_amount(rng.log_normal(300, 1.2)), "rare_use"
+            )
             continue
         for _ in range(rng.choose_popular((1, 2, 3))):
             payee = rng.choice((relative, rng.choice(town.shops), rng.choice(town.dealers)))
-            town.pay(time, account, payee, rng.typed(rng.log_normal(350, 1.5)), "rare_use")
+            town.pay(time, account, payee, rng.typed_amount(rng.log_normal(350, 1.5)), "rare_use")
             time = random_time_after(rng, time, 20)

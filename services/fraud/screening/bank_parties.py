@@ -149,7 +149,7 @@ def _build_parties(
     parties = []
     for payee in payees:
         holder, is_shared = accounts.get(payee.account, _Account(None, False))
-        marks = (*payee.unique_marks, "" if is_shared else account_mark(payee.account))
+        marks = (*payee.unique_identifiers, "" if is_shared else account_mark(payee.account))
         parties.append(
             ScreenedParty(
                 payee.name,

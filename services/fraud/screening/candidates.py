@@ -54,7 +54,7 @@ class CandidateFilter:
         self._words = WordIndex(names)
         self._name_count = len(names)
         self._owners = np.arange(len(names)).repeat([len(name.words) for name in names])
-        price = cache(_price_leftover_word)
+        price = cache(_leftover_word_cost)
         is_distinctive = cache(similarity.is_distinctive)
         self._unpaired_costs = np.array(
             [price(word, name.words.count(word)) for name in names for word in name.words]
@@ -72,13 +72,15 @@ class CandidateFilter:
         """Return the numbers of all names that may differ by at most `budget` points."""
         if budget >= UNRELATED_WORD_COST + WEAK_OVERLAP_COST:
             return list(range(self._name_count))  # even names without a similar word qualify
-        edit_cost = similarity.price_unspaced_edit(name.letter_count)
+        edit_cost = similarity.unspaced_edit_cost(name.letter_count)
         edits_max = max(0, int((budget - SPACING_COST) / edit_cost))
         numbers = [self._unspaced.find_within(form, edits_max)[0] for form in name.unspaced]
         if name.length >= similarity.SHORT_FIELD_LENGTH:
             numbers.append(self._unspaced.find_by_prefix(name.unspaced[0]))
         overlap = self._measure_overlap(name, budget)
-        numbers.append(overlap.numbers[self._bound_word_pairs(name, overlap, budget) <= budget])
+        numbers.append(
+            overlap.numbers[self._word_pair_lower_bounds(name, overlap, budget) <= budget]
+        )
         return sorted(set(np.concatenate(numbers).tolist()))
 
     def _measure_overlap(self, name: Name, budget: float) -> _Overlap:
@@ -117,10 +119,10 @@ class CandidateFilter:
             shared_count,
         )
 
-    def _bound_word_pairs(self, name: Name, overlap: _Overlap, budget: float) -> Costs:
+    def _word_pair_lower_bounds(self, name: Name, overlap: _Overlap, budget: float) -> Costs:
         """Return the least that each overlapping name costs word by word."""
         prices = np.array(
-            [_price_leftover_word(word, name.words.count(word)) for word in name.words]
+            [_leftover_word_cost(word, name.words.count(word)) for word in name.words]
         )
         prices, costs = prices[prices > 0], overlap.screened_costs[prices > 0]
         screened_total: Costs = costs.sum(axis=0)
@@ -142,11 +144,11 @@ class CandidateFilter:
         return bounds
 
 
-def _price_leftover_word(word: Word, occurrences: int) -> float:
+def _leftover_word_cost(word: Word, occurrences: int) -> float:
     """Return the least that a word costs if it is left over. Particles count as free."""
     if word.text in PARTICLES:
         return 0.0
-    return similarity.price_unpaired_word(word, is_repeated=occurrences > 1)
+    return similarity.unpaired_word_cost(word, is_repeated=occurrences > 1)
 
 
 def _renumber(numbers: Indexes, limit: int) -> tuple[Indexes, Indexes]:

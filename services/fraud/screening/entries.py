@@ -70,7 +70,7 @@ class SanctionsList(Struct, frozen=True):
     """The date on which the file was last written. It dates a list without `published`."""
 
     @property
-    def names(self) -> int:
+    def name_count(self) -> int:
         """The number of names, including aliases."""
         return sum(1 + len(entry.aliases) + len(entry.weak_aliases) for entry in self.entries)
 

@@ -91,7 +91,7 @@ def _read_review_state(
     connection: Connection, vault: Vault, finding: Finding
 ) -> tuple[list[Hit], list[ListMatch]]:
     """Return the open or confirmed hits that cover the matches, and the matches without a hit."""
-    person = vault.person(*finding.party.marks)
+    person = vault.get_or_create_person(*finding.party.marks)
     keys = {match.key for match in finding.matches}
     earlier_hits = [
         hit

@@ -106,7 +106,11 @@ def _read_legs(snapshot: ReadSnapshot, positions: Collection[int]) -> dict[int, 
 
 def _select_unscreened(snapshot: ReadSnapshot, bank: int, rows: Sequence[Row[Any]]) -> set[int]:
     assessments = PastAssessments(snapshot, rows)
-    return {row.position for row in rows if assessments.of(row, bank)[0].screening_hit is None}
+    return {
+        row.position
+        for row in rows
+        if assessments.get_assessment(row, bank)[0].screening_hit is None
+    }
 
 
 def _find_settled_positions(snapshot: ReadSnapshot, bank: int, account: bytes) -> list[int]:

@@ -14,9 +14,9 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.compliance.screening.lists import (
     EMBARGO_LIST,
     ListVersion,
-    end_list,
+    activate_list,
+    deactivate_list,
     list_versions,
-    put_list,
 )
 from tallystick.services.books.compliance.screening.tables import LIST_NAME_MAX
 from tallystick.services.books.database.store.access_log import (
@@ -78,7 +78,7 @@ def import_list(
     if name != EMBARGO_LIST:
         check_list_name(name)
     content, digest = encode_entries(sanctions_list.entries)
-    sizes = len(sanctions_list.entries), sanctions_list.names
+    sizes = len(sanctions_list.entries), sanctions_list.name_count
     dated = sanctions_list.published or sanctions_list.file_date
     new_version = ListVersion(bank, name, 0, digest, *sizes, dated, now_ms, now_ms)
     current = next(
@@ -86,7 +86,7 @@ def import_list(
     )
     if current is not None and not force and (problem := _find_regression(current, sanctions_list)):
         raise OperationalError(f"{problem}. Download it again, or pass --force if this is intended")
-    stored = put_list(connection, new_version, content)
+    stored = activate_list(connection, new_version, content)
     is_new = current is None or current.digest != digest
     if is_new:
         _log_change(connection, bank, now_ms, f"{name}: version {stored.version} imported", digest)
@@ -95,7 +95,7 @@ def import_list(
 
 def remove_list(connection: Connection, bank: int, name: str, now_ms: int) -> None:
     """Take a list out of force. Raise `OperationalError` if the bank has no such list."""
-    if not end_list(connection, bank, name, now_ms):
+    if not deactivate_list(connection, bank, name, now_ms):
         raise OperationalError(f"bank {bank} has no list named {name!r} in force")
     _log_change(connection, bank, now_ms, f"{name}: removed")
 
@@ -114,7 +114,7 @@ def _find_regression(current: ListVersion, new: SanctionsList) -> str:
         return f"this list is dated {new.published}, but the one in force {current.published}"
     for label, before, after in (
         ("entries", current.entries, len(new.entries)),
-        ("names", current.names, new.names),
+        ("names", current.names, new.name_count),
     ):
         if before - after > max(SHRINK_TOLERATED, before * SHRINK_PERCENT_MAX // 100):
             return f"this list has {after:,} {label}, but the one in force has {before:,}"

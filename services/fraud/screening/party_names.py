@@ -118,7 +118,7 @@ def keep_certified_names(
     for request in requests:
         earlier = by_key.get(request.key, request)
         parties = tuple(dict.fromkeys((*earlier.parties, *request.parties)))
-        people = tuple(dict.fromkeys(vault.person(*party.marks) for party in parties))
+        people = tuple(dict.fromkeys(vault.get_or_create_person(*party.marks) for party in parties))
         until_ms = max(earlier.until_ms, request.until_ms)
         by_key[request.key] = request._replace(parties=parties, people=people, until_ms=until_ms)
     screening_requests.add_requests(connection, vault, list(by_key.values()))

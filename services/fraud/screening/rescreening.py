@@ -82,13 +82,13 @@ class BackgroundScreening:
                 self._run_repeatedly("reading lists", self._reload_lists, DIRECTORY_POLL_S)
             )
             tasks.create_task(
-                self._run_repeatedly("screening messages", self.requests, REQUEST_POLL_S)
+                self._run_repeatedly("screening messages", self.screen_requests, REQUEST_POLL_S)
             )
             tasks.create_task(
                 self._run_repeatedly("rescreening", self.screen_directories, DIRECTORY_POLL_S)
             )
 
-    async def requests(self) -> bool:
+    async def screen_requests(self) -> bool:
         """Screen some of the gateway's requests, and return whether more are waiting."""
         if not (lists := dict(self._screener.lists)):
             return False

@@ -18,8 +18,8 @@ from tallystick.services.fraud.screening.word_pairs import (
     INEXACT_JOIN_LETTERS_MIN,
     SPACING_COST,
     WordPair,
+    compute_edit_cost,
     list_pairings,
-    price_edit,
 )
 
 DEFAULT_THRESHOLD: Final = 80
@@ -103,16 +103,16 @@ def is_distinctive(word: Word) -> bool:
     return not is_letter and text not in PARTICLES and text not in BUSINESS_WORDS
 
 
-def price_unpaired_word(word: Word, *, is_repeated: bool) -> float:
+def unpaired_word_cost(word: Word, *, is_repeated: bool) -> float:
     """Return the cost of a word that only one name has, if the names share enough other words."""
     if word.text in BUSINESS_WORDS:
         return BUSINESS_WORD_COST
     return EXTRA_WORD_COST if is_distinctive(word) and not is_repeated else MINOR_WORD_COST
 
 
-def price_unspaced_edit(letter_count: int) -> float:
+def unspaced_edit_cost(letter_count: int) -> float:
     """Return the cost of one edit between two names that are compared as one word each."""
-    return COST_PER_EDIT + price_edit(letter_count, letter_count)
+    return COST_PER_EDIT + compute_edit_cost(letter_count, letter_count)
 
 
 def _sum_points(differences: Sequence[Difference]) -> float:
@@ -137,7 +137,7 @@ def _compare_without_spaces(screened: Name, listed: Name) -> Iterator[Difference
     letter_count = min(screened.letter_count, listed.letter_count)
     is_spaced_differently = len(screened.words) != len(listed.words)
     if not edits or (is_spaced_differently and letter_count >= INEXACT_JOIN_LETTERS_MIN):
-        points = SPACING_COST + edits * price_unspaced_edit(letter_count)
+        points = SPACING_COST + edits * unspaced_edit_cost(letter_count)
         yield Difference("spacing and spelling" if edits else "spacing", text, listed_text, points)
     written = screened.unspaced[0]
     if screened.length < SHORT_FIELD_LENGTH or 2 * len(written) < screened.length:
@@ -227,7 +227,7 @@ def _explain_missing_words(listed: Name, missing: list[int], shared_count: int) 
     given_names = names[len(family) :]
     ends = {family[0], given_names[0]} if family and given_names else {*names[:1], *names[-1:]}
     has_both_ends = shared_count > 1 and ends.isdisjoint(missing)
-    costs = _price_unpaired_words(
+    costs = _unpaired_word_costs(
         listed, missing, shared_count, MIDDLE_NAMES_MAX if has_both_ends else None
     )
     differences = [Difference("only in the listed name", "", word, cost) for word, cost in costs]
@@ -251,19 +251,19 @@ def _explain_added_words(
         and any(word.text in BUSINESS_WORDS for word in complete.words)
         and complete.unspaced[0] in screened.unspaced[0]
     )
-    costs = _price_unpaired_words(
+    costs = _unpaired_word_costs(
         screened, added, len(shared), SURROUNDING_MAX if is_identified else None
     )
     return [Difference("not in the listed name", word, "", cost) for word, cost in costs]
 
 
-def _price_unpaired_words(
+def _unpaired_word_costs(
     name: Name, positions: list[int], shared_count: int, total_max: float | None
 ) -> list[tuple[str, float]]:
     """Return each word with its cost, scaled down if the total would exceed `total_max`."""
     unpaired = [name.words[position] for position in positions]
     costs = [
-        price_unpaired_word(word, is_repeated=name.words.count(word) > unpaired.count(word))
+        unpaired_word_cost(word, is_repeated=name.words.count(word) > unpaired.count(word))
         for word in unpaired
     ]
     if shared_count == 1 and EXTRA_WORD_COST in costs:

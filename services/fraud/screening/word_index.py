@@ -70,14 +70,14 @@ class WordIndex:
             yield from self._find_short_forms(word, position)
             edits_max = int(len(word.sound) >= word_pairs.INEXACT_JOIN_LETTERS_MIN)
             slots, edits = self._joins.find_within(word.sound, edits_max)
-            yield Partners(position, slots, _price_joined_word(edits))
+            yield Partners(position, slots, _joined_word_cost(edits))
         if name.length >= word_pairs.FULL_FIELD_LENGTH and len(name.words[-1].text) > 1:
             slots = self._texts.find_by_prefix(name.words[-1].text)
             yield Partners(len(name.words) - 1, slots, word_pairs.CUT_WORD_COST)
         for sound, positions in word_pairs.list_joinable_words(name):
             edits_max = int(len(sound) + 1 >= word_pairs.INEXACT_JOIN_LETTERS_MIN)
             slots, edits = self._sounds.find_within(sound, edits_max)
-            costs = _price_joined_word(edits)
+            costs = _joined_word_cost(edits)
             yield from (Partners(position, slots, costs) for position in positions)
 
     def _find_spellings(
@@ -87,12 +87,12 @@ class WordIndex:
         length = len(word.text)
         # The longer word sets the price, and a word with n edits has at most n letters more.
         edits_max = sum(
-            edits * word_pairs.price_edit(length + edits, letter_count) <= budget
+            edits * word_pairs.compute_edit_cost(length + edits, letter_count) <= budget
             for edits in range(1, length // 2 + 1)
         )
         by_text, text_edits = self._texts.find_within(word.text, edits_max)
         by_sound, distances = self._sounds.find_within(
-            word.sound, word_pairs.sound_distance_max(word)
+            word.sound, word_pairs.max_phonetic_distance(word)
         )
         by_consonants = self._consonants.find_equal(word_pairs.strip_vowels(word.sound))
         slots = np.concatenate((by_text, by_sound, by_consonants))
@@ -117,7 +117,7 @@ class WordIndex:
             yield Partners(position, slots, word_pairs.ABBREVIATION_COST)
 
 
-def _price_joined_word(edits: Indexes) -> Costs:
+def _joined_word_cost(edits: Indexes) -> Costs:
     """Return one word's share of the cost of joining words with this many edits."""
     return (
         word_pairs.SPACING_COST + word_pairs.COST_PER_EDIT * edits

@@ -62,7 +62,7 @@ def list_pairings(screened: Name, listed: Name) -> Iterator[list[WordPair]]:
     letter_count = min(screened.letter_count, listed.letter_count)
     cut_position = len(screened.words) - 1 if screened.length >= FULL_FIELD_LENGTH else -1
     pairs = sorted(
-        WordPair(*_price_words(word, other, letter_count, is_cut=i == cut_position), (i,), (j,))
+        WordPair(*_compare_words(word, other, letter_count, is_cut=i == cut_position), (i,), (j,))
         for i, word in enumerate(screened.words)
         for j, other in enumerate(listed.words)
         if (word.text in PARTICLES) == (other.text in PARTICLES)
@@ -93,12 +93,12 @@ def list_joinable_words(name: Name) -> Iterator[tuple[str, tuple[int, ...]]]:
         yield sounds[name.family_words] + sounds[0], (name.family_words, 0)
 
 
-def price_edit(word_length: int, letter_count: int) -> float:
+def compute_edit_cost(word_length: int, letter_count: int) -> float:
     """Return the cost of one edit in a word and a name of these lengths."""
     return COST_PER_EDIT + PER_SHARE_OF_WORD / word_length + PER_SHARE_OF_NAME / letter_count
 
 
-def sound_distance_max(word: Word) -> int:
+def max_phonetic_distance(word: Word) -> int:
     """Return in how many letters the sound of another romanization of this word may differ."""
     return 2 if len(word.sound) >= LONG_SOUND_LETTERS_MIN else 1
 
@@ -141,10 +141,16 @@ def _find_joins(
                 and len(target) >= INEXACT_JOIN_LETTERS_MIN
                 and all(len(name.words[part].sound) > 1 for part in positions)
             ):
-                yield SPACING_COST + price_edit(len(target), letter_count), positions, position
+                yield (
+                    SPACING_COST + compute_edit_cost(len(target), letter_count),
+                    positions,
+                    position,
+                )
 
 
-def _price_words(word: Word, other: Word, letter_count: int, *, is_cut: bool) -> tuple[float, str]:
+def _compare_words(
+    word: Word, other: Word, letter_count: int, *, is_cut: bool
+) -> tuple[float, str]:
     """Return the cost and the kind of the difference between a screened and a listed word."""
     text, other_text = word.text, other.text
     if text == other_text:
@@ -162,7 +168,7 @@ def _price_words(word: Word, other: Word, letter_count: int, *, is_cut: bool) ->
         return UMLAUT_COST, "umlaut"
     edits = _count_edits(word, other)
     lengths = (len(text), len(other_text))
-    points = edits * price_edit(max(lengths), letter_count)
+    points = edits * compute_edit_cost(max(lengths), letter_count)
     if 2 * edits > min(lengths) or points >= UNRELATED_WORD_COST:
         return UNRELATED_WORD_COST + (edits > DISTANT_WORD_EDITS) * DISTANT_WORD_COST, "other word"
     return points, "spelling"
@@ -181,6 +187,6 @@ def _count_edits(word: Word, other: Word) -> float:
     consonants = strip_vowels(word.sound) if sound_distance == 2 else ""
     if consonants and consonants == strip_vowels(other.sound):
         return min(text_distance, TWO_VOWELS_EDITS)
-    if sound_distance <= sound_distance_max(word):
+    if sound_distance <= max_phonetic_distance(word):
         return min(text_distance, SOUND_EDITS[sound_distance])
     return text_distance

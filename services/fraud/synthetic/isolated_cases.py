@@ -45,7 +45,7 @@ class EvaluationPopulation:
             self._indexes_by_account[labelled.payment.payer].append(index)
             self._indexes_by_account[labelled.payment.payee].append(index)
 
-    def case(self, name: str, pattern: Pattern, number: int) -> list[LabelledPayment]:
+    def generate_case(self, name: str, pattern: Pattern, number: int) -> list[LabelledPayment]:
         """Generate the payments of one fraud incident in the evaluation period. The same pattern
         name and number always give the same payments.
         """

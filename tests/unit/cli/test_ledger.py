@@ -271,7 +271,9 @@ def test_archive_verifies_alone_and_with_ledger(grounds: StoppedNetwork, archive
         assert re.search(r"blocks? \d.* not in any (readable )?file", result.stdout)
 
 
-def test_put_back_reports_missing_and_damaged_files(grounds: StoppedNetwork, archive: Path) -> None:
+def test_unarchive_reports_missing_and_damaged_files(
+    grounds: StoppedNetwork, archive: Path
+) -> None:
     args = ("prune", "--config", grounds.member, "--archive", archive, "--restore")
     missing = archive / sorted(path.name for path in archive.iterdir())[1]
     content = missing.read_bytes()

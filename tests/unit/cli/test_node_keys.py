@@ -126,7 +126,7 @@ def test_spare_has_encrypted_keys(node: Path) -> None:
     assert open_vote_signer(config, KeyFiles.from_config(config)).public_key == spare.keys.vote_key
 
 
-def test_token_vote_key_signs_until_it_is_sealed(token_node: NodeConfig) -> None:
+def test_pkcs11_vote_key_signs_until_disabled(token_node: NodeConfig) -> None:
     signer = open_vote_signer(token_node, KeyFiles())
     assert not (token_node.source.parent / "keys" / "vote.key").exists()
     assert verify_vote(load_genesis(token_node).members[0].vote_key, b"vote", signer.sign(b"vote"))
@@ -149,7 +149,7 @@ async def test_removed_token_is_reported_by_an_idle_node(
     assert signer.list_problems() == ()
 
 
-def test_hung_or_wrong_token_signs_no_vote(
+def test_hung_or_wrong_pkcs11_token_cannot_sign_votes(
     token_node: NodeConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     signer = open_vote_signer(replace(token_node, vote_key_timeout_ms=10), KeyFiles())
@@ -167,7 +167,9 @@ def test_vote_key_of_another_validator_is_refused(token_node: NodeConfig) -> Non
     assert "vote-bank-b is not the key that genesis lists for node 0" in output
 
 
-def test_spare_of_a_token_validator_needs_a_token_key(token_node: NodeConfig, hsm: SoftHsm) -> None:
+def test_spare_of_pkcs11_validator_requires_pkcs11_key(
+    token_node: NodeConfig, hsm: SoftHsm
+) -> None:
     folder = token_node.source.parent.with_name("spare")
     with pytest.raises(OperationalError, match="pass --vote-key"):
         prepare_spare(token_node, 500, folder, 0, 0)

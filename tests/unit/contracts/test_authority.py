@@ -140,7 +140,7 @@ def test_pre_upgrade_endorsement_still_counts() -> None:
     s.expect(change)
 
 
-def test_author_who_shared_key_is_not_second_person() -> None:
+def test_author_with_shared_key_does_not_count_as_second_approver() -> None:
     s = Scenario(7)
     s.expect(
         set_keys(s, s.deputy, 53, 70, by=s.alder, threshold=1),

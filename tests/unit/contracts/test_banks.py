@@ -44,7 +44,7 @@ from tests.vectors.levels.rotation import activate, approve_spare, read_membersh
 
 
 @pytest.mark.parametrize("scene", SCENARIOS)
-def test_golden_scene_has_its_outcomes_on_new_ledger(
+def test_golden_scenario_passes_on_new_ledger(
     scene: Callable[[HistoryBuilder], None],
 ) -> None:
     scene(HistoryBuilder(7))
@@ -87,7 +87,7 @@ def test_admission_stops_at_bank_limit_and_record_fits_state_row() -> None:
     assert len(s.builder.ledger.records[BANKS_KEY]) < bounds.STATE_ROW_BYTES_MAX
 
 
-def test_leaving_banks_take_turns_in_bounded_check(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_departure_checks_are_bounded_and_round_robin(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(banks, "DEPARTURE_ACCOUNTS_MAX", 2)
     s = BankScenario(7)
     funded, empty = s.admit(10, 11)
@@ -207,7 +207,7 @@ def test_governor_cannot_endorse_through_recovered_bank() -> None:
     s.expect((s.endorse_keys(endorser, 10), NOT_INDEPENDENT))
 
 
-def test_endorser_that_became_governor_cannot_act_through_puppet() -> None:
+def test_endorser_that_became_governor_cannot_endorse_via_proxy() -> None:
     s, _, endorser = start_disputed_recovery()
     s.expect(s.endorse_keys(endorser, 10), s.assign_role(s.governor, "governor", endorser))
     s.governor = endorser
@@ -233,7 +233,7 @@ def test_change_of_endorser_applies_after_delay() -> None:
     )
 
 
-def test_key_rotation_without_proposal_is_no_objection() -> None:
+def test_key_rotation_without_proposal_does_not_count_as_objection() -> None:
     s = BankScenario(7)
     s.expect(s.rekey(s.birch))
     assert s.record(recovery_key(BIRCH)) is None

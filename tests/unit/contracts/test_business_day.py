@@ -134,7 +134,7 @@ def test_closing_assets_get_final_netting_in_same_block() -> None:
     assert len(banks.execute_for_settled_ids(after_ms=1)) == 4
 
 
-def test_leftovers_are_rejected_across_blocks_after_close() -> None:
+def test_remaining_queued_payments_are_rejected_after_day_close() -> None:
     banks = BanksLedger([0, 0], block_transactions_max=4)
     banks.execute(banks.build_set_calendar(FIRST, replace(SECOND, open_ms=FIRST.close_ms)))
     for _ in range(3):

@@ -70,7 +70,7 @@ def test_level_3_holds_end_correctly_after_upgrades() -> None:
     assert (s.balance(s.alice), s.reserved(s.alice)) == (FUNDS_MINOR - 11 - 13, 0)
 
 
-def test_confidential_controls_share_reason_after_funds_check() -> None:
+def test_confidential_controls_use_one_reason_and_follow_funds_check() -> None:
     s = Scenario(4)
     hidden, hit, reviewed, frozen, payer = s.open(*[s.alder] * 5, first_key=70)
     s.expect(
@@ -92,7 +92,7 @@ def test_confidential_controls_share_reason_after_funds_check() -> None:
     assert set(s.run(*(s.transfer(*pair, 11) for pair in pairs))) == {"INSUFFICIENT_FUNDS"}
 
 
-def test_controlled_account_is_not_party_to_its_controls() -> None:
+def test_account_is_not_party_to_control_transactions_about_it() -> None:
     s = Scenario(4)
     transactions = (
         s.restrict(s.reviewer, s.alice, REVIEW),
@@ -102,7 +102,7 @@ def test_controlled_account_is_not_party_to_its_controls() -> None:
     assert {all_parties(transaction) for transaction in transactions} == {(s.reviewer,)}
 
 
-def test_review_limit_does_not_soften_rejecting_row() -> None:
+def test_review_limit_does_not_override_rejecting_rule() -> None:
     s = Scenario(4)
     s.expect(
         s.change_rules({(1, "EUR"): 10, (2, "EUR"): 100}),

@@ -58,7 +58,7 @@ def test_running_totals_equal_payment_sums(steps: list[tuple[int, int]]) -> None
         state = decode_state(stored)
 
 
-def test_new_ring_excludes_earlier_payments_in_same_slot() -> None:
+def test_new_counter_excludes_earlier_payments_in_same_time_slot() -> None:
     s, daily = Scenario(4), limit_row("sent_amount", 1_000, Period.DAY)
     s.skip_to((s.now_ms // SLOT_MS + 1) * SLOT_MS)
     s.expect(s.set_limits(s.compliance, daily), s.transfer(s.alice, s.bob, 80))
@@ -67,7 +67,7 @@ def test_new_ring_excludes_earlier_payments_in_same_slot() -> None:
     assert [finding.observed for finding in s.findings()[-2:]] == [180, 100]
 
 
-def test_declined_split_does_not_affect_payee_ring() -> None:
+def test_declined_split_does_not_affect_payee_counter() -> None:
     s = Scenario(5)
     daily = limit_row("received_amount", 10, Period.DAY, per_customer=True)
     monthly = limit_row("received_amount", 10, Period.MONTH, per_customer=True)
@@ -80,7 +80,7 @@ def test_declined_split_does_not_affect_payee_ring() -> None:
     s.expect(s.transfer(s.bob, s.savings, 10), (s.transfer(s.bob, s.savings, 1), "DECLINED"))
 
 
-def test_linked_account_counts_in_ring_started_in_same_block() -> None:
+def test_linked_account_is_included_in_counter_started_in_same_block() -> None:
     s = Scenario(4)
     first, second = sorted((s.alice, s.savings))
     s.expect(s.link(s.alder, 1, first, second))

@@ -16,7 +16,7 @@ from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ChangePolicy, LinkCustomer, Resolve
 from tallystick.node.core.sync.block_ranges import encode_incoming_batches, run_from
-from tallystick.node.core.sync.block_server import serve
+from tallystick.node.core.sync.block_server import serve_block_range
 
 SMALL = Parameters(block_transactions_max=50, block_work_max=700)
 PAYEE_ROWS = SHAPES["24 payee rules"].rows
@@ -94,7 +94,12 @@ def test_block_at_largest_parameters_can_be_served(kind):
     block = crafted.build_longest_block(islice(BUILDERS[kind][0](crafted), 120))
     crafted.append_blocks(block.bodies)
     ledger, limit_bytes = crafted.ledger, bounds.FRAME_BYTES_MAX // 3
-    assert 10 < len(serve(ledger, ledger.height).blocks[0].bodies) == len(block.bodies) < 120
+    assert (
+        10
+        < len(serve_block_range(ledger, ledger.height).blocks[0].bodies)
+        == len(block.bodies)
+        < 120
+    )
     assert len(run_from(ledger, ledger.height)) < limit_bytes
     if kind is Resolve:
         assert 100_000 < len(encode_incoming_batches(ledger, ledger.height, 0)) < limit_bytes

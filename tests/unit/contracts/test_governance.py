@@ -230,7 +230,7 @@ def test_new_asset_can_be_issued_and_enforces_limits(governance: GovernanceHarne
     ]
 
 
-def test_invalid_new_asset_rejection_reasons(governance: GovernanceHarness) -> None:
+def test_invalid_new_asset_is_rejected_with_reason(governance: GovernanceHarness) -> None:
     gbp, limits = (
         NewAsset("GBP", CENTRAL_BANK, 9),
         [governance.new_limit(1, rule, "GBP") for rule in (R01, R04)],
@@ -267,7 +267,7 @@ def test_asset_count_is_limited() -> None:
     assert harness.run_block(*changes) == [None, None, RejectReason.TOO_MANY_ASSETS]
 
 
-def test_invalid_limit_rejection_reasons(governance: GovernanceHarness) -> None:
+def test_invalid_limit_is_rejected_with_reason(governance: GovernanceHarness) -> None:
     assert governance.run_block(
         governance.change(governance.new_limit(1, rule=5)),
         governance.change(governance.new_limit(1, asset="GBP")),

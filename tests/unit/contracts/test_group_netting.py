@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from benches.netting import generate_case, settle_case, solve_optimum
 from tallystick.contracts.queues.cycles import CycleSearch, estimate_debtor_steps
-from tallystick.contracts.queues.groups import drop_unfundable, split_into_groups
+from tallystick.contracts.queues.groups import drop_unfundable_payments, split_into_groups
 from tallystick.contracts.queues.netting import Obligation
 from tallystick.contracts.queues.pass_budget import PassBudget
 from tallystick.network.proofs.receipts import Status
@@ -74,11 +74,13 @@ def random_obligations(rng: Random, banks: int, count: int) -> list[Obligation]:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_dropped_payments_are_in_no_valid_set(seed: int) -> None:
+def test_only_unfundable_payments_are_dropped(seed: int) -> None:
     rng = Random(seed)
     funds, payments = [rng.randrange(8) for _ in range(4)], random_obligations(rng, 4, 9)
     remaining = {
-        position for queue in drop_unfundable(funds, payments).values() for position in queue
+        position
+        for queue in drop_unfundable_payments(funds, payments).values()
+        for position in queue
     }
     for size in range(1, len(payments) + 1):
         for subset in combinations(range(len(payments)), size):
@@ -90,7 +92,7 @@ def test_one_way_payments_do_not_join_large_groups() -> None:
     ring = [Obligation(2, 3, 5, False), Obligation(3, 2, 5, False), Obligation(2, 0, 1, False)]
     for repeats, expected in ((10, [[0, 1, 2, 3]]), (11, [[0, 1], [2, 3]])):
         payments = pair + ring * repeats
-        groups = split_into_groups(payments, drop_unfundable([0, 0, 1, 0], payments))
+        groups = split_into_groups(payments, drop_unfundable_payments([0, 0, 1, 0], payments))
         assert sorted(map(list, groups)) == expected
 
 
@@ -167,7 +169,7 @@ def test_short_queues_settle_as_much_as_at_level_6(seed: int, count: int) -> Non
 @pytest.mark.parametrize(
     ("seed", "count", "stuck"), [(11, 20, 12), (17, 24, 8), (58, 24, 40), (79, 12, 40)]
 )
-def test_circular_debts_do_not_let_banks_without_funds_disturb_their_payees(
+def test_unfunded_circular_debts_do_not_delay_other_banks(
     seed: int, count: int, stuck: int
 ) -> None:
     """Banks 0 and 1 have no funds but owe each other large amounts, and bank 0 pays the others."""
@@ -213,7 +215,7 @@ def build_hidden_cycle(
         pytest.param(4, 5, 4_900, marks=slow),
     ],
 )
-def test_covered_cycle_settles_within_one_block_per_debtor(
+def test_funded_cycle_settles_within_one_block_per_debtor(
     seed: int, debtors: int, count: int, length: int
 ) -> None:
     payments, positions = build_hidden_cycle(Random(seed), debtors, count, length)
@@ -224,14 +226,14 @@ def test_covered_cycle_settles_within_one_block_per_debtor(
 
 
 @slow
-def test_covered_cycle_settles_despite_oversized_queues() -> None:
+def test_funded_cycle_settles_despite_oversized_queues() -> None:
     payments, positions = build_hidden_cycle(Random(0), 6, 5_900, 3)
     banks = BanksLedger([0] * 6, 7, **SMALLEST_BUDGET)
     instructions = queue_together(banks, payments)
     assert run_until_idle(banks).keys() == {instructions[position].id for position in positions}
 
 
-def test_covered_pair_settles_while_other_payments_keep_arriving() -> None:
+def test_offsetting_payments_settle_under_continuous_load() -> None:
     payments, positions = build_hidden_cycle(Random(0), 4, 1_000, 2)
     banks, settled = BanksLedger([0] * 4, 7), set[bytes]()
     instructions = queue_together(banks, payments)
@@ -240,7 +242,7 @@ def test_covered_pair_settles_while_other_payments_keep_arriving() -> None:
     assert {instructions[position].id for position in positions} <= settled
 
 
-def test_covered_pair_waits_behind_urgent_payment() -> None:
+def test_offsetting_payments_wait_behind_urgent_payment() -> None:
     banks = BanksLedger([0] * 3, 7)
     queue_together(banks, build_stuck_ring(Random(0), (0, 1), 60))
     urgent, pair = banks.pays(0, 2, 5, priority=2), [banks.pays(0, 1, 7), banks.pays(1, 0, 7)]

@@ -66,7 +66,7 @@ def test_void_after_bucket_expiry_keeps_newer_payments_counted():
     expect_headroom(s, 200)
 
 
-def test_void_does_not_reduce_ring_started_later():
+def test_void_does_not_reduce_counter_started_later():
     s = Scenario(7)
     authorization = s.authorize(s.alice, s.bob, 900)
     s.expect(

@@ -86,7 +86,7 @@ def test_every_measure_has_test_case_and_level() -> None:
     ],
 )
 @pytest.mark.control("AML fraud score", "a score at the threshold triggers the rule's action")
-def test_row_acts_only_above_threshold(
+def test_limit_triggers_only_above_threshold(
     name: str, table: MeasureCase, action: int, above: bool
 ) -> None:
     s, measure, value = Scenario(4), MEASURES_BY_NAME[name], table.highest_allowed + above
@@ -118,7 +118,7 @@ def test_row_acts_only_above_threshold(
 @pytest.mark.parametrize(
     "name", [name for name, each in MEASURES_BY_NAME.items() if each.flow is not None]
 )
-def test_payment_counts_for_period_plus_under_one_bucket(
+def test_payment_leaves_total_within_one_bucket_after_period(
     name: str, period: Period, length_ms: int, bucket_ms: int, late_in_bucket: bool
 ) -> None:
     s = Scenario(4)

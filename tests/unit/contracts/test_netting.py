@@ -199,7 +199,7 @@ def test_passes_pause_in_proportion_to_cost() -> None:
     assert len(banks.execute_for_settled_ids(after_ms=1)) == 1
 
 
-def test_outcomes_without_transaction_share_one_budget() -> None:
+def test_end_of_block_outcomes_share_one_budget() -> None:
     banks = BanksLedger([0, 0], block_transactions_max=8)
     payments = [banks.pays(0, 1, 1) for _ in range(20)]
     for offset in range(0, 20, 5):

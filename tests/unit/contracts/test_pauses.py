@@ -16,7 +16,7 @@ from tests.vectors.levels.scenario import Scenario
 
 
 @pytest.mark.parametrize("scene", SCENARIOS)
-def test_scene_passes_on_new_ledger(scene):
+def test_pause_scenario_passes_on_new_ledger(scene):
     scene(7)
 
 
@@ -59,7 +59,7 @@ def test_possible_match_is_either_held_or_blocked(level, network_hit, is_funded,
 
 
 @pytest.mark.parametrize("is_split", [False, True])
-def test_resuming_does_not_replace_a_review_that_was_ordered_meanwhile(is_split):
+def test_resume_does_not_bypass_review_ordered_during_pause(is_split):
     s = Scenario(7)
     s.expect(s.set_limits(s.alder, limit_row("screening", 0), holder=s.alice))
     payment = (

@@ -29,7 +29,7 @@ def test_new_seed_depends_on_old_seed_and_transaction() -> None:
     assert {len(seed) for seed in seeds} == {16}
 
 
-def test_holder_is_not_party_to_its_banks_replacement() -> None:
+def test_account_holder_is_not_party_to_seed_replacement_by_bank() -> None:
     scenario = Scenario(7)
     assert all_parties(scenario.replace_seed(scenario.alice, by=scenario.alder)) == (
         scenario.alder,

@@ -51,7 +51,7 @@ def run_history() -> tuple[bytes, set[int]]:
     return cluster.get_replica(0).ledger.link, reasons
 
 
-def test_shortcuts_match_general_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fast_paths_match_general_checks(monkeypatch: pytest.MonkeyPatch) -> None:
     link, reasons = run_history()
     assert reasons >= {0, RejectReason.DECLINED.number, RejectReason.INSUFFICIENT_FUNDS.number}
     monkeypatch.setattr(Controls, "_compute_unchecked_minor", lambda *_: None)

@@ -26,7 +26,9 @@ def scenario() -> CustodyScenario:
 
 
 @pytest.mark.parametrize("scene", SCENARIOS)
-def test_scene_holds_on_a_new_ledger(scene: Callable[[HistoryBuilder], None]) -> None:
+def test_signing_limit_scenario_passes_on_new_ledger(
+    scene: Callable[[HistoryBuilder], None],
+) -> None:
     scene(HistoryBuilder(7))
 
 
@@ -36,7 +38,7 @@ def test_delegated_role_is_unknown_at_level_6(role: str) -> None:
     s.expect((s.assign_bank_role(s.alder, role, s.savings), "UNKNOWN_ROLE"))
 
 
-def test_stripped_signature_does_not_stop_the_full_payment(scenario: CustodyScenario) -> None:
+def test_copy_with_stripped_signature_does_not_block_payment(scenario: CustodyScenario) -> None:
     payment = scenario.transfer(scenario.alice, scenario.bob, PER_PAYMENT + 1)
     scenario.expect((signed_alone(payment), NEEDS_TWO))
     scenario.expect(payment, scenario.transfer(scenario.alice, scenario.bob, 1))

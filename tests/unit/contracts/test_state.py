@@ -159,7 +159,7 @@ def test_bucket_and_sum_saturate() -> None:
     assert full.with_payment(41, 2).sent_minor(65) == 2
 
 
-def test_earlier_block_time_counts_into_latest_hour() -> None:
+def test_earlier_block_time_is_counted_in_latest_hour() -> None:
     window = Window(40, 5, 0).with_payment(39, 1)
     assert window == Window(40, 6, 0)
     assert window.sent_minor(39) == 6

@@ -75,7 +75,7 @@ def test_account_opened_earlier_in_block_can_receive(scenario: FundedLedger) -> 
     assert ledger.accounts[carol].serial == serial
 
 
-def test_exact_balance_suffices_and_one_more_does_not(scenario: FundedLedger) -> None:
+def test_payment_can_spend_exact_balance_but_no_more(scenario: FundedLedger) -> None:
     ledger = scenario.ledger
     ledger.execute(ledger.pays(scenario.alice, scenario.bob, 10, "alice"))
     over, exact = ledger.execute(
@@ -87,7 +87,7 @@ def test_exact_balance_suffices_and_one_more_does_not(scenario: FundedLedger) ->
     assert exact.status == Status.SETTLED
 
 
-def test_transfer_rejection_reasons(scenario: FundedLedger) -> None:
+def test_invalid_transfer_is_rejected_with_reason(scenario: FundedLedger) -> None:
     ledger, alice, bob = scenario.ledger, scenario.alice, scenario.bob
     unknown_account = fake_hash("nobody")[:20]
     transfers = {
@@ -428,7 +428,7 @@ def test_only_changed_accounts_are_written(scenario: FundedLedger) -> None:
     assert set(written) == {scenario.alice, ledger.root(BANK_B)}
 
 
-def test_every_extreme_transfer_gets_outcome(scenario: FundedLedger) -> None:
+def test_transfers_with_extreme_values_get_an_outcome(scenario: FundedLedger) -> None:
     """Execution is a total function: every well-typed transaction gets an outcome."""
     ledger = scenario.ledger
     extremes = [1, 2**63 - 1]

@@ -282,7 +282,7 @@ def test_misplaced_setting_error_names_correct_table(folder: Path) -> None:
         assert error.endswith("keep_days: belongs in the [storage] table")
 
 
-def test_changes_separates_reloadable_from_restart_settings(folder: Path) -> None:
+def test_config_diff_separates_reloadable_from_restart_settings(folder: Path) -> None:
     old = load_valid_config(folder)
     assert diff_configs(old, old) == ([], [])
     moved = replace(old.peers[0], host="10.0.0.2")

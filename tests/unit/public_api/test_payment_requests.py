@@ -150,7 +150,7 @@ async def test_partial_refunds_never_exceed_payment(network: RunningNetwork) -> 
             assert [entry.refunds for entry in entries].count(payment.place) == 3
 
 
-async def test_refund_after_full_partial_refunds_is_settled_before(
+async def test_refund_of_fully_refunded_payment_reports_settled_before(
     network: RunningNetwork,
 ) -> None:
     """A shop refunds a duplicate payment and waits for completion, so an error here would block it
@@ -296,7 +296,9 @@ async def test_expired_request_is_refused_unless_already_paid(
             await checkout.customer.pay_request(unpaid_request)
 
 
-async def test_expect_restores_order_reference_after_restart(network: RunningNetwork) -> None:
+async def test_register_request_restores_order_reference_after_restart(
+    network: RunningNetwork,
+) -> None:
     async with open_checkout(network) as checkout:
         request_text = str(checkout.shop.request("1.00", "USD", "order-1005"))
         await checkout.customer.pay_request(PaymentRequest.read(request_text))

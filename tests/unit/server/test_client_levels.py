@@ -24,7 +24,7 @@ def list_subjects(client_levels: ClientLevels, viewer: Principal) -> set[tuple[s
     }
 
 
-def test_clients_state_newest_protocol_level() -> None:
+def test_clients_report_newest_protocol_level() -> None:
     assert CLIENT_LEVEL == NEWEST
 
 

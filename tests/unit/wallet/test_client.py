@@ -471,7 +471,7 @@ async def test_local_clock_alone_does_not_expire_payment(world: FakeCluster) -> 
         await wallet.send(signed, timeout_s=0.5)
 
 
-async def test_receipt_found_after_deadline_counts(world: FakeCluster) -> None:
+async def test_receipt_found_after_deadline_is_accepted(world: FakeCluster) -> None:
     wallet = await world.start(never_respond, never_respond)
     signed = wallet.sign(make_transfer(wallet, world))
     world.ledger.add_block([signed.raw])
@@ -480,7 +480,7 @@ async def test_receipt_found_after_deadline_counts(world: FakeCluster) -> None:
     assert isinstance(await wallet.send(signed), Settled)
 
 
-async def test_first_attempt_late_by_ledger_time_is_expired(world: FakeCluster) -> None:
+async def test_first_attempt_expires_by_ledger_time(world: FakeCluster) -> None:
     refuse_late = refuse_with(RejectReason.PAST_DEADLINE)
     wallet = await world.start(refuse_late, refuse_late)
     signed = wallet.sign(make_transfer(wallet, world))
@@ -591,7 +591,7 @@ async def test_balance_is_not_older_than_previous_payment(world: FakeCluster) ->
     assert (await wallet.balance()).height == 6
 
 
-async def test_resolve_by_account_and_id(world: FakeCluster) -> None:
+async def test_outcome_is_found_by_account_and_id(world: FakeCluster) -> None:
     wallet = await world.start(settle_all)
     outcome = await wallet.pay(world.creditor, "4.00", "USD", id="INV-8")
     assert await wallet.resolve(wallet.account, "INV-8") == outcome

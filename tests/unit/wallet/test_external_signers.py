@@ -83,7 +83,7 @@ def test_offline_root_key_hint_does_not_suggest_another_bank(tmp_path: Path) -> 
         assert hint in error.value.hint
 
 
-def test_password_is_the_pin_of_a_uri_without_pin_source(hsm: SoftHsm) -> None:
+def test_password_is_used_as_pin_if_uri_has_no_pin_source(hsm: SoftHsm) -> None:
     uri = hsm.uri("bank", "payments").partition("&")[0]
     with pytest.raises(SignerUnavailable, match="the PIN is wrong"):
         open_signer(uri, "0000")
@@ -190,7 +190,7 @@ def test_unusable_sources_name_the_cause(tmp_path: Path) -> None:
         open_signer(tmp_path / "key.json")
 
 
-def test_digest_that_is_hashed_again_is_refused() -> None:
+def test_signature_over_rehashed_digest_is_refused() -> None:
     private_key = ec.derive_private_key(7, ec.SECP256K1())
     signer = ExternalSigner(
         LOCAL.key, lambda digest: private_key.sign(digest, ec.ECDSA(hashes.SHA256())), "the vault"

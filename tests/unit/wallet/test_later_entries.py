@@ -178,7 +178,7 @@ async def test_hold_list_skips_unknown_kind(
     reference: Any = None
     held = Interim(reference, receipt, "held", RejectReason.A_PERSON_DECIDES)
     case = SimpleNamespace(payment=payment, digest="33" * 32)
-    monkeypatch.setattr(alice.books, "cases", AsyncMock(return_value=[case]))
+    monkeypatch.setattr(alice.books, "list_held_payments", AsyncMock(return_value=[case]))
     monkeypatch.setattr(alice.reader, "resolve", AsyncMock(return_value=held))
     assert await alice.waiting() == []
     assert case.digest in caplog.text

@@ -39,7 +39,11 @@ def test_number_is_displayed_per_format_code(
     held: str, code: str, text: str, number: str, beside: str
 ) -> None:
     displayed = format_number(Decimal(held), code)
-    assert (displayed.text, displayed.number, displayed.beside) == (text, Decimal(number), beside)
+    assert (displayed.text, displayed.number, displayed.adjacent_text) == (
+        text,
+        Decimal(number),
+        beside,
+    )
 
 
 @pytest.mark.parametrize(

@@ -434,5 +434,5 @@ def test_opening_torn_journal_does_not_modify_it(desk: CliHarness) -> None:
     ((key, signed),) = journal.signed.items()
     assert (journal.names[key], journal.settled[signed.reference.digest]) == ("a", 1)
     assert decode(signed.raw).id == key[1]
-    journal.note([])
+    journal.record_signed([])
     assert journal_path.read_bytes() + b'{"raw":"ab' == torn

@@ -42,7 +42,7 @@ TEXTS = {
 @pytest.mark.parametrize("text", TEXTS.values(), ids=TEXTS)
 def test_text_files_parse_in_common_encodings(text, encoding):
     file = parse_payees(text.replace("\n", "\r\n").encode(encoding))
-    assert (file.faults, [line.texts for line in file.lines]) == ((), EXPECTED_PAYEES)
+    assert (file.errors, [line.texts for line in file.lines]) == ((), EXPECTED_PAYEES)
 
 
 @pytest.mark.parametrize("content", [build_xlsx(GRID), build_ods(GRID)], ids=["xlsx", "ods"])
@@ -52,7 +52,7 @@ def test_workbooks_parse_as_displayed(content):
 
 def test_unknown_columns_are_skipped_and_listed():
     file = parse_payees(f"name,account,Phone\nAcme,{ACCOUNT_A},0800 1\n".encode())
-    assert (file.others, len(file.lines)) == (("Phone",), 1)
+    assert (file.ignored_columns, len(file.lines)) == (("Phone",), 1)
 
 
 @pytest.mark.parametrize(
@@ -82,13 +82,13 @@ def test_unknown_columns_are_skipped_and_listed():
     ],
 )
 def test_ambiguous_or_invalid_file_gives_clear_error(content, said):
-    assert said in str(parse_payees(content).faults[0])
+    assert said in str(parse_payees(content).errors[0])
 
 
 def test_payee_count_is_limited():
     rows = f"Acme,{ACCOUNT_A}\n" * PAYEES_MAX
-    assert parse_payees(f"name,account\n{rows}".encode()).faults == ()
-    (error,) = parse_payees(f"name,account\n{rows}Acme,{ACCOUNT_A}\n".encode()).faults
+    assert parse_payees(f"name,account\n{rows}".encode()).errors == ()
+    (error,) = parse_payees(f"name,account\n{rows}Acme,{ACCOUNT_A}\n".encode()).errors
     assert "more than 10000 payees" in str(error)
 
 
@@ -98,7 +98,7 @@ def make_payee_file(name: str, encoding: str = "utf-8") -> bytes:
 
 def parse_names(content: bytes, encoding: str = "") -> list[str]:
     file = parse_payees(content, encoding)
-    assert file.faults == ()
+    assert file.errors == ()
     return [line.texts["name"] for line in file.lines]
 
 
@@ -118,7 +118,7 @@ def parse_names(content: bytes, encoding: str = "") -> list[str]:
 def test_other_code_page_requires_encoding_option(name, encoding):
     content = make_payee_file(name, encoding)
     file = parse_payees(content)
-    (error,) = file.faults
+    (error,) = file.errors
     assert (file.lines, error.line, error.column) == ((), 2, "name")
     assert "--encoding" in str(error)
     assert parse_names(content, encoding) == [name, "Acme"]
@@ -159,7 +159,7 @@ def test_unicode_file_ignores_encoding_option():
     ],
 )
 def test_wrong_encoding_gives_clear_error(encoding, message):
-    (error,) = parse_payees(make_payee_file("Dvořák", "cp1250"), encoding).faults
+    (error,) = parse_payees(make_payee_file("Dvořák", "cp1250"), encoding).errors
     assert message in str(error)
 
 
@@ -171,13 +171,13 @@ def test_quoted_line_break_in_name_becomes_space(name):
 def test_header_and_iban_may_contain_quoted_line_break():
     content = f'name,"Ledger\naccount",iban\nAcme,{ACCOUNT_A},"{IBAN}\n"\n'.encode()
     file = parse_payees(content)
-    assert (file.faults, [line.texts["iban"] for line in file.lines]) == ((), [IBAN])
+    assert (file.errors, [line.texts["iban"] for line in file.lines]) == ((), [IBAN])
 
 
 def test_stray_quotes_do_not_merge_two_payees():
     file = parse_payees(f'name,account\n"Acme,{ACCOUNT_A}\nBolt",{ACCOUNT_B}\n'.encode())
     assert file.lines == ()
-    assert "missing quote" in str(file.faults[0])
+    assert "missing quote" in str(file.errors[0])
 
 
 def test_invalid_details_are_left_out_with_warning():

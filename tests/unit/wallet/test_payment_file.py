@@ -16,7 +16,7 @@ def parse_lines(*lines: str, header: str = HEADER) -> PaymentFile:
 
 
 def parse_errors(*lines: str, header: str = HEADER) -> list[str]:
-    return [str(error) for error in parse_lines(*lines, header=header).faults]
+    return [str(error) for error in parse_lines(*lines, header=header).errors]
 
 
 VALID_LINE = f"INV-1,{CREDITOR.hex()},4.00,USD"
@@ -30,7 +30,7 @@ def test_valid_file_is_parsed() -> None:
         f"{uetr}, 0x{CREDITOR.hex().upper()} ,7,JPY\r",
         f'"{"ab" * 32}",{CREDITOR.hex()},0.01,USD',
     )
-    assert file.faults == ()
+    assert file.errors == ()
     assert [line.number for line in file.lines] == [2, 4, 5]
     assert [line.amount_minor for line in file.lines] == [400, 7, 1]
     assert file.lines[0].id == tx_builder.id_from_reference("INV-1")
@@ -47,7 +47,7 @@ def test_account_and_settle_by_columns_are_optional() -> None:
         f"USD,4.00,{CREDITOR.hex()},,,c",
         header=header,
     )
-    assert file.faults == ()
+    assert file.errors == ()
     assert [line.settle_by_ms for line in file.lines] == [1_743_436_800_250, 1_743_436_800_000, 0]
     assert [line.account for line in file.lines] == [other_payer, PAYER, PAYER]
 
@@ -112,19 +112,19 @@ def test_duplicate_id_is_reported_on_second_line() -> None:
 
 def test_quoted_cell_may_end_with_line_break() -> None:
     file = parse_lines('"INV-1\n"' + VALID_LINE.removeprefix("INV-1"))
-    assert (file.faults, [line.id_text for line in file.lines]) == ((), ["INV-1"])
+    assert (file.errors, [line.id_text for line in file.lines]) == ((), ["INV-1"])
 
 
 def test_two_stray_quotes_do_not_merge_two_payments() -> None:
     file = parse_lines(f'"{VALID_LINE}', 'INV-2"' + VALID_LINE.removeprefix("INV-1"))
-    assert file.faults[0].line == 2
+    assert file.errors[0].line == 2
     assert not any("\n" in line.id_text for line in file.lines)
 
 
 def test_unclosed_quote_affects_only_its_line() -> None:
     file = parse_lines('"a,b', VALID_LINE)
     assert len(file.lines) == 1
-    assert len(file.faults) == 1
+    assert len(file.errors) == 1
 
 
 @pytest.mark.parametrize(
@@ -139,7 +139,7 @@ def test_unclosed_quote_affects_only_its_line() -> None:
 def test_invalid_header_rejects_whole_file(header: str, fault: str) -> None:
     file = parse_lines(VALID_LINE, header=header)
     assert file.lines == ()
-    assert str(file.faults[0]).startswith(fault)
+    assert str(file.errors[0]).startswith(fault)
 
 
 @pytest.mark.parametrize(
@@ -159,20 +159,20 @@ def test_invalid_settle_by_is_reported(settle_by: str, fault: str) -> None:
 
 def test_account_column_is_required_without_default_payer() -> None:
     file = parse_payment_file(f"{HEADER}\n{VALID_LINE}".encode(), NETWORK.terms, None)
-    assert "no paying account" in str(file.faults[0])
+    assert "no paying account" in str(file.errors[0])
 
 
 def test_empty_file_is_reported() -> None:
-    assert "empty" in str(parse_payment_file(b"", NETWORK.terms, PAYER).faults[0])
-    assert "empty" in str(parse_payment_file(b"\n  \r\n", NETWORK.terms, PAYER).faults[0])
+    assert "empty" in str(parse_payment_file(b"", NETWORK.terms, PAYER).errors[0])
+    assert "empty" in str(parse_payment_file(b"\n  \r\n", NETWORK.terms, PAYER).errors[0])
 
 
 def test_file_size_and_line_count_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(payment_file, "LINES_MAX", 3)
     lines = [f"a{number},{CREDITOR.hex()},1,USD" for number in range(4)]
-    assert parse_lines(*lines[:3]).faults == ()
+    assert parse_lines(*lines[:3]).errors == ()
     assert "more than 3 payments" in parse_errors(*lines)[0]
     monkeypatch.setattr(payment_table, "FILE_BYTES_MAX", 10)
     assert "larger than 10 bytes" in str(
-        parse_payment_file(b"x" * 11, NETWORK.terms, PAYER).faults[0]
+        parse_payment_file(b"x" * 11, NETWORK.terms, PAYER).errors[0]
     )

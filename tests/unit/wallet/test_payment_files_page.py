@@ -73,6 +73,6 @@ def test_guide_error_messages_match_parser() -> None:
         text = "\t".join(line) + "\n" + "\t".join(line.values()) + "\n"
         if column == "amount" and "." in cell:
             text = text.replace("\t", ",")
-        (error,) = parse_payment_file(text.encode(), network.terms, network.accounts[1]).faults
+        (error,) = parse_payment_file(text.encode(), network.terms, network.accounts[1]).errors
         assert error.column == column
         assert message in error.sentence

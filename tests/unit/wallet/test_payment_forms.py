@@ -26,14 +26,14 @@ def parse_content(content: str | bytes, ignored: Sequence[str] = ()) -> PaymentF
 
 
 def summarize_payments(file: PaymentFile) -> tuple[tuple[str, int, str], ...]:
-    assert file.faults == ()
+    assert file.errors == ()
     assert {line.creditor.hex() for line in file.lines} <= {CREDITOR}
     assert all(line.id == tx_builder.parse_id(line.id_text) for line in file.lines)
     return tuple((line.id_text, line.amount_minor, line.asset) for line in file.lines)
 
 
 def single_error(content: str | bytes) -> str:
-    (error,) = parse_content(content).faults
+    (error,) = parse_content(content).errors
     return str(error)
 
 
@@ -121,9 +121,9 @@ def test_decimal_style_is_inferred_from_other_amounts(
 )
 def test_ambiguous_amount_is_refused_with_cause(written: tuple[str, ...], cause: str) -> None:
     file = parse_amounts(*written)
-    assert len(file.faults) == 1
-    assert file.faults[0].column == "amount"
-    assert cause in file.faults[0].sentence
+    assert len(file.errors) == 1
+    assert file.errors[0].column == "amount"
+    assert cause in file.errors[0].sentence
 
 
 def test_separator_in_zero_decimal_asset_means_thousands() -> None:
@@ -136,8 +136,8 @@ def test_extra_column_is_refused_unless_ignored() -> None:
     with_notes = CSV.replace("\n", ",December\n").replace("December", "Cost  Centre", 1)
     assert '--ignore-column "cost centre"' in single_error(with_notes)
     assert summarize_payments(parse_content(with_notes, ["Cost Centre"])) == PAYMENTS
-    assert "missing columns: id" in str(parse_content(CSV.replace("id,", "nr,"), ["nr"]).faults[0])
-    assert "cannot be ignored" in str(parse_content(CSV, ["Amount"]).faults[0])
+    assert "missing columns: id" in str(parse_content(CSV.replace("id,", "nr,"), ["nr"]).errors[0])
+    assert "cannot be ignored" in str(parse_content(CSV, ["Amount"]).errors[0])
 
 
 @pytest.mark.parametrize("name", ["Note", "Bemerkung", "備考", "Payee name"])
@@ -175,13 +175,13 @@ def test_lines_per_cell_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
         ("a", 400, "USD"),
     )
     assert "line 2: invalid CSV" in str(
-        parse_content(header + '"1\n2\n3\n4"\n', ["note"]).faults[0]
+        parse_content(header + '"1\n2\n3\n4"\n', ["note"]).errors[0]
     )
 
 
 def test_unquoted_decimal_comma_is_refused() -> None:
     content = f"id,creditor,asset,amount,note\na,{CREDITOR},USD,4,50,\n"
-    assert "needs quotes around it" in str(parse_content(content, ["note"]).faults[0])
+    assert "needs quotes around it" in str(parse_content(content, ["note"]).errors[0])
 
 
 def test_data_in_unnamed_column_is_refused() -> None:
@@ -292,10 +292,10 @@ def test_several_payment_sheets_require_sheet_option() -> None:
     for sheet_name, id_ in (("Sheet 2", "a1"), (" sheet 3 ", "a2")):
         file = parse_payment_file(content, NETWORK.terms, PAYER, sheet=sheet_name)
         assert summarize_payments(file) == ((id_, 400, "USD"),)
-    (error,) = parse_payment_file(content, NETWORK.terms, PAYER, sheet="Sheet 1").faults
+    (error,) = parse_payment_file(content, NETWORK.terms, PAYER, sheet="Sheet 1").errors
     assert "there is no sheet 'Sheet 1': the visible sheets are 'Sheet 2', " in error.sentence
     assert "text files have no sheets" in str(
-        parse_payment_file(CSV.encode(), NETWORK.terms, PAYER, sheet="x").faults[0]
+        parse_payment_file(CSV.encode(), NETWORK.terms, PAYER, sheet="x").errors[0]
     )
 
 
@@ -318,8 +318,8 @@ def test_hidden_rows_are_refused_by_number(
     """A user who filtered the rows out expects them not to be paid."""
     sheet = [["Salaries"], HEADER, *([f"a{n}", CREDITOR, 4, "USD"] for n in range(6)), [], []]
     file = parse_content(workbooks.build_xlsx(sheet, hidden_rows=(4, 6, 7, 9)))
-    assert (file.lines, len(file.faults)) == ((), 1)
-    message = str(file.faults[0])
+    assert (file.lines, len(file.errors)) == ((), 1)
+    message = str(file.errors[0])
     assert message.startswith("row 4: hidden or filtered out, but not empty: row 4, 6 to 7. To pay")
     assert "copy the visible rows into a new file" in message
     monkeypatch.setattr(payment_columns, "HIDDEN_NAMED_MAX", 1)
@@ -331,7 +331,7 @@ def test_hidden_required_column_is_refused() -> None:
     sheet = [(*HEADER, "note"), ["a", CREDITOR, 4, "USD", "x"]]
     for hidden, position in (("1", 4), ("true", 4)):
         cols = f'<cols><col min="{position}" max="16384" hidden="{hidden}"/></cols>'
-        (error,) = parse_content(workbooks.build_xlsx(sheet, cols=cols), ["note"]).faults
+        (error,) = parse_content(workbooks.build_xlsx(sheet, cols=cols), ["note"]).errors
         assert str(error).startswith("cell D1 (asset): the column 'asset' is hidden")
     cols = '<cols><col min="1" max="4" hidden="0"/><col min="5" max="5" hidden="1"/></cols>'
     assert len(parse_content(workbooks.build_xlsx(sheet, cols=cols), ["note"]).lines) == 1

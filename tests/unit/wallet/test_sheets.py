@@ -31,7 +31,7 @@ def parse_workbook(content: bytes) -> PaymentFile:
 def amount_or_error(content: bytes) -> int | str:
     """Return the amount of the file's only payment in minor units, or the error message."""
     file = parse_workbook(content)
-    (result,) = file.lines or file.faults
+    (result,) = file.lines or file.errors
     return result.amount_minor if file.lines else str(result)  # type: ignore[union-attr]
 
 
@@ -108,12 +108,12 @@ def test_struck_out_row_is_refused(place: int) -> None:
         workbooks.build_xlsx([HEADER, row, ["b", CREDITOR, 5, "USD"]], strikethrough_styles=[2])
     )
     assert [line.id_text for line in file.lines] == ["b"]
-    assert [str(error) for error in file.faults] == [
+    assert [str(error) for error in file.errors] == [
         "row 2: struck out: delete the row, or remove the strikethrough if it should be paid"
     ]
 
 
-def test_partial_strikeout_counts_but_struck_remark_does_not() -> None:
+def test_partial_strikethrough_is_detected_except_in_remarks() -> None:
     rich_text = '<c t="inlineStr"><is><r><rPr><strike/></rPr><t>4</t></r><r><t>5</t></r></is></c>'
     assert "struck out" in str(
         amount_or_error(workbooks.build_xlsx([HEADER, ["a", CREDITOR, rich_text, "USD"]]))
@@ -160,7 +160,7 @@ def test_ods_sheet_is_read_as_displayed() -> None:
         ["c", CREDITOR, "1.250,50", "USD"],
     ]
     file = parse_workbook(workbooks.build_ods([["Salaries"], ODS_HEADER, *rows]))
-    assert file.faults == ()
+    assert file.errors == ()
     assert [(line.number, line.id_text, line.amount_minor) for line in file.lines] == [
         (3, "0001", 125_075),
         (4, "Miete März", 33_333),
@@ -226,8 +226,8 @@ def replace_in_parts(content: bytes, old: str, new: str) -> bytes:
 
 def list_paid_and_struck(content: bytes) -> tuple[list[str], list[int]]:
     file = parse_workbook(content)
-    assert all("struck out" in str(error) for error in file.faults)
-    return [line.id_text for line in file.lines], [error.line for error in file.faults]
+    assert all("struck out" in str(error) for error in file.errors)
+    return [line.id_text for line in file.lines], [error.line for error in file.errors]
 
 
 def apply_style(row: tuple[str, ...], style: str) -> list[str]:

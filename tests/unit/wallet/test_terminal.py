@@ -229,7 +229,7 @@ def test_wrong_file_type_fails_without_node_hint(desk: CliHarness, group: str) -
     assert "continues with other nodes" not in result.stderr
 
 
-def test_a_new_key_goes_where_a_link_leads_and_into_a_pipe(desk: CliHarness) -> None:
+def test_new_key_can_be_written_to_symlink_or_pipe(desk: CliHarness) -> None:
     password = str(desk.folder / "wallets" / "bank-a.password")
     link = desk.folder / "key.json"
     link.symlink_to("vault.json")

@@ -178,7 +178,7 @@ async def test_books_denial_of_used_id_does_not_repeat_payment(cluster: FakeClus
     assert len(cluster.submitted) == 1
 
 
-async def test_send_unless_paid_skips_payment_made_long_ago(
+async def test_idempotent_send_skips_payment_made_long_ago(
     cluster: FakeCluster,
 ) -> None:
     wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)

@@ -39,7 +39,7 @@ class FakeBooks:
             "tallystick_proofs": "0x" + proofs.hex(),
         }
 
-    async def ask(self, method: str, params: Any, **_: Any) -> Any:
+    async def call_method(self, method: str, params: Any, **_: Any) -> Any:
         return self.says[method]
 
 
@@ -49,7 +49,7 @@ async def fetch_receipt(world: FakeCluster, wallet: Wallet, has_proof: bool) -> 
     reads = ProvenReads(
         wallet, books, AddressVerifier(wallet, books), AssetRegistry(world.network.genesis)
     )
-    return await reads.receipt([books.hash])
+    return await reads.get_receipt([books.hash])
 
 
 async def test_only_proven_receipt_is_returned_while_nodes_are_down(world: FakeCluster) -> None:

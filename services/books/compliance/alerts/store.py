@@ -114,14 +114,15 @@ def decrypt_alert_details(
     decrypted: dict[bytes, bytes | None] = {}
     if encrypted and vault is not None:
         contents = vault.decrypt_many(
-            ([PersonId(row.person)], row.details, alert_purpose(row.key)) for row in encrypted
+            ([PersonId(row.person)], row.details, alert_associated_data(row.key))
+            for row in encrypted
         )
         decrypted = {row.key: data for row, data in zip(encrypted, contents, strict=True)}
     payloads = (row.details if row.person is None else decrypted.get(row.key) for row in rows)
     return [None if data is None else _DETAILS.decode(data) for data in payloads]
 
 
-def alert_purpose(key: bytes) -> str:
+def alert_associated_data(key: bytes) -> str:
     """Return the associated data that binds encrypted details to their alert."""
     return "alert " + key.hex()
 
@@ -140,8 +141,8 @@ def _build_alert_row(key: bytes, alert: NewAlert, vault: Vault | None) -> dict[s
     person = None
     if (name := alert.details.screened_name) or alert.subject_marks:
         required_vault = require_present(vault, "an alert with a screened name requires the vault")
-        person = required_vault.person(*(alert.subject_marks or (name_mark(name),)))
-        details = required_vault.seal([person], details, alert_purpose(key))
+        person = required_vault.get_or_create_person(*(alert.subject_marks or (name_mark(name),)))
+        details = required_vault.encrypt([person], details, alert_associated_data(key))
     return {
         "key": key,
         "bank": alert.bank,

@@ -39,21 +39,21 @@ async def show_access_log_page(page_request: PageRequest) -> web.StreamResponse:
     query = parse_access_query(
         fields | get_nonempty_fields(page_request, "cursor"), parse_selected_period(page_request)
     )
-    await page_request.pages.recorder.view(
+    await page_request.pages.recorder.record_view(
         page_request.viewer, "/access-log", "", page_request.now_ms
     )
     page = await books.database.read(list_access_entries, books.keys, institution, query)
     verification = None
-    if page_request.field("verify"):
+    if page_request.query_parameter("verify"):
         with page_request.request.app[EXPORTS].reserve(page_request.viewer.name, 1):
-            head = page_request.field("head")
+            head = page_request.query_parameter("head")
             verification = await books.database.read(verify_log, books.keys, institution, head)
-    return page_request.page(
+    return page_request.render_page(
         "access_log.html",
         page=page,
         wanted=query,
         fields=fields,
         actions=ACTION_NAMES,
         verification=verification,
-        earlier_head=page_request.field("head"),
+        earlier_head=page_request.query_parameter("head"),
     )

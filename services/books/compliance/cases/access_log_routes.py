@@ -116,7 +116,7 @@ async def list_access_log(request: web.Request) -> web.Response:
     institution = require_log_institution(viewer, compliance=has_compliance_scope(request))
     params = read_query_params(request, frozenset(dict(ACCESS_LOG_ROUTES[0].query)))
     log_query = parse_access_query(params, parse_period(request, params))
-    await request.app[RECORDER].view(viewer, request.path, "", deps.now_ms())
+    await request.app[RECORDER].record_view(viewer, request.path, "", deps.now_ms())
     page = await deps.books.database.read(
         list_access_entries, deps.books.keys, institution, log_query
     )

@@ -159,10 +159,10 @@ async def _render_amounts_page(
         page_request.request,
         lambda snapshot: _load_case_amounts(with_payee_names(snapshot), page_request),
     )
-    await page_request.pages.recorder.view(
+    await page_request.pages.recorder.record_view(
         page_request.viewer, _page_path(case.summary.number), "", page_request.now_ms
     )
-    return page_request.page(
+    return page_request.render_page(
         "blocked_amounts.html",
         case.as_of,
         400 if error_message else 200,

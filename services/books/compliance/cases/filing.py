@@ -206,7 +206,7 @@ def _file_alert_batch(
         if case is None:
             person: PersonId = (
                 person_by_account[account] if account else row.person
-            ) or vault.person(BANK_PERSON_MARK)
+            ) or vault.get_or_create_person(BANK_PERSON_MARK)
             opened_event = NewEvent(EventKind.OPENED, now_ms, value=str(deadline_ms))
             key = create_case(connection, vault, row.bank, (account, person), opened_event)
         else:

@@ -116,12 +116,14 @@ async def download_spreadsheet(page_request: PageRequest) -> web.StreamResponse:
 
 def get_nonempty_fields(page_request: PageRequest, *names: str) -> dict[str, str]:
     """Return those of the named query parameters that are not empty."""
-    return {name: text for name in names if (text := page_request.field(name))}
+    return {name: text for name in names if (text := page_request.query_parameter(name))}
 
 
 def parse_selected_period(page_request: PageRequest) -> Period:
     """Return the period of the date fields `from` and `to`, including both days."""
-    first, last = (_parse_day(page_request, page_request.field(name)) for name in ("from", "to"))
+    first, last = (
+        _parse_day(page_request, page_request.query_parameter(name)) for name in ("from", "to")
+    )
     return None if first is None else first.from_ms, None if last is None else last.to_ms
 
 
@@ -140,10 +142,10 @@ async def _render_list_page(
         lambda snapshot, _: list_cases(snapshot, officer, query, page_request.now_ms)
     )
     query_string = page_request.request.query_string
-    await page_request.pages.recorder.view(
+    await page_request.pages.recorder.record_view(
         page_request.viewer, "/cases", query_string, page_request.now_ms
     )
-    return page_request.page(
+    return page_request.render_page(
         "cases.html",
         page.as_of,
         400 if error_message else 200,
@@ -167,10 +169,10 @@ async def _render_case_page(
 ) -> web.Response:
     number = parse_case_number(page_request.request.match_info["number"])
     case, blocked = await page_request.ask(_load_case, officer, number)
-    await page_request.pages.recorder.view(
+    await page_request.pages.recorder.record_view(
         page_request.viewer, f"/cases/{number}", "", page_request.now_ms
     )
-    return page_request.page(
+    return page_request.render_page(
         "case_file.html",
         case.as_of,
         400 if error_message else 200,

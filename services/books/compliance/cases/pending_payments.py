@@ -117,7 +117,9 @@ def find_pending_hits(
         statement = query.where(HITS.c.bank == bank).with_only_columns(*columns)
         for row in snapshot.connection.execute(statement).all():
             is_linked = query is queries[0] or row.state != "cleared"
-            if is_linked or _began_by(snapshot, row.position, row.decided_ms + CLEARED_MARGIN_MS):
+            if is_linked or _was_pending_by(
+                snapshot, row.position, row.decided_ms + CLEARED_MARGIN_MS
+            ):
                 hits[row.digest][row.id] = row.state
     return dict(hits)
 
@@ -178,7 +180,7 @@ def _select_hit_accounts(snapshot: ReadSnapshot, bank: int) -> Any:
     )
 
 
-def _began_by(snapshot: ReadSnapshot, position: int, time_ms: int) -> bool:
+def _was_pending_by(snapshot: ReadSnapshot, position: int, time_ms: int) -> bool:
     blocks = snapshot.tables.blocks.c
     query = select(blocks.time_ms).where(blocks.height == decode_position(position).height)
     return bool((snapshot.connection.scalar(query) or 0) <= time_ms)

@@ -268,9 +268,9 @@ def build_alert_views(
         snapshot, officer.viewer, {position for position in positions if position is not None}
     )
     end_positions = {
-        position: payment.waited.ended.position
+        position: payment.hold_outcome.ended.position
         for position, payment in payments.items()
-        if payment.waited and payment.waited.ended
+        if payment.hold_outcome and payment.hold_outcome.ended
     }
     final_payments = load_payments_at(snapshot, officer.viewer, set(end_positions.values()))
     vault = require_present(snapshot.vault, "cases require the vault")
@@ -339,7 +339,7 @@ def find_pseudonyms(vault: Vault | None, user: str) -> list[str]:
     return (
         []
         if vault is None
-        else [format_pseudonym(person_id) for person_id in vault.found(USER + user)]
+        else [format_pseudonym(person_id) for person_id in vault.find_people(USER + user)]
     )
 
 

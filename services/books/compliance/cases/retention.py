@@ -11,13 +11,13 @@ from typing import Final
 from sqlalchemy import ColumnElement, Connection, Table, delete, func, or_, select, update
 
 from tallystick.common.clock import unix_ms
-from tallystick.services.books.compliance.alerts.store import alert_purpose
+from tallystick.services.books.compliance.alerts.store import alert_associated_data
 from tallystick.services.books.compliance.alerts.tables import ALERTS
 from tallystick.services.books.compliance.cases.queries import select_events
 from tallystick.services.books.compliance.cases.store import (
     CaseKey,
     decrypt_event_texts,
-    event_purpose,
+    event_associated_data,
 )
 from tallystick.services.books.database.store.access_log import (
     OPERATOR_AUTHOR,
@@ -99,7 +99,7 @@ def _count_shared_cases(
     if not subject_cases:
         return 0
     parts = [DataSubject(tuple(ids), ()) for ids in batched(held_subject.ids)]
-    parts += [DataSubject((), tuple(marks)) for marks in batched(held_subject.marks)]
+    parts += [DataSubject((), tuple(marks)) for marks in batched(held_subject.identifiers)]
     return len(subject_cases & {key for part in parts for key in _find_all_cases(connection, part)})
 
 
@@ -112,7 +112,9 @@ def _reassign_cases(connection: Connection, vault: Vault, separation: Separation
         for row, salted_text in zip(rows, decrypt_event_texts(vault, rows), strict=True):
             if salted_text:
                 key = CaseKey(row.bank, row.case_number)
-                ciphertext = vault.seal([owner], salted_text, event_purpose(key, row.number))
+                ciphertext = vault.encrypt(
+                    [owner], salted_text, event_associated_data(key, row.number)
+                )
                 event_update = update(CASE_EVENTS).where(
                     key.events(), CASE_EVENTS.c.number == row.number
                 )
@@ -120,7 +122,9 @@ def _reassign_cases(connection: Connection, vault: Vault, separation: Separation
         connection.execute(update(CASES).where(*misplaced_filter).values(person=owner))
         alert_filter = ALERTS.c.account == account, ALERTS.c.person.in_(separation.ids - {owner})
         for row in connection.execute(select(ALERTS).where(*alert_filter)).all():
-            details = vault.reencrypt([row.person], [owner], row.details, alert_purpose(row.key))
+            details = vault.reencrypt(
+                [row.person], [owner], row.details, alert_associated_data(row.key)
+            )
             alert_update = update(ALERTS).where(ALERTS.c.number == row.number)
             connection.execute(alert_update.values(person=owner, details=details))
 

@@ -135,7 +135,9 @@ async def get_cases(request: web.Request) -> web.Response:
     filters = parse_case_query(query, parse_period(request, query))
     await file_alerts(deps.books, now_ms, batches_max=1)
     page = await deps.books.ask(list_cases, officer, filters, now_ms)
-    await request.app[RECORDER].view(officer.viewer, request.path, request.query_string, now_ms)
+    await request.app[RECORDER].record_view(
+        officer.viewer, request.path, request.query_string, now_ms
+    )
     cases = [serialize_case_summary(case) for case in page.cases]
     return _json_response(
         documents.PageOfCaseSummaries(
@@ -161,7 +163,9 @@ async def get_case(request: web.Request) -> web.Response:
     read_query_params(request, frozenset())
     number = parse_case_number(request.match_info["number"])
     case = await deps.books.ask(load_case_file, officer, number)
-    await request.app[RECORDER].view(officer.viewer, f"/v1/cases/{number}", "", deps.now_ms())
+    await request.app[RECORDER].record_view(
+        officer.viewer, f"/v1/cases/{number}", "", deps.now_ms()
+    )
     return _json_response(serialize_case_file(case))
 
 

@@ -113,7 +113,7 @@ def append_event(connection: Connection, vault: Vault, key: CaseKey, event: NewE
     case = connection.execute(select(CASES).where(key.matches())).one()
     number = case.version + 1
     salted_text = (token_hex(_SALT_BYTES) + event.text).encode() if event.text else b""
-    purpose = event_purpose(key, number)
+    purpose = event_associated_data(key, number)
     row = {
         "bank": key.bank,
         "case_number": key.number,
@@ -123,7 +123,7 @@ def append_event(connection: Connection, vault: Vault, key: CaseKey, event: NewE
         "author": event.author,
         "value": event.value,
         "alert": event.alert,
-        "sealed": vault.seal([case.person], salted_text, purpose) if salted_text else None,
+        "sealed": vault.encrypt([case.person], salted_text, purpose) if salted_text else None,
     }
     connection.execute(insert(CASE_EVENTS), row)
     connection.execute(
@@ -146,7 +146,7 @@ def decrypt_event_texts(vault: Vault, rows: Sequence[Row[Any]]) -> list[bytes | 
             (
                 [row.person],
                 row.sealed,
-                event_purpose(CaseKey(row.bank, row.case_number), row.number),
+                event_associated_data(CaseKey(row.bank, row.case_number), row.number),
             )
             for row in rows
             if row.sealed is not None
@@ -168,7 +168,7 @@ def event_digest(row: Row[Any], salted_text: bytes) -> bytes:
     )
 
 
-def event_purpose(key: CaseKey, number: int) -> str:
+def event_associated_data(key: CaseKey, number: int) -> str:
     """Return the associated data that binds an encrypted text to its event."""
     return f"case {key.bank} {key.number} {number}"
 

@@ -301,7 +301,7 @@ def _load_past_legs(
     is_interim = payments.status.in_([int(status) for status in INTERIM_STATUSES])
     query = (
         payment_range(snapshot, (), ())
-        .found.add_columns(payments.digest_end)
+        .statement.add_columns(payments.digest_end)
         .where(
             payments.position.between(first_position_in(first_height), end),
             payments.kind.in_((ISSUE, TRANSFER, PAYMENT, INSTRUCTION)),
@@ -412,7 +412,7 @@ class _PastLedger:
                     first_leg.time_ms, sent, received, _can_be_held(first_leg) is not False
                 )
                 if sent:
-                    payment_assessments = assessments.of(
+                    payment_assessments = assessments.get_assessment(
                         first_leg, self.accounts[payer].participant
                     )
                     payment = payment._replace(

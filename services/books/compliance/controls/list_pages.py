@@ -31,19 +31,23 @@ _LIMIT_VIEWS: Final[Mapping[str, tuple[str, _Query]]] = {
 
 async def show_limits_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the limit rows in force, their changes, or the changes to bank roles."""
-    view = page_request.field("view") if page_request.field("view") in _LIMIT_VIEWS else ""
+    view = (
+        page_request.query_parameter("view")
+        if page_request.query_parameter("view") in _LIMIT_VIEWS
+        else ""
+    )
     query = await _parse_control_query(page_request, ControlDetail.HIDDEN_ROWS)
     page = await page_request.ask(_LIMIT_VIEWS[view][1], query)
     views = {name: label for name, (label, _) in _LIMIT_VIEWS.items()}
     banks = {bank.id: bank.name for bank in await page_request.pages.books.load_banks()}
-    return page_request.page(
+    return page_request.render_page(
         "limit_rows.html", page.as_of, page=page, view=view, views=views, banks=banks
     )
 
 
 async def show_restrictions_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the restrictions in force, or their changes including seizures."""
-    view = "history" if page_request.field("view") == "history" else ""
+    view = "history" if page_request.query_parameter("view") == "history" else ""
     fetch_page = (
         restrictions.list_restriction_history if view else restrictions.list_active_restrictions
     )
@@ -51,7 +55,7 @@ async def show_restrictions_page(page_request: PageRequest) -> web.StreamRespons
     page = await page_request.ask(fetch_page, query)
     bank = "" if query.bank is None else query.bank
     views = {"": "In force", "history": "Changes and seizures"}
-    return page_request.page(
+    return page_request.render_page(
         "restrictions.html", page.as_of, page=page, view=view, views=views, bank=bank
     )
 
@@ -61,17 +65,17 @@ async def show_reported_payments_page(page_request: PageRequest) -> web.StreamRe
     query = await _parse_control_query(page_request, ControlDetail.HIDDEN_ROWS)
     page = await page_request.ask(list_reported_payments, query)
     bank = "" if query.bank is None else query.bank
-    return page_request.page("reported_payments.html", page.as_of, page=page, bank=bank)
+    return page_request.render_page("reported_payments.html", page.as_of, page=page, bank=bank)
 
 
 async def show_incoming_findings_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the findings on incoming payments of a bank, of one account or of the network."""
     query = await _parse_control_query(page_request, ControlDetail.INCOMING_FINDINGS)
-    account = page_request.field("account")
+    account = page_request.query_parameter("account")
     query = replace(query, account=parse_account(account) if account else None)
     page = await page_request.ask(list_incoming_findings, query)
     fields = {"account": account, "bank": "" if query.bank is None else query.bank}
-    return page_request.page(
+    return page_request.render_page(
         "incoming_findings.html", page.as_of, page=page, fields=fields, account=query.account
     )
 
@@ -79,7 +83,7 @@ async def show_incoming_findings_page(page_request: PageRequest) -> web.StreamRe
 async def _parse_control_query(page_request: PageRequest, detail: ControlDetail) -> ControlQuery:
     if not page_request.viewer.can_see_controls(detail, page_request.viewer.bank):
         raise Refused(RejectReason.FORBIDDEN, "This page is for banks and supervisors.")
-    before = page_request.field("before")
+    before = page_request.query_parameter("before")
     banks = await page_request.pages.books.load_banks()
-    bank = {str(bank.id): int(bank.id) for bank in banks}.get(page_request.field("bank"))
+    bank = {str(bank.id): int(bank.id) for bank in banks}.get(page_request.query_parameter("bank"))
     return ControlQuery(bank=bank, before=parse_position(before) if before else None)

@@ -98,7 +98,7 @@ async def show_account_controls_page(page_request: PageRequest) -> web.StreamRes
         period = Period(row.period).name.lower()
         return usage_by_row.get((*owner, MEASURES[row.measure].name, period, row.per_customer))
 
-    return page_request.page(
+    return page_request.render_page(
         "account_controls.html",
         controls.history.as_of,
         controls=controls,

@@ -51,7 +51,7 @@ class PastAssessments:
         if self._attestations:
             self._load_roles(snapshot)
 
-    def of(self, payment: Any, bank: int) -> tuple[Assessment, Assessment]:
+    def get_assessment(self, payment: Any, bank: int) -> tuple[Assessment, Assessment]:
         """Return a payment's assessment for the rows of its payer's `bank`, and of the network."""
         by_service = {
             row.service: Assessment(row.score, row.screening_hit, row.monitoring_hold)

@@ -17,7 +17,7 @@ from tallystick.services.books.compliance.fraud_alerts.dispositions import (
 from tallystick.services.books.compliance.fraud_alerts.queries import (
     FraudAlertQuery,
     list_alerts_reviewed_between,
-    notices,
+    query_fraud_alerts,
 )
 from tallystick.services.books.compliance.fraud_alerts.views import FraudAlertView
 from tallystick.services.books.database.cursor import Place, parse_position
@@ -49,7 +49,7 @@ class DayFraudAlerts:
     """Cursor for older open alerts."""
     has_more: bool
     """Whether more open alerts are known to exist."""
-    judged: AlertsByPayer
+    reviewed: AlertsByPayer
     """Reviewed alerts that were raised on this day or reviewed on it."""
     has_more_judged: bool
 
@@ -64,11 +64,13 @@ def load_day_fraud_alerts(
 ) -> DayFraudAlerts:
     """Load the fraud alerts for a day's worklist. `before` is the cursor for the open alerts."""
     base_query = FraudAlertQuery(reviewed_before_ms=day.to_ms)
-    open_page = notices(
-        snapshot, viewer, replace(base_query, judged=False, before=before, limit=OPEN_MAX)
+    open_page = query_fraud_alerts(
+        snapshot, viewer, replace(base_query, reviewed=False, before=before, limit=OPEN_MAX)
     )
-    reviewed_page = notices(
-        snapshot, viewer, replace(base_query, judged=True, from_ms=day.from_ms, limit=REVIEWED_MAX)
+    reviewed_page = query_fraud_alerts(
+        snapshot,
+        viewer,
+        replace(base_query, reviewed=True, from_ms=day.from_ms, limit=REVIEWED_MAX),
     )
     recently_reviewed = list_alerts_reviewed_between(
         snapshot, viewer, day.from_ms, day.to_ms, REVIEWED_MAX + 1
@@ -78,7 +80,7 @@ def load_day_fraud_alerts(
         open=_group_by_payer(open_page.lines),
         earlier=open_page.next,
         has_more=open_page.next is not None and open_page.searched_to is None,
-        judged=_group_by_payer(list(reviewed.values())[:REVIEWED_MAX]),
+        reviewed=_group_by_payer(list(reviewed.values())[:REVIEWED_MAX]),
         has_more_judged=len(reviewed) > REVIEWED_MAX or reviewed_page.next is not None,
     )
 

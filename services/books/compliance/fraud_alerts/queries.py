@@ -77,18 +77,18 @@ class FraudAlertQuery:
     from_ms: int | None = None
     to_ms: int | None = None
     """Exclusive upper bound on the payment's time."""
-    judged: bool | None = None
+    reviewed: bool | None = None
     """Whether the viewer's own institution has recorded a disposition.
 
     A bank's disposition does not remove an alert from the supervisor's queue.
     """
     reviewed_before_ms: int | None = None
-    """The `judged` filter ignores dispositions recorded at or after this time."""
+    """The `reviewed` filter ignores dispositions recorded at or after this time."""
     before: Place | None = None
     limit: int = 50
 
 
-def notices(
+def query_fraud_alerts(
     snapshot: ReadSnapshot, viewer: Viewer, alert_query: FraudAlertQuery
 ) -> Page[FraudAlertView]:
     """Return one page of the high-score fraud alerts that the viewer may see."""
@@ -248,7 +248,7 @@ def _high_score_conditions(viewer: Viewer) -> list[ColumnElement[bool]]:
 
 
 def _reviewed_condition(viewer: Viewer, query: FraudAlertQuery) -> ColumnElement[bool]:
-    if query.judged is None:
+    if query.reviewed is None:
         return true()
     conditions = []
     for columns in (VERDICTS.c, VERDICT_HISTORY.c):
@@ -258,7 +258,7 @@ def _reviewed_condition(viewer: Viewer, query: FraudAlertQuery) -> ColumnElement
         if query.reviewed_before_ms is not None:
             condition = and_(condition, columns.said_ms < query.reviewed_before_ms)
         conditions.append(select(columns.position).where(condition).exists())
-    return or_(*conditions) if query.judged else ~or_(*conditions)
+    return or_(*conditions) if query.reviewed else ~or_(*conditions)
 
 
 def _iter_alert_views(
@@ -273,9 +273,9 @@ def _iter_alert_views(
     }
     payments = load_payments_at(snapshot, viewer, positions)
     end_positions = {
-        start_position: held_payment.waited.ended.position
+        start_position: held_payment.hold_outcome.ended.position
         for start_position, held_payment in payments.items()
-        if held_payment.waited is not None and held_payment.waited.ended is not None
+        if held_payment.hold_outcome is not None and held_payment.hold_outcome.ended is not None
     }
     final_payments = load_payments_at(snapshot, viewer, set(end_positions.values()))
     dispositions = _load_dispositions(snapshot, positions)
@@ -314,7 +314,7 @@ def _can_see_alert(viewer: Viewer, known_payment: KnownPayment) -> bool:
     return (
         PaymentDetail.NOTICE
         in VISIBLE_DETAILS[
-            viewer.side(known_payment.payer.account, known_payment.payer.participant, *payee)
+            viewer.get_side(known_payment.payer.account, known_payment.payer.participant, *payee)
         ]
     )
 

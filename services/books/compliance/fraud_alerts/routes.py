@@ -31,7 +31,7 @@ from tallystick.services.books.compliance.fraud_alerts.dispositions import recor
 from tallystick.services.books.compliance.fraud_alerts.queries import (
     FraudAlertQuery,
     get_fraud_service_status,
-    notices,
+    query_fraud_alerts,
     require_fraud_alert,
 )
 from tallystick.services.books.database.cursor import parse_position
@@ -121,7 +121,7 @@ async def list_fraud_alerts(request: web.Request) -> web.Response:
     page, service_status = await run_query(
         request,
         lambda snapshot: (
-            notices(snapshot, viewer, alert_query),
+            query_fraud_alerts(snapshot, viewer, alert_query),
             get_fraud_service_status(snapshot, viewer, now_ms),
         ),
     )
@@ -175,7 +175,7 @@ def _parse_alert_query(query: dict[str, str], zone: ZoneInfo) -> FraudAlertQuery
     return FraudAlertQuery(
         from_ms=search_query.from_ms,
         to_ms=search_query.to_ms,
-        judged=_JUDGED_VALUES[query.get("judged")],
+        reviewed=_JUDGED_VALUES[query.get("judged")],
         before=search_query.before,
         limit=search_query.limit,
     )

@@ -49,7 +49,7 @@ TYPICAL_PAYMENTS_MAX: Final = 200
 _DAY_MS: Final = 86_400_000
 
 
-def waiting(
+def query_held_payments(
     snapshot: ReadSnapshot, viewer: Viewer, limit: int = CASES_MAX, after: Place | None = None
 ) -> CasePage:
     """Return one page of held payments, oldest first."""
@@ -142,7 +142,7 @@ def _build_review_cases(
             continue
         ended = payments.get(row.ended) if row.ended is not None and row.ended <= end else None
         payee = payment.payee
-        side = viewer.side(
+        side = viewer.get_side(
             payment.payer.account,
             payment.payer.participant,
             None if payee is None else payee.account,
@@ -193,7 +193,7 @@ def load_legs_at(
     """Return the legs that the viewer may see at each of these positions, in order."""
     if not positions:
         return {}
-    statement = payment_range(snapshot, (), ()).found
+    statement = payment_range(snapshot, (), ()).statement
     payments = snapshot.tables.payments.c
     legs = dict[int, list[KnownPayment]]()
     query = statement.where(payments.position.in_(sorted(positions))).order_by(payments.leg)

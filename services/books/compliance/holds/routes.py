@@ -18,8 +18,8 @@ from tallystick.services.books.api.query_parameters import (
 from tallystick.services.books.compliance.holds.queries import (
     CASES_MAX,
     list_ended_holds,
+    query_held_payments,
     require_held_payment,
-    waiting,
 )
 from tallystick.services.books.database import view_models
 from tallystick.services.books.database.cursor import parse_position
@@ -60,7 +60,7 @@ async def list_held_payments(request: web.Request) -> web.Response:
                 (require_held_payment(snapshot, viewer, digest),), 1, None
             ), snapshot.as_of
         if "since" not in query:
-            return waiting(snapshot, viewer, limit, after), snapshot.as_of
+            return query_held_payments(snapshot, viewer, limit, after), snapshot.as_of
         first_height = (
             find_height_at(snapshot, parse_time_parameter(query["since"], "since", zone) - 1) + 1
         )

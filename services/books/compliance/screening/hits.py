@@ -213,7 +213,14 @@ def add_hit(
     now_ms: int,
 ) -> Hit:
     """Store a new, open hit."""
-    hit = Hit(urandom(ID_BYTES), vault.person(*party.marks), "open", now_ms, party, (*matches,))
+    hit = Hit(
+        urandom(ID_BYTES),
+        vault.get_or_create_person(*party.marks),
+        "open",
+        now_ms,
+        party,
+        (*matches,),
+    )
     row = {"id": hit.id, "bank": bank, "account": party.account, "found_ms": now_ms}
     connection.execute(insert(HITS), row | {"state": hit.state} | _encrypt_hit(vault, hit))
     return hit
@@ -256,7 +263,10 @@ def _set_hit_state(
 
 def _encrypt_hit(vault: Vault, hit: Hit) -> dict[str, bytes]:
     content = msgspec.msgpack.encode((hit.party, hit.matches))
-    return {"person": hit.person, "sealed": vault.seal([hit.person], content, _hit_purpose(hit.id))}
+    return {
+        "person": hit.person,
+        "sealed": vault.encrypt([hit.person], content, _hit_associated_data(hit.id)),
+    }
 
 
 def _read_hits(
@@ -271,7 +281,9 @@ def _read_hits(
         row for condition in conditions for row in connection.execute(statement.where(condition))
     ]
     rows.sort(key=lambda row: (row.found_ms, row.id))
-    contents = vault.decrypt_many(([row.person], row.sealed, _hit_purpose(row.id)) for row in rows)
+    contents = vault.decrypt_many(
+        ([row.person], row.sealed, _hit_associated_data(row.id)) for row in rows
+    )
     return [
         Hit(
             row.id,
@@ -287,5 +299,5 @@ def _read_hits(
     ]
 
 
-def _hit_purpose(hit_id: bytes) -> str:
+def _hit_associated_data(hit_id: bytes) -> str:
     return f"screening hit {hit_id.hex()}"

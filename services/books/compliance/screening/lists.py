@@ -106,7 +106,7 @@ def load_list_content(connection: Connection, version: ListVersion) -> bytes | N
     return content
 
 
-def put_list(connection: Connection, list_version: ListVersion, content: bytes) -> ListVersion:
+def activate_list(connection: Connection, list_version: ListVersion, content: bytes) -> ListVersion:
     """Put a list in force and return its stored version. Unchanged content keeps its version."""
     same_list = LISTS.c.bank == list_version.bank, LISTS.c.name == list_version.name
     # The content is rewritten even if it is unchanged, which repairs a corrupt copy.
@@ -118,7 +118,7 @@ def put_list(connection: Connection, list_version: ListVersion, content: bytes) 
         )
     ).rowcount
     if not is_unchanged:
-        end_list(connection, list_version.bank, list_version.name, list_version.imported_ms)
+        deactivate_list(connection, list_version.bank, list_version.name, list_version.imported_ms)
         version = (connection.scalar(select(func.max(LISTS.c.version)).where(*same_list)) or 0) + 1
         connection.execute(
             insert(LISTS), list_version._asdict() | {"version": version, "content": content}
@@ -130,7 +130,7 @@ def put_list(connection: Connection, list_version: ListVersion, content: bytes) 
     )
 
 
-def end_list(connection: Connection, bank: int, name: str, now_ms: int) -> bool:
+def deactivate_list(connection: Connection, bank: int, name: str, now_ms: int) -> bool:
     """Take a list out of force. Return whether it was in force."""
     statement = update(LISTS).filter_by(bank=bank, name=name, ended_ms=None)
     return bool(connection.execute(statement.values(ended_ms=now_ms, content=None)).rowcount)

@@ -14,7 +14,7 @@ from sqlalchemy import Connection, Row, insert, update
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database.store.encryption import (
-    approval_purpose,
+    approval_associated_data,
     decode_people,
     encode_people,
     lookup_account_owners,
@@ -88,11 +88,11 @@ def save_approval(connection: Connection, vault: Vault, approval: StoredApproval
     """Insert or replace an approval. The caller must hold the lock on the bank's access log."""
     transaction = approval.transaction
     people = lookup_account_owners(vault, [transaction.account])
-    purpose = approval_purpose(transaction.account, transaction.id)
+    purpose = approval_associated_data(transaction.account, transaction.id)
     is_open = not (approval.is_complete or approval.is_closed)
     values = {
         "people": encode_people(people),
-        "sealed": vault.seal(people, msgpack.encode(approval), purpose),
+        "sealed": vault.encrypt(people, msgpack.encode(approval), purpose),
         "open_until_ms": transaction.valid_until_ms if is_open else 0,
     }
     statement = update(APPROVALS).where(APPROVALS.c.digest == approval.digest).values(values)
@@ -104,7 +104,7 @@ def save_approval(connection: Connection, vault: Vault, approval: StoredApproval
 def decrypt_approvals(vault: Vault, rows: Iterable[Row[Any]]) -> list[StoredApproval]:
     """Decrypt rows of `APPROVALS`, skipping those whose account holder has been erased."""
     contents = vault.decrypt_many(
-        (decode_people(row.people), row.sealed, approval_purpose(row.account, row.id))
+        (decode_people(row.people), row.sealed, approval_associated_data(row.account, row.id))
         for row in rows
     )
     return [_DECODER.decode(content) for content in contents if content is not None]

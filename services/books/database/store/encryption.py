@@ -32,15 +32,15 @@ def decode_people(column: bytes) -> list[PersonId]:
     return [PersonId(column[start : start + ID_BYTES]) for start in range(0, len(column), ID_BYTES)]
 
 
-def reference_purpose(account: bytes, id_: bytes) -> str:
+def reference_associated_data(account: bytes, id_: bytes) -> str:
     return "reference " + (account + id_).hex()
 
 
-def note_purpose(account: bytes, id_: bytes | None) -> str:
+def note_associated_data(account: bytes, id_: bytes | None) -> str:
     return "note " + (account + (id_ or b"")).hex()
 
 
-def approval_purpose(account: bytes, id_: bytes) -> str:
+def approval_associated_data(account: bytes, id_: bytes) -> str:
     return "approval " + (account + id_).hex()
 
 

@@ -76,7 +76,7 @@ Index(
     VERDICT_HISTORY.c.number,
 )
 
-STRETCHES: Final = Table(
+SCORED_RANGES: Final = Table(
     "fraud_stretches",
     STORE_METADATA,
     Column("after", Number, primary_key=True, autoincrement=False),

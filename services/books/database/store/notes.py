@@ -13,7 +13,7 @@ from tallystick.services.books.database.store.encryption import (
     decode_people,
     encode_people,
     lookup_account_owners,
-    note_purpose,
+    note_associated_data,
 )
 from tallystick.services.books.database.store.tables import NOTE_MAX, NOTES
 from tallystick.services.books.database.visibility import Viewer
@@ -67,8 +67,8 @@ def add_note(
         "account": account,
         "id": payment_id,
         "people": encode_people(people),
-        "sealed": vault.seal(
-            people, _NOTE_ENCODER.encode((text, author)), note_purpose(account, payment_id)
+        "sealed": vault.encrypt(
+            people, _NOTE_ENCODER.encode((text, author)), note_associated_data(account, payment_id)
         ),
         "written_ms": now_ms,
     }
@@ -103,7 +103,8 @@ def decrypt_note_rows(vault: Vault, rows: Iterable[Row[Any]]) -> list[tuple[Row[
     """
     rows = list(rows)
     contents = vault.decrypt_many(
-        (decode_people(row.people), row.sealed, note_purpose(row.account, row.id)) for row in rows
+        (decode_people(row.people), row.sealed, note_associated_data(row.account, row.id))
+        for row in rows
     )
     return [
         (row, Note(*_NOTE_DECODER.decode(plaintext), row.written_ms))
@@ -121,8 +122,8 @@ def conceal_plain_authors(connection: Connection, vault: Vault) -> None:
     for row, note in decrypt_note_rows(vault, connection.execute(query)):
         if not is_pseudonym(note.author):
             plaintext = _NOTE_ENCODER.encode((note.text, conceal_principal(vault, note.author)))
-            ciphertext = vault.seal(
-                decode_people(row.people), plaintext, note_purpose(row.account, row.id)
+            ciphertext = vault.encrypt(
+                decode_people(row.people), plaintext, note_associated_data(row.account, row.id)
             )
             connection.execute(
                 update(NOTES).where(NOTES.c.number == row.number).values(sealed=ciphertext)

@@ -31,7 +31,7 @@ from tallystick.services.books.database.store.encryption import (
     decode_people,
     encode_people,
     lookup_account_owners,
-    reference_purpose,
+    reference_associated_data,
 )
 from tallystick.services.books.database.store.tables import REFERENCES, TEXT_MAX
 from tallystick.services.personal_data.identifiers import fold_text
@@ -88,7 +88,7 @@ def encrypt_reference_rows(
     accounts = list({account for account, _ in texts})
     owner_by_account = dict(zip(accounts, lookup_account_owners(vault, accounts), strict=True))
     ciphertexts = vault.encrypt_many(
-        ([owner_by_account[account]], text.encode(), reference_purpose(account, payment_id))
+        ([owner_by_account[account]], text.encode(), reference_associated_data(account, payment_id))
         for (account, payment_id), text in texts.items()
     )
     return [
@@ -125,7 +125,7 @@ def read(vault: Vault, rows: Iterable[Row[Any]]) -> dict[PaymentKey, str]:
     records = [(row.account, row.id, row.people, row.sealed) for row in rows]
     plaintexts = vault.decrypt_many(
         [
-            (decode_people(people), ciphertext, reference_purpose(account, payment_id))
+            (decode_people(people), ciphertext, reference_associated_data(account, payment_id))
             for account, payment_id, people, ciphertext in records
         ]
     )

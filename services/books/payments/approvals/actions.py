@@ -43,7 +43,7 @@ from tallystick.services.books.payments.approvals.queries import (
     ApprovalView,
     build_view,
     get_approval,
-    visible_to,
+    visibility_condition,
 )
 from tallystick.services.books.queries.name_lookup import (
     lookup_participant,
@@ -313,7 +313,7 @@ def _normalize_credential(text: str) -> str:
 
 def _require_own_account(snapshot: ReadSnapshot, viewer: Viewer, account: bytes) -> int:
     """Return the bank of an account for which the viewer may prepare approvals."""
-    visible_to(viewer)
+    visibility_condition(viewer)
     require_readable_account(snapshot, viewer, account)
     return lookup_participant(snapshot, account) or 0
 

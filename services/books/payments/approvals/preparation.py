@@ -64,7 +64,7 @@ async def offer_approval(
     request_until_ms = None if request is None else request.until_ms
     until_ms = approval_deadline_ms(draft, terms, page_request.now_ms, request_until_ms)
     draft = structs.replace(draft, valid_until_ms=until_ms)
-    return page_request.page(
+    return page_request.render_page(
         "approval_prepare.html",
         description=await page_request.ask(describe_for_viewer, draft, page_request.pages.zone),
         required=required,
@@ -93,8 +93,10 @@ def describe_for_viewer(
     terms = Terms.of(snapshot.genesis)
     parties = parties_by_account(snapshot, list_named_accounts(transaction))
     named = attach_payee_names(snapshot, viewer, dict(enumerate(parties.values())))
-    names = {party.account: _name_party(party, terms) for party in named.values()}
-    describer = TransactionDescriber(terms, lambda account: names.get(account, ""), zone.when)
+    names = {party.account: _format_party(party, terms) for party in named.values()}
+    describer = TransactionDescriber(
+        terms, lambda account: names.get(account, ""), zone.format_datetime
+    )
     description = describer.describe(transaction)
     if isinstance(transaction, ManageQueue | Resolve):
         facts = (*_describe_target(snapshot, viewer, transaction, terms), *description.facts)
@@ -114,15 +116,15 @@ def _describe_target(
         (
             "Payment",
             f"{format_grouped_amount(leg.asked_minor, leg.asset.code, terms)} to "
-            + (_name_party(leg.payee, terms) or leg.payee.account.hex()),
+            + (_format_party(leg.payee, terms) or leg.payee.account.hex()),
         )
         for leg in legs
-        if leg.waited is not None and leg.waited.digest == action.payment
+        if leg.hold_outcome is not None and leg.hold_outcome.digest == action.payment
         if leg.asked_minor is not None and leg.asset is not None and leg.payee is not None
     ]
 
 
-def _name_party(party: Party, terms: Terms) -> str:
+def _format_party(party: Party, terms: Terms) -> str:
     if party.participant is None:
         return ""
     if party.account == terms.root_account(ParticipantId(party.participant)):

@@ -78,7 +78,7 @@ class ApprovalPage:
     as_of: AsOf
 
 
-def visible_to(viewer: Viewer) -> ColumnElement[bool]:
+def visibility_condition(viewer: Viewer) -> ColumnElement[bool]:
     """Return the condition that selects a viewer's approvals: those of their bank, or of the
     accounts that their token is bound to. Raise `Refused(FORBIDDEN)` for a supervisor.
     """
@@ -98,7 +98,7 @@ def list_approvals(
     """Return a page of the approvals that still lack signatures, or of all the others."""
     open_condition = APPROVALS.c.open_until_ms > now_ms
     query = select(APPROVALS).where(
-        visible_to(viewer), open_condition if is_open else not_(open_condition)
+        visibility_condition(viewer), open_condition if is_open else not_(open_condition)
     )
     if cursor is not None:
         query = query.where(APPROVALS.c.number < cursor)
@@ -107,7 +107,7 @@ def list_approvals(
     ).all()
     views = tuple(
         build_view(snapshot, viewer, approval, now_ms)
-        for approval in decrypt_approvals(_vault(snapshot), rows[:PAGE_SIZE])
+        for approval in decrypt_approvals(_require_vault(snapshot), rows[:PAGE_SIZE])
     )
     next_cursor = rows[PAGE_SIZE - 1].number if len(rows) > PAGE_SIZE else None
     return ApprovalPage(views, next_cursor, snapshot.as_of)
@@ -121,8 +121,12 @@ def get_approval(snapshot: ReadSnapshot, viewer: Viewer, id_text: str, now_ms: i
             RejectReason.BAD_FIELD, f"An approval's id has {ID_DIGITS_MIN} to 64 hex digits."
         )
     first, last = (bytes.fromhex(prefix.ljust(64, digit)) for digit in "0f")
-    query = select(APPROVALS).where(visible_to(viewer), APPROVALS.c.digest.between(first, last))
-    matches = decrypt_approvals(_vault(snapshot), snapshot.connection.execute(query.limit(2)))
+    query = select(APPROVALS).where(
+        visibility_condition(viewer), APPROVALS.c.digest.between(first, last)
+    )
+    matches = decrypt_approvals(
+        _require_vault(snapshot), snapshot.connection.execute(query.limit(2))
+    )
     if not matches:
         raise Refused(RejectReason.NOT_FOUND, "None of your approvals has this id.")
     if len(matches) > 1:
@@ -168,5 +172,5 @@ def _state_on_ledger(
     return ApprovalState.EXPIRED if payment.status == Status.EXPIRED else ApprovalState.PENDING
 
 
-def _vault(snapshot: ReadSnapshot) -> Vault:
+def _require_vault(snapshot: ReadSnapshot) -> Vault:
     return require_present(snapshot.vault, "approvals require the key database")

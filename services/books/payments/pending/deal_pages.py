@@ -97,7 +97,7 @@ async def review_deal(page_request: PageRequest) -> web.StreamResponse:
     hits = () if committed is None else await page_request.load_payment_hits(committed.digest)
     if committed is not None:
         del payers[committed.payer.account]
-    return page_request.page(
+    return page_request.render_page(
         "deal.html",
         deal=deal,
         legs=legs,
@@ -155,7 +155,7 @@ def describe_differences(
             return "None"
         if difference.leg is None:
             milliseconds = int(value) % 1_000
-            return page_request.pages.zone.when(int(value)) + (
+            return page_request.pages.zone.format_datetime(int(value)) + (
                 f".{milliseconds:03}" if milliseconds else ""
             )
         if difference.field != "amount_minor":
@@ -200,8 +200,8 @@ async def _render_commit_page(
             f"{existing.place}). Cancel that commitment if it is pending, or use a new name."
         )
         raise Refused(RejectReason.ALREADY_COMMITTED, detail)
-    if existing.waited is not None:
-        return redirect(f"/pending/{existing.waited.digest.hex()}")
+    if existing.hold_outcome is not None:
+        return redirect(f"/pending/{existing.hold_outcome.digest.hex()}")
     return redirect_to_duplicate(existing.place)
 
 
@@ -277,7 +277,7 @@ async def _render_form(
     page_request: PageRequest, form: Mapping[str, str], error_message: str = "", extra_legs: int = 0
 ) -> web.Response:
     as_of, _, assets = await page_request.ask(load_payment_form_options)
-    return page_request.page(
+    return page_request.render_page(
         "deal_form.html",
         as_of,
         400 if error_message else 200,

@@ -63,7 +63,7 @@ async def show_pending_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the open deals and authorizations of the user's accounts, oldest first."""
 
     def build_query(state: PendingState, cursor: str) -> PendingQuery:
-        after = page_request.field(cursor)
+        after = page_request.query_parameter(cursor)
         return PendingQuery(state=state, after=parse_position(after) if after else None)
 
     queries = (
@@ -82,7 +82,7 @@ async def show_pending_page(page_request: PageRequest) -> web.StreamResponse:
         ]
 
     open_deals, authorizations = await page_request.ask(load_pages)
-    return page_request.page(
+    return page_request.render_page(
         "pending.html",
         open_deals.as_of,
         deals=open_deals,
@@ -165,7 +165,7 @@ def _render_pending_payment(
     payment = details.payment
     mismatch = None if details.ending else payment.mismatch
     differences = () if mismatch is None else mismatch.differences
-    return page_request.page(
+    return page_request.render_page(
         "pending_payment.html",
         details.as_of,
         400 if error_message else 200,

@@ -83,7 +83,7 @@ async def create_payment_request(page_request: PageRequest) -> web.StreamRespons
     typed_payload = split_typed_data(
         payment_request.chain, payment_request.asset, shares, payment_request.commitment
     )
-    return page_request.page(
+    return page_request.render_page(
         "split_sign.html",
         made=payment_request,
         unsigned=msgpack.encode(payment_request).hex(),
@@ -224,7 +224,7 @@ async def _render_request_form(
 ) -> web.Response:
     as_of, _, assets = await page_request.ask(load_payment_form_options)
     origin = f"https://{page_request.request.host}"
-    return page_request.page(
+    return page_request.render_page(
         "ask.html",
         as_of,
         400 if error_message else 200,

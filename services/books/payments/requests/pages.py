@@ -169,7 +169,7 @@ async def _render_request_page(
             displayed = parsed
         except Refused as error:
             error_message = error.detail
-    return page_request.page(
+    return page_request.render_page(
         "asked.html",
         as_of,
         400 if error_message else 200,

@@ -47,7 +47,7 @@ def list_request_payments(
     conditions = [payments.request == commitment, payments.payee == payee]
     if after is not None:
         conditions.append(payments.position > after.position)
-    query = side_range(snapshot, PAYEE, conditions, ()).found
+    query = side_range(snapshot, PAYEE, conditions, ()).statement
     rows = snapshot.connection.execute(
         query.order_by(payments.position, payments.leg).limit(LIMIT_MAX + EXTRA_ROWS_MAX)
     ).all()

@@ -64,7 +64,7 @@ async def show_queued_payment_page(page_request: PageRequest) -> web.StreamRespo
         return _redirect_to_outcome(page_request, payment)
     is_refresh = "HX-Request" in page_request.request.headers
     staff_signers = () if is_refresh else await list_signers(page_request)
-    return page_request.page(
+    return page_request.render_page(
         "queued_payment.html",
         as_of,
         payment=payment,

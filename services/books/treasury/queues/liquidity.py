@@ -106,7 +106,7 @@ class Shortfall:
     """Whether a restriction stops its payments. Its payees then cannot count on them."""
 
     @property
-    def short_minor(self) -> int:
+    def shortfall_minor(self) -> int:
         """What it lacks even if it receives everything that is queued for it."""
         return max(0, self.outgoing_minor - self.incoming_minor - self.funds_minor)
 
@@ -131,8 +131,8 @@ class Gridlock:
         return sum(shortfall.outgoing_minor for shortfall in self.accounts)
 
     @property
-    def short_minor(self) -> int:
-        return sum(shortfall.short_minor for shortfall in self.accounts)
+    def shortfall_minor(self) -> int:
+        return sum(shortfall.shortfall_minor for shortfall in self.accounts)
 
 
 def get_bank_liquidity(
@@ -230,7 +230,7 @@ def _compute_gridlock(snapshot: ReadSnapshot, asset: str) -> Gridlock:
         )
         for account, rows in stuck.items()
     ]
-    accounts.sort(key=lambda shortfall: -shortfall.short_minor)
+    accounts.sort(key=lambda shortfall: -shortfall.shortfall_minor)
     return Gridlock(
         require_asset(snapshot, asset), len(settling), _sum_amounts(settling), tuple(accounts)
     )

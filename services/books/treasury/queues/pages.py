@@ -74,15 +74,19 @@ class QueuePageData:
 async def show_queue_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the queue page for the user's bank, or for the bank that a supervisor names."""
     bank = (
-        parse_int_param(page_request.field("bank"), "bank") if page_request.field("bank") else None
+        parse_int_param(page_request.query_parameter("bank"), "bank")
+        if page_request.query_parameter("bank")
+        else None
     )
-    asset = page_request.field("asset").upper()
+    asset = page_request.query_parameter("asset").upper()
     zone = page_request.pages.zone.info
     data = await page_request.ask(_load_page_data, bank, asset, zone)
     last_page = max(0, len(data.payments) - 1) // PAGE_SIZE + 1
-    page = min(max(1, parse_int_param(page_request.field("page") or "1", "page")), last_page)
+    page = min(
+        max(1, parse_int_param(page_request.query_parameter("page") or "1", "page")), last_page
+    )
     page_payments = data.payments[(page - 1) * PAGE_SIZE : page * PAGE_SIZE]
-    return page_request.page(
+    return page_request.render_page(
         "queue.html",
         data.as_of,
         screen=data,

@@ -264,7 +264,7 @@ def _serialize_gridlock(gridlock: liquidity.Gridlock) -> schemas.Gridlock:
         payments=gridlock.payments,
         settling=gridlock.settling,
         amount_minor=str(gridlock.amount_minor),
-        short_minor=str(gridlock.short_minor),
+        short_minor=str(gridlock.shortfall_minor),
         settling_minor=str(gridlock.settling_minor),
         accounts=[
             schemas.Shortfall(
@@ -273,7 +273,7 @@ def _serialize_gridlock(gridlock: liquidity.Gridlock) -> schemas.Gridlock:
                 outgoing_minor=str(shortfall.outgoing_minor),
                 incoming_minor=str(shortfall.incoming_minor),
                 funds_minor=str(shortfall.funds_minor),
-                short_minor=str(shortfall.short_minor),
+                short_minor=str(shortfall.shortfall_minor),
                 oldest_ms=shortfall.oldest_ms,
                 is_restricted=shortfall.is_stopped,
             )

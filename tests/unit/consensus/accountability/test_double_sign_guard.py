@@ -10,7 +10,7 @@ from tallystick.consensus.accountability.double_sign_guard import (
     COMMIT,
     GUARD_RECORD,
     DoubleSignGuard,
-    first_view_of,
+    first_view_in_generation,
 )
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import Height, Link, View
@@ -251,7 +251,7 @@ def test_guard_never_permits_conflicts_across_restarts(
 
 
 def test_guard_signs_only_in_its_generation_even_in_a_later_epoch() -> None:
-    old_view, new_view, link = View(5), first_view_of(1), Link(bytes(32))
+    old_view, new_view, link = View(5), first_view_in_generation(1), Link(bytes(32))
     guard = DoubleSignGuard(0, None)
     guard.join_view(new_view)
     assert not guard.may_commit(new_view, Height(1), link)
@@ -263,4 +263,4 @@ def test_guard_signs_only_in_its_generation_even_in_a_later_epoch() -> None:
         assert frozen.may_have_signed(COMMIT, old_view, Height(2), link)
         assert not frozen.may_have_signed(COMMIT, new_view, Height(2), link)
         assert frozen.may_commit(new_view, Height(2), link)
-        assert not frozen.may_commit(first_view_of(2), Height(3), link)
+        assert not frozen.may_commit(first_view_in_generation(2), Height(3), link)

@@ -33,7 +33,7 @@ def find_violations(state: PbftState) -> list[str]:
         "the last prepare is the highest": not prepares
         or (last is not None and last[0] == max(prepares)),
         "the head is not below our last prepare": None in (last, head) or last[0] <= head[0],
-        "only a leader makes blocks": state.building_on is None or state.leads,
+        "only a leader makes blocks": state.building_on is None or state.is_leader,
         "a proposal is judged": state.validating is None or state.validating in proposals.values(),
     }
     return [name for name, satisfied in invariants.items() if not satisfied]

@@ -93,7 +93,7 @@ class EpochCluster(PbftCluster):
 
 
 @pytest.mark.parametrize("pipeline", [1, 2, 3, 8])
-def test_epoch_change_full_pipeline(pipeline: int) -> None:
+def test_epoch_changes_while_pipeline_is_full(pipeline: int) -> None:
     """P18: no validator proposes, validates or votes above the block that closes the epoch, however
     many transactions are pending.
     """

@@ -167,7 +167,7 @@ def test_messages_for_distant_views_are_not_stored() -> None:
     assert not state.ballots
 
 
-def test_stash_is_limited_and_accepts_only_leader() -> None:
+def test_proposal_buffer_is_bounded_and_accepts_only_leader() -> None:
     cluster = PbftCluster(4, pipeline=2)
     for n in range(10):
         block = make_block(1, GENESIS, f"{n}")
@@ -387,7 +387,7 @@ def test_fetch_during_validation_does_not_block_voting() -> None:
     )
 
 
-def test_carried_over_tip_is_not_validated_as_fresh() -> None:
+def test_carried_over_block_is_not_validated_as_new_proposal() -> None:
     """A prepared block never becomes invalid with age, because its timestamp is not checked
     again.
     """

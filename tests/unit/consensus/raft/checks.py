@@ -98,9 +98,9 @@ class Checks:
         require(log.last_height >= state.final_height, "the log ends below the ledger")
         order = log.base_height, state.final_height, state.commit, log.last_height
         require(list(order) == sorted(order), f"base, final, commit and last height are {order}")
-        require(state.verified <= log.last_height, "more is verified than the log has")
+        require(state.verified_height <= log.last_height, "more is verified than the log has")
         require(log.last_term <= state.term, "the log is ahead of the term")
-        if state.leads:
+        if state.is_leader:
             require(state.own_match <= log.last_height, "more is on disk than the log has")
             for progress in [
                 peer_progress

@@ -281,7 +281,10 @@ class Cluster:
                 )
                 parent = member.executed.get(parent_link)
                 require(parent is None or not parent.closes, "a block above the end of its epoch")
-                require(not empty or not member.state.opened, "only a term's first block is empty")
+                require(
+                    not empty or not member.state.has_opening_block,
+                    "only a term's first block is empty",
+                )
                 closes = (
                     not empty
                     and height >= [*self.closes, 2**62][min(member.epoch, len(self.closes))]
@@ -537,7 +540,9 @@ class Cluster:
     @property
     def leader(self) -> NodeId | None:
         """The running leader with the highest term, or None."""
-        leaders = [member for member in self.members.values() if member.up and member.state.leads]
+        leaders = [
+            member for member in self.members.values() if member.up and member.state.is_leader
+        ]
         return max(leaders, key=lambda member: member.state.term).node if leaders else None
 
     def elect(self, node: int) -> None:
@@ -547,11 +552,11 @@ class Cluster:
             other.state.clock.clear_leader_contact()
         member.state.clock.no_campaign_until_ms = 0
         for _ in range(3):  # the first pre-vote may only reveal the other nodes' term
-            if not member.state.leads:
+            if not member.state.is_leader:
                 member.state.clock.deadline_ms = self.now_ms
                 self.feed(node, Tick())
                 self.quiesce()
-        require(member.state.leads, f"{node} did not win: {member.traces[-3:]}")
+        require(member.state.is_leader, f"{node} did not win: {member.traces[-3:]}")
 
     def heights(self) -> list[int]:
         return [self.members[node].height for node in self.ids]

@@ -94,21 +94,21 @@ def _elect_without_replicating(cluster: Cluster, node: int) -> None:
     """Elect `node` with all votes while dropping all of its appends."""
     validator = cluster.members[cluster.ids[node]]
     for _ in range(50):
-        if not validator.state.leads and not cluster.wires and not validator.steps:
+        if not validator.state.is_leader and not cluster.wires and not validator.steps:
             # The first pre-vote may only reveal the other nodes' term.
             validator.state.clock.deadline_ms = cluster.now_ms
             cluster.tick()
         drop_matching(
             cluster, lambda wire: isinstance(wire.message, AppendEntries) and wire.sender == node
         )
-        if validator.state.leads and not cluster.wires and not validator.steps:
+        if validator.state.is_leader and not cluster.wires and not validator.steps:
             break
         cluster.sync(node)
         for wire in list(cluster.wires):
             if not isinstance(wire.message, AppendEntries):
                 cluster.deliver(wire)
                 cluster.sync(wire.to)
-    assert validator.state.leads
+    assert validator.state.is_leader
 
 
 def test_log_still_commits_after_repeated_leader_crashes() -> None:
@@ -263,7 +263,7 @@ def test_ack_covers_only_entries_of_its_append() -> None:
         AppendEntries(follower.state.setup.epoch, term, Height(1), View(1), (), Height(2), 1),
     )
     assert follower.state.log.last_height == 3
-    assert follower.state.verified == 1
+    assert follower.state.verified_height == 1
     assert follower.state.commit == 1, "the commit index went past the append"
     promise_batches = [step.messages for step in follower.steps]
     ack_batches = [
@@ -316,7 +316,7 @@ def test_append_delayed_by_two_terms_has_no_effect() -> None:
 
 
 def _commit_by_counting(state: RaftState) -> None:
-    if state.leads:
+    if state.is_leader:
         matches = {peer: progress.match for peer, progress in state.progress.items()}
         matches[state.me] = state.own_match
         state.commit = max(state.commit, Height(state.configuration.committed_index(matches)))

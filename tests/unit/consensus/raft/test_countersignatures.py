@@ -177,13 +177,13 @@ def test_leader_with_divergent_result_steps_down_permanently() -> None:
             cluster.sync(node)
         deliver_messages(cluster, (AppendEntries, Declined))
     leader = cluster.members[cluster.ids[0]]
-    assert not leader.state.leads
+    assert not leader.state.is_leader
     assert "executed the block proposed at height 2 differently" in leader.alarms[0]
     assert leader.state.is_campaign_blocked(cluster.now_ms + 10**9)
     cluster.run_for(4_000)
     assert cluster.leader in (1, 2)
     assert cluster.heights()[0] == cluster.heights()[1] >= 2
-    assert link_at(cluster, 0, 2) not in leader.state.lost
+    assert link_at(cluster, 0, 2) not in leader.state.abandoned_blocks
 
 
 def test_single_disagreeing_follower_does_not_unseat_leader() -> None:

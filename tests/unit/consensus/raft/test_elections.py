@@ -223,7 +223,7 @@ def test_leader_without_quorum_steps_down() -> None:
     cluster = cluster_led_by(0)
     cluster.partition({0}, {1, 2})
     cluster.run_for(2 * cluster.timing.view_timeout_ms)
-    assert not cluster.members[cluster.ids[0]].state.leads
+    assert not cluster.members[cluster.ids[0]].state.is_leader
     assert cluster.leader in (1, 2)
 
 
@@ -240,8 +240,8 @@ def test_joint_quorum_needs_majority_of_each_half() -> None:
 
 def test_empty_configuration_is_rejected() -> None:
     with pytest.raises(Exception, match="at least one voter"):
-        Configuration.of(())
-    assert Configuration.of(node_ids(0)).tally({}) is Tally.PENDING
+        Configuration.from_voters(())
+    assert Configuration.from_voters(node_ids(0)).tally({}) is Tally.PENDING
 
 
 def test_two_leaders_in_one_term_raise_alarm_and_halt() -> None:
@@ -264,7 +264,7 @@ def test_isolated_node_test_fails_without_leader_stickiness(
     """The isolated-node test fails without pre-vote and leader stickiness, which shows that it
     exercises them.
     """
-    monkeypatch.setattr(RaftState, "leads", property(lambda state: False))
+    monkeypatch.setattr(RaftState, "is_leader", property(lambda state: False))
     with pytest.raises((AssertionError, InvariantViolation)):
         test_node_cut_off_from_leader_does_not_raise_term()
 

@@ -240,7 +240,7 @@ def test_old_term_closing_block_is_not_committed_by_counting() -> None:
         cluster.sync(1)
         deliver_messages(cluster, message_type)
     deliver_messages(cluster, RequestVoteReply)
-    assert get_state(cluster, 1).leads
+    assert get_state(cluster, 1).is_leader
     assert get_state(cluster, 1).progress[NodeId(2)].next == 2
     appends = [wire.message for wire in find_messages(cluster, AppendEntries, 1, 2)]
     assert appends

@@ -115,12 +115,12 @@ def test_paused_former_leader_serves_no_stale_read() -> None:
         cluster.add_work(1)
         cluster.add_work(2)
     assert cluster.heights()[1] > 1
-    assert cluster.members[cluster.ids[0]].state.leads
+    assert cluster.members[cluster.ids[0]].state.is_leader
     cluster.read(0)
     cluster.partition()
     cluster.quiesce()
     assert get_confirmed_reads(cluster, 0) == {}
-    assert not cluster.members[cluster.ids[0]].state.leads
+    assert not cluster.members[cluster.ids[0]].state.is_leader
 
 
 def test_leader_refuses_reads_before_commit_in_own_term() -> None:
@@ -138,7 +138,7 @@ def test_leader_refuses_reads_before_commit_in_own_term() -> None:
         for wire in list(cluster.wires):
             if not isinstance(wire.message, AppendEntries):
                 cluster.deliver(wire)
-    assert leader.state.leads
+    assert leader.state.is_leader
     cluster.read(1)
     assert leader.traces[-1].name == "read-refused"
 

@@ -39,7 +39,9 @@ def test_repaired_node_does_not_vote_until_caught_up() -> None:
     cluster.restart(1)
     cluster.restart(2)
     cluster.run_for(5_000)
-    assert not any(validator.state.leads for validator in cluster.members.values() if validator.up)
+    assert not any(
+        validator.state.is_leader for validator in cluster.members.values() if validator.up
+    )
     assert not find_messages(cluster, RequestVoteReply, sender=1)
     cluster.crash(1)
     cluster.restart(1)  # the recorded final height survives a restart
@@ -47,7 +49,9 @@ def test_repaired_node_does_not_vote_until_caught_up() -> None:
     assert record is not None
     assert RECORD.decode(record).final_height == height
     cluster.run_for(3_000)
-    assert not any(validator.state.leads for validator in cluster.members.values() if validator.up)
+    assert not any(
+        validator.state.is_leader for validator in cluster.members.values() if validator.up
+    )
     cluster.restart(0)
     cluster.run_for(5_000)
     assert len(set(cluster.heights())) == 1

@@ -111,7 +111,7 @@ def cluster_with_lagging_follower() -> Cluster:
 def test_log_is_compacted_below_final_height() -> None:
     cluster = cluster_with_lagging_follower()
     state = cluster.members[cluster.ids[0]].state
-    assert len(state.log.entries) <= FINAL_BLOCKS_RETAINED + state.in_flight
+    assert len(state.log.entries) <= FINAL_BLOCKS_RETAINED + state.blocks_in_flight
     assert state.log.base_height == state.final_height - FINAL_BLOCKS_RETAINED
     record = RECORD.decode(cluster.members[cluster.ids[0]].disk.record or b"")
     assert len(record.rows) <= cluster.pipeline + 1
@@ -285,7 +285,7 @@ def test_restarted_leader_executes_old_tail_before_opening_term() -> None:
     cluster.run_for(2_000)
     leader = cluster.leader
     assert leader is not None
-    assert not cluster.members[leader].state.opened
+    assert not cluster.members[leader].state.has_opening_block
     assert cluster.heights() == [1, 1, 1]
     for node in cluster.ids:
         cluster.complete_validations(node)

@@ -81,7 +81,7 @@ def assert_halted(cluster: Cluster, node: int) -> None:
 
 
 @pytest.mark.parametrize(("members", "needed"), [(3, 1), (4, 2), (5, 2), (7, 3)])
-def test_node_sends_no_promises_until_enough_peers_reply(members: int, needed: int) -> None:
+def test_node_sends_no_votes_or_acks_until_enough_peers_reply(members: int, needed: int) -> None:
     cluster = cluster_led_by(0, members)
     restart_with_same_disk(cluster, 1)
     term = cluster.members[NodeId(0)].state.term
@@ -148,7 +148,7 @@ def test_lost_request_is_resent_without_starting_election() -> None:
     assert get_phase(cluster, 1) is not Phase.ROLLBACK_CHECK
 
 
-def test_promise_before_rollback_check_violates_invariant() -> None:
+def test_durable_send_before_rollback_check_violates_invariant() -> None:
     cluster = cluster_led_by(0)
     restart_with_same_disk(cluster, 1)
     with pytest.raises(InvariantError, match="before the rollback check"):

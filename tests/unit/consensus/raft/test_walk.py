@@ -70,7 +70,7 @@ def _serve_read_unconfirmed(state: RaftState, requester: NodeId, token: int, now
     infinite lease.
     """
     if requester == state.me:
-        state.out.append(IndexKnown(token, state.commit))
+        state.effects.append(IndexKnown(token, state.commit))
 
 
 @pytest.mark.parametrize(

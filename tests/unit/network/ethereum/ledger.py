@@ -79,7 +79,7 @@ class FakeReads:
             raise RpcError(LIMIT_EXCEEDED, "too many")
         return matches
 
-    def reach(self, first: int, last: int) -> int:
+    def last_scannable_height(self, first: int, last: int) -> int:
         return last
 
     def balance_minor(self, holder: Holder, asset: str, height: int) -> int:
@@ -89,7 +89,7 @@ class FakeReads:
     def supply_minor(self, asset: str, height: int) -> int:
         return 0
 
-    def fault(
+    def find_rejection_reason(
         self, payer: Holder | None, payee: Holder, asset: str, amount_minor: int
     ) -> RejectReason | None:
         return None

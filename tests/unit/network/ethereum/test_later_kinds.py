@@ -57,23 +57,23 @@ def make_proven_reads(response: object) -> ProvenReads:
     async def skip_check(*_: object) -> None: ...
 
     proven = ProvenReads(
-        None, SimpleNamespace(ask=fake_ask), SimpleNamespace(check=skip_check), ASSETS
+        None, SimpleNamespace(call_method=fake_ask), SimpleNamespace(check=skip_check), ASSETS
     )
-    proven._proofs = SimpleNamespace(payments=fake_payments)
+    proven._proofs = SimpleNamespace(fetch_outcomes=fake_payments)
     return proven
 
 
 async def test_events_of_unknown_kind_are_omitted() -> None:
     later = [build_log(LATER_PLACE), build_log(LATER_PLACE) | {"topics": []}]
-    (log,) = await make_proven_reads([*later, build_log(KNOWN_PLACE)]).logs([{}])
+    (log,) = await make_proven_reads([*later, build_log(KNOWN_PLACE)]).get_logs([{}])
     assert int(log["blockNumber"], 16) == KNOWN.outcome.height
 
 
 async def test_malformed_event_of_known_kind_is_rejected() -> None:
     with pytest.raises(Untrusted):
-        await make_proven_reads([build_log(KNOWN_PLACE) | {"topics": []}]).logs([{}])
+        await make_proven_reads([build_log(KNOWN_PLACE) | {"topics": []}]).get_logs([{}])
 
 
 async def test_receipt_of_unknown_kind_reports_newer_release() -> None:
     with pytest.raises(RpcError, match="newer release"):
-        await make_proven_reads(build_log(LATER_PLACE)).receipt(["0x" + "00" * 32])
+        await make_proven_reads(build_log(LATER_PLACE)).get_receipt(["0x" + "00" * 32])

@@ -188,9 +188,9 @@ def assert_matches_schema(
         )
         for element in content
     ]
-    assert [(part.tag, part.least, part.most) for part in definition.parts.values()] == parts, (
-        f"{path}: {type_name}"
-    )
+    assert [
+        (part.tag, part.min_occurs, part.max_occurs) for part in definition.parts.values()
+    ] == parts, f"{path}: {type_name}"
     for element in content:
         name = element.get("name")
         assert_matches_schema(
@@ -220,7 +220,7 @@ def test_other_versions_match_generated_bindings(name: str) -> None:
         hints = get_type_hints(binding)
         for binding_field, part in zip(fields(binding), definition.parts.values(), strict=True):
             hint = hints[binding_field.name]
-            assert (get_origin(hint) is list) == (part.most > 1), (definition.name, part.tag)
+            assert (get_origin(hint) is list) == (part.max_occurs > 1), (definition.name, part.tag)
             inner_types = (arg for arg in get_args(hint) if arg is not type(None))
             pending.append((next(inner_types, hint), part.content))
     assert len(seen) > 30

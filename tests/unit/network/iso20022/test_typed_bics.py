@@ -13,7 +13,7 @@ from tallystick.services.personal_data.payee_entry import build_payee, parse_pay
 def test_typed_bic_normalizes_to_head_office(text: str) -> None:
     payee = build_payee("A bank", AccountId(bytes(20)), bic=text)
     assert normalize_bic(text) == payee.bic == "DEUTDEFF"
-    assert payee.unique_marks[0] in parse_payee_query(text).marks
+    assert payee.unique_identifiers[0] in parse_payee_query(text).identifiers
 
 
 def test_branch_code_is_kept() -> None:

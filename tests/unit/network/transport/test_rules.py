@@ -152,7 +152,7 @@ def test_every_channel_budget_fits_largest_frame() -> None:
         assert BUDGETS[channel].bytes.burst > payload_bytes_max(channel), channel
 
 
-def test_peer_is_temporarily_banned_above_garbage_limit() -> None:
+def test_peer_is_temporarily_banned_after_too_many_invalid_messages() -> None:
     budget = PeerBudget(now_ms=0)
     assert not any(budget.record_invalid_message(0) for _ in range(INVALID_MESSAGES_MAX))
     assert not budget.is_banned(0)
@@ -162,7 +162,7 @@ def test_peer_is_temporarily_banned_above_garbage_limit() -> None:
     assert budget.invalid_total == INVALID_MESSAGES_MAX + 1
 
 
-def test_garbage_count_decays_over_time() -> None:
+def test_invalid_message_count_decays_over_time() -> None:
     budget = PeerBudget(now_ms=0)
     for number in range(100):
         assert not budget.record_invalid_message(number * INVALID_MESSAGE_DECAY_MS)

@@ -29,7 +29,7 @@ def alter_value(value: int | bytes) -> int | bytes:
     return value + 1 if isinstance(value, int) else bytes(32)
 
 
-def test_every_header_and_result_field_changes_link() -> None:
+def test_every_header_and_result_field_changes_block_hash() -> None:
     links = {compute_link(HEADER_1, RESULT_1)}
     for name in HEADER_1.__struct_fields__:
         changed = replace(HEADER_1, **{name: alter_value(getattr(HEADER_1, name))})
@@ -45,7 +45,7 @@ def test_equal_headers_have_equal_block_hash() -> None:
     assert block_hash(HEADER_1) == block_hash(replace(HEADER_1))
 
 
-def test_genesis_link_depends_on_both_inputs() -> None:
+def test_genesis_block_hash_depends_on_both_inputs() -> None:
     assert len({genesis_link(a * 32, b * 32) for a in (b"a", b"b") for b in (b"a", b"b")}) == 4
 
 

@@ -405,7 +405,7 @@ def test_unanswered_hint_does_not_delay_catch_up() -> None:
     catch_up, peers = lab.get_replica(2).catch_up, [NodeId(node) for node in (0, 1, 3)]
     catch_up.on_peer_ahead(NodeId(3), lab.now_ms)
     now_ms = lab.now_ms + REQUEST_DELAY_MS
-    request = catch_up.ask(now_ms, peers)
+    request = catch_up.next_request(now_ms, peers)
     assert request is not None
     assert request[0] == 3
     vote = CertVote(NodeId(0), bytes(64))
@@ -413,8 +413,8 @@ def test_unanswered_hint_does_not_delay_catch_up() -> None:
         2, Epoch(0), View(0), Height(5), Link(b"\x05" * 32), Link(bytes(32)), (vote,)
     )
     catch_up.set_target(missing_certificate, now_ms)
-    assert catch_up.ask(now_ms + REQUEST_DELAY_MS, peers) is not None
-    assert catch_up.ask(now_ms + 2 * REQUEST_DELAY_MS, peers) is None
+    assert catch_up.next_request(now_ms + REQUEST_DELAY_MS, peers) is not None
+    assert catch_up.next_request(now_ms + 2 * REQUEST_DELAY_MS, peers) is None
 
 
 def test_old_epoch_votes_and_view_changes_are_ignored() -> None:

@@ -242,7 +242,7 @@ def test_altered_or_foreign_trust_file_is_refused_with_cause(
             load_genesis(tmp_path / "genesis.json")
 
 
-def test_saving_keeps_what_another_process_added(history: History, tmp_path: Path) -> None:
+def test_saving_trust_file_keeps_concurrent_additions(history: History, tmp_path: Path) -> None:
     stale = history.load_genesis(tmp_path, 10)
     history.load_genesis(tmp_path, 66)
     get_trust(stale).add_admission(history.receipts[1])

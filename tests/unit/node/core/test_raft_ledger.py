@@ -75,7 +75,7 @@ def test_block_stays_in_log_until_finality_is_durable(lab: ReplicaNetwork) -> No
     """Otherwise two validators' logs would start after a block that their ledgers lack and that the
     third never received (fabric PR 3584).
     """
-    leader = next(node for node in range(4) if lab.get_replica(node).leads)
+    leader = next(node for node in range(4) if lab.get_replica(node).is_leader)
     first, second, absent = (node for node in range(4) if node != leader)
     cut_links = {pair for node in range(4) for pair in ((absent, node), (node, absent))}
     lab.cut = cut_links | {(first, second), (second, first)}

@@ -49,7 +49,9 @@ def start_change_with_held_disk(lab: EpochNetwork, node: int) -> Held:
 
 @pytest.mark.parametrize("pipeline", [1, 4])
 @pytest.mark.parametrize("node", [0, 2, SPARE])
-def test_crash_between_any_two_writes_at_epoch_boundary(node: int, pipeline: int) -> None:
+def test_node_recovers_from_crash_at_any_write_during_epoch_change(
+    node: int, pipeline: int
+) -> None:
     parameters = replace(STEADY, pipeline=pipeline, block_transactions_max=2)
     crash_index, has_more_writes = 0, True
     while has_more_writes:

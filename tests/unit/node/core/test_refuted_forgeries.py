@@ -30,7 +30,7 @@ def test_forged_certificate_blames_sender() -> None:
     assert list_blamed_peers(lab, 1) == [(2, "forged-certificate")]
 
 
-def test_genuine_or_other_epoch_certificate_blames_nobody() -> None:
+def test_valid_or_other_epoch_certificate_does_not_penalize_sender() -> None:
     lab = ReplicaNetwork()
     lab.cut = {(node, 3) for node in range(3)}
     lab.submit_one(0, lab.issue())

@@ -83,7 +83,7 @@ def test_unwritten_transaction_is_lost_and_unacknowledged() -> None:
     assert body_id(raw) not in lab.get_replica(1).pool
 
 
-def test_holder_signs_only_after_batch_is_durable() -> None:
+def test_batch_is_acknowledged_only_after_it_is_durable() -> None:
     lab = make_lone_validator()
     lab.get_node(1).held = []
     raw = lab.pay()
@@ -97,7 +97,7 @@ def test_holder_signs_only_after_batch_is_durable() -> None:
     assert body_id(raw) in lab.get_replica(1).pool
 
 
-def test_own_client_body_is_written_before_held_reply() -> None:
+def test_client_transaction_is_persisted_before_reply() -> None:
     """A client retries on another node, so a peer forwards a transaction that is still in this
     node's unwritten batch.
     """
@@ -248,7 +248,7 @@ def test_node_refuses_to_start_with_other_nodes_database() -> None:
     what only this node's key signed.
     """
     lab = make_settled_network("pbft")
-    leader = next(node for node in range(4) if lab.get_replica(node).leads)
+    leader = next(node for node in range(4) if lab.get_replica(node).is_leader)
     other_node = (leader + 1) % 4
     lab.crash(leader)
     rows = lab.get_node(other_node).store.snapshot()

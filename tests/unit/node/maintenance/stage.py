@@ -3,7 +3,7 @@
 from tallystick.network.wire.genesis import Parameters
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.messages import Blocks
-from tallystick.node.core.sync.block_server import serve
+from tallystick.node.core.sync.block_server import serve_block_range
 from tallystick.node.maintenance.verify.findings import Depth, Report
 from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.memory_store import MemoryStore
@@ -52,9 +52,9 @@ class FakePeer:
         self.ledger = cluster.get_replica(node).ledger
         self.requested_heights: list[int] = []
 
-    async def ask(self, height: int) -> Blocks | None:
+    async def request_blocks(self, height: int) -> Blocks | None:
         self.requested_heights.append(height)
-        response = serve(self.ledger, height)
+        response = serve_block_range(self.ledger, height)
         return response if isinstance(response, Blocks) else None
 
 

@@ -66,12 +66,16 @@ def test_rebuild_crosses_epoch_change_with_any_block_missing(cluster: EpochNetwo
         target = MemoryStore()
         peer = FakePeer(cluster, node=2)
         rebuilder = LedgerRebuilder(
-            cluster.genesis, MemoryStore(source_rows), target, peer.ask, cluster.keys.verify
+            cluster.genesis,
+            MemoryStore(source_rows),
+            target,
+            peer.request_blocks,
+            cluster.keys.verify,
         )
         rebuilt = asyncio.run(rebuilder.run(ledger.height))
         assert rebuilt.link == ledger.link
         assert target.snapshot()[EPOCH_1_KEY] == rows[EPOCH_1_KEY]
-        assert missing_height in rebuilder.fetched
+        assert missing_height in rebuilder.fetched_heights
 
 
 def test_backup_root_is_verified_against_new_validators(

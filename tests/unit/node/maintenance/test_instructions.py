@@ -77,7 +77,7 @@ def read_latest_receipt(ledger: Ledger, initial_outcome: Outcome) -> Receipt:
     return receipt
 
 
-def test_pruning_passes_pending_instruction_and_is_reversible(
+def test_pruning_past_pending_instruction_is_reversible(
     scenario: InstructionScenario, tmp_path: Path
 ) -> None:
     cluster, store, archive = (
@@ -125,7 +125,7 @@ def test_repair_and_backup_keep_pending_instructions(
     cluster, rows, target = scenario.lab, read_stored_rows(scenario.lab), MemoryStore()
     source = MemoryStore({key: row for key, row in rows.items() if key[:1] == schema.LINK})
     rebuilder = LedgerRebuilder(
-        cluster.genesis, source, target, FakePeer(cluster).ask, cluster.keys.verify
+        cluster.genesis, source, target, FakePeer(cluster).request_blocks, cluster.keys.verify
     )
     asyncio.run(rebuilder.run(cluster.get_replica(0).ledger.height))
     assert select_table(target.snapshot(), schema.RECORD) == select_table(rows, schema.RECORD)

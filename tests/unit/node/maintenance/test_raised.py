@@ -59,7 +59,7 @@ def test_repair_reexecutes_level_raise(cluster: UpgradeCluster, tmp_path: Path) 
     damaged_rows = {**rows, schema.RECORD + LEVEL_KEY: LEVEL.encode(LevelRecord(1, 2)) + b"x"}
     directory = write_database(tmp_path, damaged_rows)
     target = RepairTarget(directory, cluster.genesis, True, cluster.get_node(3).guard.read())
-    asyncio.run(repair(target, FakePeer(cluster, 1).ask, check_vote=cluster.keys.verify))
+    asyncio.run(repair(target, FakePeer(cluster, 1).request_blocks, check_vote=cluster.keys.verify))
     assert read_rows(directory)[schema.RECORD + LEVEL_KEY] == rows[schema.RECORD + LEVEL_KEY]
 
 

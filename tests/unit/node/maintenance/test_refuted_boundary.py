@@ -35,7 +35,9 @@ def test_repair_across_epoch_boundary_drops_old_consensus_records(
     lost_key = schema.height_key(schema.BLOCK, last_height)
     directory = write_database(tmp_path, {key: rows[key] for key in rows if key != lost_key})
     target = RepairTarget(directory, cluster.genesis, True, guard)
-    result = asyncio.run(repair(target, FakePeer(cluster).ask, check_vote=cluster.keys.verify))
+    result = asyncio.run(
+        repair(target, FakePeer(cluster).request_blocks, check_vote=cluster.keys.verify)
+    )
     assert result.height == closing_height
 
     cluster.get_node(3).store = MemoryStore(read_rows(directory))

@@ -87,11 +87,13 @@ def test_repair_stays_encrypted_and_keeps_keyring_with_old_ledger(
     table_file = max((directory / "ledger").glob("*.ldb"))
     flip_bits(table_file, table_file.stat().st_size // 2)
     target = RepairTarget(directory, cluster.genesis, member=False, keys=[KEY])
-    result = asyncio.run(repair(target, FakePeer(cluster).ask, check_vote=cluster.keys.verify))
+    result = asyncio.run(
+        repair(target, FakePeer(cluster).request_blocks, check_vote=cluster.keys.verify)
+    )
     assert result.rebuilt
     assert result.findings
-    assert result.kept is not None
-    assert sorted(path.name for path in result.kept.iterdir()) == [
+    assert result.old_ledger_folder is not None
+    assert sorted(path.name for path in result.old_ledger_folder.iterdir()) == [
         "keyring",
         "keyring.copy",
         "ledger",
@@ -142,7 +144,7 @@ def test_encrypted_store_scans_epochs_in_order(tmp_path: Path) -> None:
     store.close()
 
 
-def test_damaged_keyring_error_gives_one_instruction(
+def test_damaged_keyring_error_suggests_single_remedy(
     cluster: ReplicaNetwork, tmp_path: Path
 ) -> None:
     directory = write_encrypted_store(tmp_path, read_stored_rows(cluster))
@@ -152,5 +154,7 @@ def test_damaged_keyring_error_gives_one_instruction(
         directory, cluster.genesis, True, cluster.get_node(0).guard.read(), keys=[KEY]
     )
     with pytest.raises(KeyringDamaged) as raised:
-        asyncio.run(repair(target, FakePeer(cluster).ask, check_vote=cluster.keys.verify))
+        asyncio.run(
+            repair(target, FakePeer(cluster).request_blocks, check_vote=cluster.keys.verify)
+        )
     assert str(raised.value).count("from a backup") == 1

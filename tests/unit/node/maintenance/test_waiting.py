@@ -118,7 +118,7 @@ def test_ledger_with_held_payments_is_rebuilt_from_peer(
     rows, target = read_stored_rows(cluster), MemoryStore()
     source = MemoryStore({key: row for key, row in rows.items() if key[:1] == schema.LINK})
     rebuilder = LedgerRebuilder(
-        cluster.genesis, source, target, FakePeer(cluster).ask, cluster.keys.verify
+        cluster.genesis, source, target, FakePeer(cluster).request_blocks, cluster.keys.verify
     )
     assert (
         asyncio.run(rebuilder.run(cluster.get_replica(0).ledger.height)).link

@@ -41,7 +41,7 @@ def simulate_writes(
         health.end_write()
 
 
-def test_disk_is_slow_when_half_of_recent_writes_are(tmp_path: Path) -> None:
+def test_disk_is_reported_slow_when_half_of_recent_writes_are_slow(tmp_path: Path) -> None:
     clock = FakeClock()
     health = DiskHealth(tmp_path, clock)
     assert health.list_problems() == ()
@@ -128,7 +128,7 @@ def test_unwritable_diagnosis_leaves_no_empty_file(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_diagnosis_keeps_reserve_when_disk_has_space(tmp_path: Path) -> None:
+def test_crash_report_keeps_reserved_space_when_disk_is_not_full(tmp_path: Path) -> None:
     reserve_space(tmp_path)
     path = write_diagnosis(tmp_path, 7, "a step failed", None, {"height": 3}, ())
     assert sorted(tmp_path.iterdir()) == [path, tmp_path / RESERVE_FILE]

@@ -68,7 +68,7 @@ def test_vote_key_signature_verifies_with_public_key(
     assert path.stat().st_mode & 0o777 == 0o600
 
 
-def test_sealed_signer_refuses_to_sign(tmp_path: Path) -> None:
+def test_disabled_signer_refuses_to_sign(tmp_path: Path) -> None:
     write_vote_key(tmp_path / "vote.key")
     signer = FileVoteSigner(NodeId(1), tmp_path / "vote.key")
     signer.seal()

@@ -40,7 +40,7 @@ DURABLE_WRITERS: dict[str, Callable[[Path], object]] = {
     "segment": lambda folder: write_file(folder / "segment", b"blocks that are pruned next"),
     "ready": write_ready_marker,
     "keystore.json": lambda folder: write_private(folder / "keystore.json", b"{}"),
-    "payments.journal": lambda folder: Journal(folder / "payments.journal").note(()),
+    "payments.journal": lambda folder: Journal(folder / "payments.journal").record_signed(()),
 }
 """Maps each file name to the function that writes it durably."""
 

@@ -211,7 +211,7 @@ def test_row_stored_under_wrong_key_is_refused(tmp_path: Path) -> None:
     store = opened(tmp_path / "data")
     opaque_key, real_hasher = store._key_hasher.to_stored_key(names[0]), store._key_hasher
     store._encryptor._key_hasher = _ConstantKeyHasher(opaque_key)
-    batch = store._encryptor.sealed({names[1]: b"moved"})
+    batch = store._encryptor.encrypt_batch({names[1]: b"moved"})
     store._encryptor._key_hasher = real_hasher
     store._backing.write([batch])
     with pytest.raises(OperationalError, match="contains a different row key"):
@@ -366,9 +366,9 @@ def test_restart_starts_new_data_key(tmp_path: Path) -> None:
 def test_cloned_machine_uses_different_salt(tmp_path: Path) -> None:
     store = opened(tmp_path / "data")
     batch = {b"a1": b"1"}
-    first = store._encryptor.sealed(batch)
+    first = store._encryptor.encrypt_batch(batch)
     store._encryptor._counter -= 1  # simulate a cloned machine that reuses the counter
-    second = store._encryptor.sealed(batch)
+    second = store._encryptor.encrypt_batch(batch)
     headers = [
         row[:16]
         for sealed_batch in (first, second)
@@ -388,7 +388,7 @@ def test_rows_per_data_key_are_limited() -> None:
             hasher, lambda: (1, bytes(32)), row_encryption.ROWS_PER_KEY_MAX + 1
         )
     with pytest.raises(InvariantError, match="more rows than one data key"):
-        row_encryption.RowEncryptor(hasher, lambda: (1, bytes(32)), 2).sealed(
+        row_encryption.RowEncryptor(hasher, lambda: (1, bytes(32)), 2).encrypt_batch(
             {b"%d" % index: b"" for index in range(3)}
         )
 
@@ -401,7 +401,7 @@ def test_data_key_rotates_at_byte_limit(monkeypatch: pytest.MonkeyPatch) -> None
     )
     used_key_numbers = []
     for _ in range(4):
-        encryptor.sealed({b"a": bytes(600)})
+        encryptor.encrypt_batch({b"a": bytes(600)})
         used_key_numbers.append(encryptor.data_key_number)
     assert used_key_numbers == [1, 1, 2, 2]
 

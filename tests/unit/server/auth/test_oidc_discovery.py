@@ -319,19 +319,19 @@ async def test_invalid_discovery_response_gives_clear_error(
 ) -> None:
     issuer.answer[path] = answer  # type: ignore[assignment]
     with pytest.raises(OperationalError, match=why):
-        await Issuer(issuer.url, issuer.authority).keys()
+        await Issuer(issuer.url, issuer.authority).fetch_keys()
 
 
 async def test_plain_http_jwks_uri_is_refused(issuer: FakeIssuer) -> None:
     configuration = {"issuer": issuer.url, "jwks_uri": "http://127.0.0.1:1/keys"}
     issuer.answer["/.well-known/openid-configuration"] = lambda: web.json_response(configuration)
     with pytest.raises(OperationalError, match="must be an https"):
-        await Issuer(issuer.url, issuer.authority).keys()
+        await Issuer(issuer.url, issuer.authority).fetch_keys()
 
 
 async def test_untrusted_issuer_certificate_is_refused(issuer: FakeIssuer) -> None:
     with pytest.raises(OperationalError, match="certificate is not trusted"):
-        await Issuer(issuer.url).keys()
+        await Issuer(issuer.url).fetch_keys()
 
 
 @pytest.mark.parametrize(

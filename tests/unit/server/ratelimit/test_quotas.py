@@ -118,7 +118,7 @@ def test_lookups_have_separate_limit() -> None:
     assert quotas.consume_lookups("a", 5) == 5
 
 
-def test_take_some_grants_remaining_quota() -> None:
+def test_partial_consumption_grants_remaining_quota() -> None:
     quotas, bank = Quotas(10, 100, 150, FakeClock()), ParticipantId(1)
     assert (
         quotas.transactions_per_request_max(None),

@@ -81,7 +81,7 @@ async def test_authors_are_pseudonymized_and_erased_with_user(authored_records, 
 
 async def test_legal_hold_on_customer_blocks_author_erasure(authored_records, vault):
     books, account, _ = authored_records
-    vault.hold(vault.person(account_mark(account)), "a court", 1)
+    vault.set_legal_hold(vault.get_or_create_person(account_mark(account)), "a court", 1)
     subject_records = await load_subject_data(
         books, KINDS, *vault.search_persons("user:anna.clerk")
     )

@@ -53,7 +53,7 @@ class Installation:
         try:
             with self.open_key_vault() as vault:
                 if self.genesis is None:
-                    vault.begin()
+                    vault.initialize()
                     books, self.erika, self.max = await build_books_with_two_customers(
                         database, vault
                     )
@@ -132,7 +132,7 @@ async def site(url, tmp_path):
 async def test_restore_keeps_later_erasures_and_holds(site):
     await site.erase_erika()
     async with site.running() as books:
-        books.keys.hold(*books.keys.search_persons("Max Muster"), "a later case", 9)
+        books.keys.set_legal_hold(*books.keys.search_persons("Max Muster"), "a later case", 9)
         await books.database.write_durably(
             notes.add_note, books.keys, BANK_VIEWER, site.max.account, None, "later", 9
         )
@@ -229,10 +229,10 @@ async def test_fresh_keys_do_not_count_as_erasure_log(site):
 async def test_reapplied_erasure_spares_returning_customer(site, newer_keys):
     ids = await site.erase_erika()
     async with site.running() as books:
-        returning_customer = books.keys.person(
+        returning_customer = books.keys.get_or_create_person(
             account_mark(site.erika.account), name_mark("Erika Neu")
         )
-        books.keys.hold(returning_customer, "a new case", 9)
+        books.keys.set_legal_hold(returning_customer, "a new case", 9)
         await books.database.write_durably(
             notes.add_note, books.keys, BANK_VIEWER, site.erika.account, None, "new", 9
         )
@@ -336,7 +336,7 @@ async def test_restore_keeps_newer_lists_and_confirmations(site):
         version = screening_lists.ListVersion(
             BANK_VIEWER.bank, name, 0, bytes([now_ms]), 1, 1, "", now_ms, now_ms
         )
-        screening_lists.put_list(store, version, b"content %d" % now_ms)
+        screening_lists.activate_list(store, version, b"content %d" % now_ms)
 
     def write_before_backup(store, vault):
         publish(store, "un", 1)
@@ -405,7 +405,7 @@ async def test_restore_reopens_later_hits_and_requires_list_import(site, server,
         return [(hit.state, blocked_payments(store, hit.id)) for hit in hits]
 
     async with site.running() as books:
-        await books.database.write_durably(screening_lists.put_list, version, b"content")
+        await books.database.write_durably(screening_lists.activate_list, version, b"content")
         backup = await asyncio.to_thread(site.back_up)
         await books.database.write_durably(write_after_backup, books.keys)
         assert await file_alerts(books, 2) == 1
@@ -420,5 +420,5 @@ async def test_restore_reopens_later_hits_and_requires_list_import(site, server,
         (restored,) = await books.database.read(screening_lists.list_versions)
         assert restored.needs_import
         assert not (
-            await books.database.write_durably(screening_lists.put_list, version, b"")
+            await books.database.write_durably(screening_lists.activate_list, version, b"")
         ).needs_import

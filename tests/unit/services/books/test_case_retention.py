@@ -58,12 +58,12 @@ async def find_subject(books, text):
 
 async def test_subject_report_does_not_reveal_case(books, vault):
     async def build_report():
-        data = await load_subject_data(books, KINDS, vault.person(MULE))
+        data = await load_subject_data(books, KINDS, vault.get_or_create_person(MULE))
         return subject_data_to_json(data, 5, TODAY), format_subject_data(data, 5, TODAY)
 
     before = await build_report()
     await open_investigation(books)
-    vault.hold(*vault.search_persons(LISTED_NAME), "court order", NOW)
+    vault.set_legal_hold(*vault.search_persons(LISTED_NAME), "court order", NOW)
     assert await build_report() == before
 
 
@@ -81,10 +81,10 @@ async def test_erasure_waits_for_decision_and_retention_period(books, vault):
     assert "until 2032-01-15" in (await list_obstacles(date(2032, 1, 14)))[0]
     assert await list_obstacles(date(2032, 1, 15)) == []
 
-    vault.hold(*vault.search_persons(LISTED_NAME), "court order", NOW)
+    vault.set_legal_hold(*vault.search_persons(LISTED_NAME), "court order", NOW)
     with pytest.raises(OperationalError, match="legal hold"):
         await erase_subject(books, KINDS, mule, wait_s=0)
-    vault.hold(*vault.search_persons(LISTED_NAME), "", NOW)
+    vault.set_legal_hold(*vault.search_persons(LISTED_NAME), "", NOW)
     _, certified = await erase_subject(books, KINDS, mule, wait_s=0)
     assert "cases" not in certified
     with pytest.raises(Refused, match="no case 1"):
@@ -113,7 +113,7 @@ async def test_erasing_counterparty_or_officer_keeps_case(books, vault):
 async def test_case_follows_account_when_subjects_are_separated(books, vault):
     share_one_key(vault, account_mark(STORY.other.account), MULE)
     await open_case(books, ANNA, STORY.mule.account, "A victim called.", NOW)
-    await separate_person(books, KINDS, vault.person(MULE), [MULE])
+    await separate_person(books, KINDS, vault.get_or_create_person(MULE), [MULE])
     await erase_subject(
         books, KINDS, await find_subject(books, STORY.other.account.hex()), wait_s=0
     )

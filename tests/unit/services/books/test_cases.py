@@ -166,7 +166,7 @@ async def test_sanctions_hit_shortens_deadline_and_blocks_closing(books, vault):
     await file_alerts(books, NOW)
     case = await books.ask(load_case_file, ANNA, 1)
     hit_alert = case.alerts[0]
-    assert (hit_alert.details.screened_name, hit_alert.payment.waited.digest) == (
+    assert (hit_alert.details.screened_name, hit_alert.payment.hold_outcome.digest) == (
         LISTED_NAME,
         STORY.held.digest,
     )

@@ -17,7 +17,7 @@ from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.cursor import Place
 from tallystick.services.books.database.store import notes, payment_references
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
-from tallystick.services.books.queries import PaymentQuery, history, payments
+from tallystick.services.books.queries import PaymentQuery, history, list_payments
 from tallystick.services.personal_data.tables import link_records
 from tallystick.services.relay.books_source import BooksSource
 from tallystick.services.relay.cloud_events import common_headers, encode_event, format_event_source
@@ -78,7 +78,7 @@ async def test_erasure_removes_all_traces_and_spares_others(bank, vault, url, tm
         PaymentQuery(id="Mustermann, Miete"),
         PaymentQuery(id="rückzahlung an erika"),
     ):
-        assert (await books.ask(payments, BANK_VIEWER, query)).lines
+        assert (await books.ask(list_payments, BANK_VIEWER, query)).lines
     await books.ask(history, BANK_VIEWER, erika.account, PaymentQuery())
     tokens = vault.search_tokens("mustermann, miete", "reference")
     assert find_traces(*(path.read_bytes() for path in tmp_path.iterdir())) == []
@@ -97,7 +97,8 @@ async def test_erasure_removes_all_traces_and_spares_others(bank, vault, url, tm
     for identifier in ("Erika Mustermann", "DE89 3704 0044 0532 0130 00", erika.account.hex()):
         assert vault.search_persons(identifier) == []
     references = [
-        line.reference for line in (await books.ask(payments, BANK_VIEWER, PaymentQuery())).lines
+        line.reference
+        for line in (await books.ask(list_payments, BANK_VIEWER, PaymentQuery())).lines
     ]
     assert [reference for reference in references if reference] == ["Gebühr Max"]
     assert [
@@ -106,7 +107,7 @@ async def test_erasure_removes_all_traces_and_spares_others(bank, vault, url, tm
             notes.list_notes, vault, BANK_VIEWER, max_.account, None
         )
     ] == ["Max rief an"]
-    page = await books.ask(payments, BANK_VIEWER, PaymentQuery(id="gebühr max"))
+    page = await books.ask(list_payments, BANK_VIEWER, PaymentQuery(id="gebühr max"))
     assert len(page.lines) == 1, "others are still found under the new secret"
     assert vault.search_tokens("mustermann, miete", "reference") != tokens
 
@@ -114,7 +115,9 @@ async def test_erasure_removes_all_traces_and_spares_others(bank, vault, url, tm
     assert len(files) >= 2
     assert find_traces(*files) == []
     assert books.memory._entries
-    published = await BooksSource(books.database, books.genesis, TOPIC).after(Place(0, 0), 100)
+    published = await BooksSource(books.database, books.genesis, TOPIC).read_events_after(
+        Place(0, 0), 100
+    )
     headers = common_headers(format_event_source(1, "books"))
     messages = [encode_event(event, headers).value for event in published.events]
     assert len(messages) > 5
@@ -157,14 +160,14 @@ async def test_old_backup_is_unreadable_only_for_erased_subject(bank, vault, tmp
 async def test_hold_balance_and_retention_are_reported_as_obstacles(bank, vault):
     books, _, _ = bank
     [person] = vault.search_persons("Max Muster")
-    vault.hold(person, "Amtsgericht, 7 C 1/26", 1)
+    vault.set_legal_hold(person, "Amtsgericht, 7 C 1/26", 1)
     data = await load_subject_data(books, KINDS, person)
     hold, balance, retention = data.find_erasure_obstacles(5, date(2026, 6, 1))
     assert "Amtsgericht" in hold
     assert "USD" in balance
     assert "5 years" in retention
     assert "2031-01-05" in retention
-    vault.hold(person, "", 2)
+    vault.set_legal_hold(person, "", 2)
     assert (
         len((await load_subject_data(books, KINDS, person)).find_erasure_obstacles(5, LATER)) == 1
     )
@@ -211,7 +214,7 @@ async def test_records_shared_with_held_subject_block_erasure(bank, vault, messa
         link_records, "iso", [(erika, b"m"), (max_, b"m")] * messages
     )
     subject = (await load_subject_data(books, KINDS, erika)).subject
-    vault.hold(max_, "Amtsgericht, 7 C 1/26", 1)  # after the check, before the erasure
+    vault.set_legal_hold(max_, "Amtsgericht, 7 C 1/26", 1)  # after the check, before the erasure
     before = await load_subject_data(books, KINDS, max_)
 
     with pytest.raises(OperationalError, match=f"{2 + messages} records are shared"):
@@ -221,7 +224,7 @@ async def test_records_shared_with_held_subject_block_erasure(bank, vault, messa
     assert not document["may_be_erased"]
     assert "Amtsgericht" not in json.dumps(document)
 
-    vault.hold(max_, "", 2)
+    vault.set_legal_hold(max_, "", 2)
     await erase_subject(books, KINDS, subject, wait_s=0)
     assert vault.search_persons("Erika Mustermann") == []
 
@@ -229,9 +232,11 @@ async def test_records_shared_with_held_subject_block_erasure(bank, vault, messa
 async def test_only_own_legal_hold_blocks_erasure(bank, vault):
     books, _, _ = bank
     [erika] = vault.search_persons("Erika Mustermann")
-    vault.hold(vault.person("iban:DE1", "account:" + "ab" * 20), "another case", 1)
+    vault.set_legal_hold(
+        vault.get_or_create_person("iban:DE1", "account:" + "ab" * 20), "another case", 1
+    )
     data = await load_subject_data(books, KINDS, erika)
     assert data.find_erasure_obstacles(5, LATER) == []
-    vault.hold(erika, "her case", 2)
+    vault.set_legal_hold(erika, "her case", 2)
     with pytest.raises(OperationalError, match="her case"):
         await erase_subject(books, KINDS, data.subject, wait_s=0)

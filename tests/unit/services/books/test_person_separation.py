@@ -132,12 +132,12 @@ async def test_former_account_and_name_stay_with_customer(clerk):
     await clerk.add_payee("Anna Married", OTHER_IBAN, clerk.anna)
     subject = (await clerk.get_subject_data(ANNA)).subject
     assert set(subject.accounts) == {clerk.anna, clerk.spare}
-    assert {iban_mark(OTHER_IBAN), "name:anna married"} <= set(subject.marks)
+    assert {iban_mark(OTHER_IBAN), "name:anna married"} <= set(subject.identifiers)
 
 
 async def test_legal_hold_stays_with_original_person(clerk):
     await clerk.add_payee(MAX, MAX_IBAN, clerk.max)
-    clerk.vault.hold(clerk.vault.search_persons(MAX)[0], "his case", 1)
+    clerk.vault.set_legal_hold(clerk.vault.search_persons(MAX)[0], "his case", 1)
     await clerk.add_payee(ANNA, ANNA_IBAN, clerk.max)
     await clerk.add_payee(ANNA, ANNA_IBAN, clerk.anna)
     assert (await clerk.get_subject_data(ANNA)).hold is None

@@ -143,7 +143,7 @@ async def test_streams_continue_past_unknown_entry(unknown_entry: Scenario) -> N
 
 async def test_webhooks_continue_past_unknown_entry(unknown_entry: Scenario) -> None:
     webhook = Webhook(1, "https://bank.example/", (), SUPERVISOR, None, 0)
-    events, _ = await LedgerEvents(unknown_entry.books).after(webhook, 32)
+    events, _ = await LedgerEvents(unknown_entry.books).read_events_after(webhook, 32)
     assert_entry_skipped(unknown_entry, [json.loads(event.body)["data"] for event in events])
 
 

@@ -42,7 +42,7 @@ def run_fraud(folder: Path, command: str, *args: str, by: str = "") -> Result:
 SMALL = ("--days", "10", "--people", "150")
 
 
-def test_model_train_approve_evaluate_rollback_lifecycle(office: Path) -> None:
+def test_model_can_be_trained_approved_evaluated_and_rolled_back(office: Path) -> None:
     training = run_fraud(office, "train", *SMALL, "--populations", "2", "--json", by="anna")
     assert training.exit_code == 0, training.output
     name = json.loads(training.stdout)["model"]

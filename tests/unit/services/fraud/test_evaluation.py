@@ -52,7 +52,7 @@ def test_training_data_has_only_training_patterns() -> None:
     assert {example.pattern for example in training_examples()} == {"", *TRAINING_PATTERNS}
 
 
-def test_evaluation_town_has_no_fraud_or_training_accounts(
+def test_evaluation_population_has_no_fraud_or_training_accounts(
     evaluation_town: EvaluationPopulation,
 ) -> None:
     assert not any(labelled.is_fraud for labelled in evaluation_town.legitimate_payments)
@@ -70,11 +70,11 @@ def test_evaluation_town_has_no_fraud_or_training_accounts(
 def test_isolated_case_has_same_features_as_in_full_replay(
     evaluation_town: EvaluationPopulation, name: str
 ) -> None:
-    case = evaluation_town.case(name, PATTERNS[name], 0)
+    case = evaluation_town.generate_case(name, PATTERNS[name], 0)
     assert (
         case
-        == evaluation_town.case(name, PATTERNS[name], 0)
-        != evaluation_town.case(name, PATTERNS[name], 1)
+        == evaluation_town.generate_case(name, PATTERNS[name], 0)
+        != evaluation_town.generate_case(name, PATTERNS[name], 1)
     )
     for view in VIEWS.values():
         isolated, in_context = (
@@ -154,7 +154,7 @@ def test_all_rankings_and_views_use_same_payments() -> None:
 def test_half_space_trees_detect_fraud_at_minimum_size() -> None:
     town = EvaluationPopulation("a test", 20, TREES_DAYS_MIN // 20)
     name = "parts below the limit"
-    ledger = town.merge_with_history(town.case(name, TRAINING_PATTERNS[name], 0))
+    ledger = town.merge_with_history(town.generate_case(name, TRAINING_PATTERNS[name], 0))
     visible = list(iter_visible_examples(ledger, supervisor_view, lambda _: True))
     scores = train_online_ranker(town)([example.features for example in visible])
     assert (

@@ -79,7 +79,7 @@ def test_starter_file_is_private_valid_and_never_replaced():
     )
 
 
-def test_rules_propose_backtest_activate_rollback_lifecycle():
+def test_rules_can_be_proposed_backtested_activated_and_rolled_back():
     first = propose("amount > 200")
     assert (
         "a different person must approve it" in run_rules("activate", first[:8], by="anna").stderr

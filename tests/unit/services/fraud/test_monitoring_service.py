@@ -11,7 +11,7 @@ from tallystick.services.books.database.store.fraud_dispositions import (
     DispositionRecord,
     store_disposition,
 )
-from tallystick.services.books.database.store.fraud_tables import STRETCHES
+from tallystick.services.books.database.store.fraud_tables import SCORED_RANGES
 from tallystick.services.fraud import service
 from tallystick.services.fraud.config import FraudConfig, MonitoredBank
 from tallystick.services.fraud.feature_settings import FeatureSettings
@@ -98,7 +98,9 @@ async def test_alerts_are_stored_once_despite_crash_and_rescoring(ledger, config
 
     assert await run_stream(crashes=True) == []
     assert await run_stream() == await run_stream() == expected
-    await books.database.write(lambda connection: connection.execute(delete(STRETCHES)) and None)
+    await books.database.write(
+        lambda connection: connection.execute(delete(SCORED_RANGES)) and None
+    )
     activate_rules(config, build_rule_file("amount > 150", bank=ALDER))
     assert await run_stream() == expected
 
@@ -114,7 +116,9 @@ async def test_service_recreates_alerts_lost_in_restore(ledger, config, monkeypa
             await asyncio.sleep(0.01)
         assert alerts == expected
         await books.database.write(
-            lambda connection: [connection.execute(delete(table)) for table in (ALERTS, STRETCHES)]
+            lambda connection: [
+                connection.execute(delete(table)) for table in (ALERTS, SCORED_RANGES)
+            ]
         )
     task.cancel()
     with pytest.raises(asyncio.CancelledError):

@@ -13,7 +13,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.transactions import NewAsset
 from tallystick.services.books.compliance.fraud_alerts.queries import read_last_health_report
-from tallystick.services.books.database.store.fraud_tables import NOTICES, STRETCHES
+from tallystick.services.books.database.store.fraud_tables import NOTICES, SCORED_RANGES
 from tallystick.services.fraud import score_recorder, service, stream_scorer
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.fraud.model_approval import LOG_FILE, DecisionLogReader, record_decision
@@ -110,7 +110,9 @@ async def test_replay_reports_differing_range(bank, monkeypatch):
     await bank.catch_up()
     second_range = (await bank.books.database.read(read_scored_ranges))[1]
     tamper = (
-        update(STRETCHES).where(STRETCHES.c.after == second_range.after).values(digest=b"other")
+        update(SCORED_RANGES)
+        .where(SCORED_RANGES.c.after == second_range.after)
+        .values(digest=b"other")
     )
     await bank.books.database.write(lambda connection: connection.execute(tamper) and None)
     assert [
@@ -235,7 +237,7 @@ async def test_lost_results_are_rescored_by_running_service(bank, tmp_path, monk
             await asyncio.sleep(0.01)
 
     def delete_results(connection):
-        for table in (NOTICES, STRETCHES):
+        for table in (NOTICES, SCORED_RANGES):
             connection.execute(delete(table))
 
     monkeypatch.setattr(service, "tune_garbage_collector", lambda _: None)

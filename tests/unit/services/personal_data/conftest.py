@@ -31,5 +31,5 @@ def open_another_vault(url: str, tmp_path: Path) -> Iterator[Callable[[], Vault]
 @pytest.fixture
 def vault(open_another_vault: Callable[[], Vault]) -> Vault:
     instance = open_another_vault()
-    instance.begin()
+    instance.initialize()
     return instance

@@ -50,7 +50,7 @@ def dump_tables(vault) -> bytes:
 
 
 def test_upgrade_preserves_decryption_and_lookup(old_vault):
-    ciphertext = old_vault.seal([ERIKA, MAX], b"rent", "message")
+    ciphertext = old_vault.encrypt([ERIKA, MAX], b"rent", "message")
     tokens = old_vault.search_tokens("Invoice 77", "reference")
     upgraded = Vault(old_vault.keys, read_secret=lambda: SECRET)
     for query in ("DE89 3704 0044 0532 0130 00", "5320130", "ab" * 20, "E. Mustermann"):
@@ -58,14 +58,17 @@ def test_upgrade_preserves_decryption_and_lookup(old_vault):
     assert upgraded.search_persons("Max Muster") == [MAX]
     assert upgraded.same(ERIKA)[0] == (ERIKA, ERIKA_ACCOUNT)
     assert len(upgraded.same(ERIKA)[1]) == 5
-    assert (upgraded.held(ERIKA), upgraded.held(MAX)) == (("Amtsgericht", 7), None)
+    assert (upgraded.get_legal_hold(ERIKA), upgraded.get_legal_hold(MAX)) == (
+        ("Amtsgericht", 7),
+        None,
+    )
     assert upgraded.open([ERIKA, MAX], ciphertext, "message") == b"rent"
     assert upgraded.search_tokens("Invoice 77", "reference") == tokens
 
 
 def test_upgrade_leaves_no_plaintext_identifiers(old_vault, open_another_vault, tmp_path):
     assert all(plaintext in dump_tables(old_vault) for plaintext in PLAINTEXTS)
-    old_vault.begin(SECRET)
+    old_vault.initialize(SECRET)
     old_vault.drop_store_secret()
     old_vault.scrub()
     stored = dump_tables(old_vault) + b"".join(path.read_bytes() for path in tmp_path.iterdir())
@@ -76,24 +79,24 @@ def test_upgrade_leaves_no_plaintext_identifiers(old_vault, open_another_vault, 
 
 def test_interrupted_or_mismatched_migration_changes_nothing(old_vault, monkeypatch):
     with pytest.raises(OperationalError, match="belongs to another store"):
-        old_vault.begin(b"another store")
+        old_vault.initialize(b"another store")
     with monkeypatch.context() as patch:
         patch.setattr(key_upgrade, "_exclude_from_statistics", lambda _: 1 / 0)
         with pytest.raises(ZeroDivisionError):
-            old_vault.begin(SECRET)
+            old_vault.initialize(SECRET)
     assert all(plaintext in dump_tables(old_vault) for plaintext in PLAINTEXTS)
-    old_vault.begin(SECRET)
+    old_vault.initialize(SECRET)
     assert old_vault.search_persons("Erika Mustermann") == [ERIKA]
 
 
 def test_format_1_backup_restores_into_new_format(old_vault, tmp_path):
-    ciphertext = old_vault.seal([ERIKA], b"rent", "message")
+    ciphertext = old_vault.encrypt([ERIKA], b"rent", "message")
     old_vault.keys.copy_to(tmp_path / "backup.sqlite")
     restored = create_vault(tmp_path)
     with open_key_backup(tmp_path / "backup.sqlite", SECRET) as backup:
         merge_backup(restored.keys, backup)
-    restored.begin(SECRET)
+    restored.initialize(SECRET)
     assert restored.search_persons("Erika Mustermann") == [ERIKA]
-    assert restored.held(ERIKA) == ("Amtsgericht", 7)
+    assert restored.get_legal_hold(ERIKA) == ("Amtsgericht", 7)
     assert restored.open([ERIKA], ciphertext, "message") == b"rent"
     restored.close()

@@ -61,7 +61,7 @@ async def test_payee_is_found_by_name_iban_bic_or_number(store, vault):
         "DEUTDEFFXXX/12 345-678": ACCOUNT_B,
         "bircchzz": ROOT,
     }.items():
-        marks = parse_payee_query(text).marks
+        marks = parse_payee_query(text).identifiers
         matches = await store(find_entries, vault, ALDER, marks)
         assert {entry.payee.account for entries in matches.values() for entry in entries} == {
             account
@@ -259,7 +259,7 @@ async def test_erased_payee_is_not_found_after_token_renewal(store, vault):
         build_payee("Acme", ACCOUNT_A, iban=IBAN),
         build_payee("Beta", ACCOUNT_B, iban=SECOND_IBAN),
     )
-    acme = DataSubject((vault.known(f"iban:{IBAN}"),), ())
+    acme = DataSubject((vault.find_person(f"iban:{IBAN}"),), ())
     records = await store(lambda connection: list(PAYEE_RECORDS.about(connection, vault, acme)))
     assert [(record.when_ms, record.says["name"]) for record in records] == [(NOW_MS, "Acme")]
     assert await store(PAYEE_RECORDS.erase, acme) == 1

@@ -82,7 +82,7 @@ def test_postgresql_scrub_deletes_statistics(server, postgres):
 
     server.sql("analyze", database)
     assert people[0][2].hex() in read_statistics()
-    vault.begin(b"secret")
+    vault.initialize(b"secret")
     server.sql("analyze", database)
     assert not any(row[2].hex() in read_statistics() for row in people)
     assert "iban" not in read_statistics()
@@ -107,15 +107,15 @@ def test_deleted_statistics_leave_catalog_file(server, postgres):
         return (server.folder / "data" / path).read_bytes()
 
     assert b"mustermann" in read_catalog_file()
-    vault.begin(b"secret")
+    vault.initialize(b"secret")
     vault.scrub()
     assert b"mustermann" not in read_catalog_file()
 
 
 def test_open_snapshot_blocks_scrub_until_it_ends(server, postgres):
     vault, url, database = postgres
-    vault.begin()
-    person = vault.person("iban:DE1", "name:erika")
+    vault.initialize()
+    person = vault.get_or_create_person("iban:DE1", "name:erika")
     secrets = read_secrets(vault, [person])
 
     def erase_during_snapshot(connection):
@@ -132,7 +132,7 @@ def test_open_snapshot_blocks_scrub_until_it_ends(server, postgres):
 
 def test_scrub_check_fails_for_non_owner_role(server, postgres):
     vault, url, database = postgres
-    vault.begin()
+    vault.initialize()
     role = f"clerk_{database}"
     server.sql(
         f"create role {role} login; grant all on all tables in schema public to {role}", database

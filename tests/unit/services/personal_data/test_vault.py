@@ -42,11 +42,11 @@ def delete_keys(vault, *people):
 
 @pytest.mark.control("PCI 3.5.1", "personal data is encrypted in the bank's store")
 @pytest.mark.control("GDPR 32(1)(a)", "personal data is encrypted in the bank's store")
-def test_ciphertext_opens_elsewhere_only_for_its_purpose(vault, open_another_vault):
+def test_ciphertext_decrypts_only_with_matching_associated_data(vault, open_another_vault):
     erika, max_ = vault.get_or_create_persons([["iban:DE1"], ["iban:DE2"]])
-    ciphertext = vault.seal([erika, max_], b"Miete", "reference")
+    ciphertext = vault.encrypt([erika, max_], b"Miete", "reference")
     assert b"Miete" not in ciphertext
-    assert ciphertext != vault.seal([erika, max_], b"Miete", "reference")
+    assert ciphertext != vault.encrypt([erika, max_], b"Miete", "reference")
     assert open_another_vault().open([max_, erika], ciphertext, "reference") == b"Miete"
     for people, purpose in (([erika, max_], "note"), ([erika], "reference")):
         with pytest.raises(OperationalError, match="corrupt or was copied"):
@@ -66,14 +66,14 @@ def test_erasure_makes_shared_records_unreadable(vault, open_another_vault):
     plaintexts = vault.decrypt_many([([erika, max_], shared, "m"), ([max_], max_only, "m")])
     assert plaintexts == [None, b"his own"]
     with pytest.raises(Erased):
-        vault.seal([erika], b"too late", "m")
+        vault.encrypt([erika], b"too late", "m")
 
 
 def test_key_cache_expires_after_five_seconds(vault):
     now_s = [0.0]
     clocked_vault = Vault(vault.keys, lambda: now_s[0])
-    person = clocked_vault.person("iban:DE1")
-    ciphertext = clocked_vault.seal([person], b"data", "m")
+    person = clocked_vault.get_or_create_person("iban:DE1")
+    ciphertext = clocked_vault.encrypt([person], b"data", "m")
     delete_keys(vault, person)
     now_s[0] = KEY_CACHE_S - 0.1
     assert clocked_vault.open([person], ciphertext, "m") == b"data"
@@ -83,20 +83,20 @@ def test_key_cache_expires_after_five_seconds(vault):
 
 def test_encryption_requires_data_subject(vault):
     with pytest.raises(InvariantError):
-        vault.seal([], b"data", "m")
+        vault.encrypt([], b"data", "m")
 
 
-def test_person_is_found_by_any_normalized_mark(vault, open_another_vault):
-    erika = vault.person(iban_mark("de89 3704 0044 0532 0130 00"), ERIKA_NAME)
+def test_person_is_found_by_any_normalized_identifier(vault, open_another_vault):
+    erika = vault.get_or_create_person(iban_mark("de89 3704 0044 0532 0130 00"), ERIKA_NAME)
     assert (
-        open_another_vault().person(
+        open_another_vault().get_or_create_person(
             "iban:DE89370400440532013000", number_mark("COBADEFF", "53-20130")
         )
         == erika
     )
-    assert vault.known(number_mark("cobadeffxxx", "5320130")) == erika
-    assert vault.known(name_mark("  ERIKA   mustermann ")) == erika
-    assert vault.known(account_mark(bytes(20))) is None
+    assert vault.find_person(number_mark("cobadeffxxx", "5320130")) == erika
+    assert vault.find_person(name_mark("  ERIKA   mustermann ")) == erika
+    assert vault.find_person(account_mark(bytes(20))) is None
 
 
 def test_people_sharing_name_stay_separate(vault):
@@ -104,20 +104,20 @@ def test_people_sharing_name_stay_separate(vault):
         [["iban:DE1", ERIKA_NAME], ["iban:DE2", ERIKA_NAME]]
     )
     assert first != second
-    assert vault.found(ERIKA_NAME) == sorted([first, second])
-    assert vault.known(ERIKA_NAME) is None
-    name_only = vault.person(ERIKA_NAME)
+    assert vault.find_people(ERIKA_NAME) == sorted([first, second])
+    assert vault.find_person(ERIKA_NAME) is None
+    name_only = vault.get_or_create_person(ERIKA_NAME)
     assert name_only not in {first, second}
-    assert vault.person(ERIKA_NAME) == name_only
-    assert vault.person("iban:DE1", ERIKA_NAME) == first
+    assert vault.get_or_create_person(ERIKA_NAME) == name_only
+    assert vault.get_or_create_person("iban:DE1", ERIKA_NAME) == first
 
 
 def test_merged_people_keep_old_records_readable(vault, open_another_vault):
     by_iban, by_account = vault.get_or_create_persons([["iban:DE1"], ["account:aa"]])
-    ciphertexts = vault.seal([by_iban], b"one", "m"), vault.seal([by_account], b"two", "m")
-    merged = open_another_vault().person("iban:DE1", "account:aa")
+    ciphertexts = vault.encrypt([by_iban], b"one", "m"), vault.encrypt([by_account], b"two", "m")
+    merged = open_another_vault().get_or_create_person("iban:DE1", "account:aa")
     assert merged in {by_iban, by_account}
-    assert {vault.known("iban:DE1"), vault.known("account:aa")} == {merged}
+    assert {vault.find_person("iban:DE1"), vault.find_person("account:aa")} == {merged}
     assert vault.same(merged) == (tuple(sorted([by_iban, by_account])), ("account:aa", "iban:DE1"))
     assert vault.open([by_iban], ciphertexts[0], "m") == b"one"
     assert vault.open([by_account], ciphertexts[1], "m") == b"two"
@@ -128,7 +128,7 @@ def test_bulk_person_lookup_matches_single(vault):
     people = vault.get_or_create_persons(marks)
     assert len(set(people)) == 700
     assert people == vault.get_or_create_persons(marks)
-    assert people[:3] == [vault.person(*person_marks) for person_marks in marks[:3]]
+    assert people[:3] == [vault.get_or_create_person(*person_marks) for person_marks in marks[:3]]
 
 
 def test_concurrent_creation_yields_one_person(vault, open_another_vault):
@@ -136,7 +136,8 @@ def test_concurrent_creation_yields_one_person(vault, open_another_vault):
     with ThreadPoolExecutor(6) as threads:
         person_ids = list(
             threads.map(
-                lambda index: vaults[index % 3].person("iban:NEW", "account:new"), range(24)
+                lambda index: vaults[index % 3].get_or_create_person("iban:NEW", "account:new"),
+                range(24),
             )
         )
     assert len(set(person_ids)) == 1
@@ -157,8 +158,8 @@ async def test_vault_is_usable_inside_store_transaction(vault, server):
     ticker = asyncio.create_task(tick())
 
     def round_trip(connection):
-        person = vault.person("iban:DE1")
-        return vault.open([person], vault.seal([person], b"data", "m"), "m")
+        person = vault.get_or_create_person("iban:DE1")
+        return vault.open([person], vault.encrypt([person], b"data", "m"), "m")
 
     assert await store.write(round_trip) == b"data"
     ticker.cancel()
@@ -185,19 +186,21 @@ def test_search_tokens_are_stable_until_secrets_rotate(vault, open_another_vault
     assert vault.search_tokens("Invoice 77", "reference") == (newest,)
 
 
-def test_vault_begin_is_idempotent_and_bound_to_store(open_another_vault):
+def test_vault_initialization_is_idempotent_and_bound_to_store(open_another_vault):
     vault = open_another_vault()
     with pytest.raises(OperationalError, match="tallystick books run"):
-        vault.person("iban:DE1")
-    store_id = vault.begin()
-    assert open_another_vault().begin() == open_another_vault().begin(store_id) == store_id
+        vault.get_or_create_person("iban:DE1")
+    store_id = vault.initialize()
+    assert (
+        open_another_vault().initialize() == open_another_vault().initialize(store_id) == store_id
+    )
     with pytest.raises(OperationalError, match="belongs to another store"):
-        vault.begin(bytes(16))
+        vault.initialize(bytes(16))
 
 
 def test_lost_keys_are_reported_not_recreated(open_another_vault):
     with pytest.raises(OperationalError, match="restore its key database"):
-        open_another_vault().begin(bytes(16))
+        open_another_vault().initialize(bytes(16))
     with pytest.raises(OperationalError, match="no key database"):
         open_another_vault().search_tokens("Invoice 77", "reference")
 
@@ -229,18 +232,18 @@ async def test_store_binds_only_to_its_own_keys(vault, open_another_vault, serve
     await store.close()
 
 
-def test_erased_person_is_not_found_by_any_mark(vault, open_another_vault):
+def test_erased_person_is_not_found_by_any_identifier(vault, open_another_vault):
     erika, max_ = vault.get_or_create_persons([["iban:DE1", ERIKA_NAME], ["iban:DE2", ERIKA_NAME]])
-    ciphertexts = vault.seal([erika], b"data", "m"), vault.seal([max_], b"data", "m")
-    vault.hold(erika, "a court", 1)
-    assert open_another_vault().held(erika) == ("a court", 1)
-    assert vault.erase(vault.person("iban:DE1", "account:aa")) == 2
+    ciphertexts = vault.encrypt([erika], b"data", "m"), vault.encrypt([max_], b"data", "m")
+    vault.set_legal_hold(erika, "a court", 1)
+    assert open_another_vault().get_legal_hold(erika) == ("a court", 1)
+    assert vault.erase(vault.get_or_create_person("iban:DE1", "account:aa")) == 2
     other_vault = open_another_vault()
     assert other_vault.open([erika], ciphertexts[0], "m") is None
     assert other_vault.open([max_], ciphertexts[1], "m") == b"data"
     assert other_vault.search_persons("Erika Mustermann") == [max_]
-    assert other_vault.known("account:aa") is None
-    assert vault.person("iban:DE1") != erika
+    assert other_vault.find_person("account:aa") is None
+    assert vault.get_or_create_person("iban:DE1") != erika
 
 
 @pytest.mark.parametrize(
@@ -260,7 +263,7 @@ def test_erased_person_is_not_found_by_any_mark(vault, open_another_vault):
 def test_person_is_found_by_typed_identifier(tmp_path, typed, found):
     vault = create_vault(tmp_path)
     marks = iban_mark("DE89370400440532013000"), account_mark(b"\xab" * 20)
-    erika = vault.person(*marks, number_mark("COBADEFFXXX", "5320130"), ERIKA_NAME)
+    erika = vault.get_or_create_person(*marks, number_mark("COBADEFFXXX", "5320130"), ERIKA_NAME)
     assert vault.search_persons(typed) == ([erika] if found else [])
     vault.close()
 
@@ -283,7 +286,7 @@ async def test_keys_can_share_books_database(server):
     store, vault = open_database(url), Vault(open_key_database(url, Path()))
     await store.write(migrate, vault)
     await store.write(pair_with_key_database, vault)
-    person = vault.person("iban:DE1")
+    person = vault.get_or_create_person("iban:DE1")
     assert vault.erase(person) == 1
     await store.write(pair_with_key_database, vault)
     vault.close()
@@ -295,15 +298,15 @@ def test_cache_eviction_is_not_mistaken_for_erasure(vault, monkeypatch):
     first, second, *others = vault.get_or_create_persons(
         [[name_mark(f"Person {n}")] for n in range(5)]
     )
-    ciphertext = vault.seal([first, second], b"text", "message")
+    ciphertext = vault.encrypt([first, second], b"text", "message")
     vault.clear_cache()
-    vault.seal([first], b"", "message")
+    vault.encrypt([first], b"", "message")
     monkeypatch.setattr("tallystick.services.personal_data.vault.KEY_CACHE_MAX", 3)
     read = vault.keys.read
 
     def evict_then_read(operation):
         monkeypatch.setattr(vault.keys, "read", read)
-        vault.seal(others, b"", "message")
+        vault.encrypt(others, b"", "message")
         return read(operation)
 
     monkeypatch.setattr(vault.keys, "read", evict_then_read)

@@ -21,7 +21,9 @@ async def test_missing_database_file_is_not_created(tmp_path: Path) -> None:
     file = tmp_path / "books.sqlite"
     database = open_database(f"sqlite:///{file}")
     with pytest.raises(OperationalError, match="has not been initialized"):
-        await BooksSource(database, make_test_genesis(), ALL_EVENTS).after(Place(0, 0), 10)
+        await BooksSource(database, make_test_genesis(), ALL_EVENTS).read_events_after(
+            Place(0, 0), 10
+        )
     assert not file.exists()
     await database.close()
 
@@ -31,9 +33,9 @@ async def test_source_works_once_books_are_initialized(database: Database) -> No
     source = BooksSource(database, ledger.genesis, ALL_EVENTS)
     await database.write(lambda connection: None)
     with pytest.raises(OperationalError, match="has not been initialized"):
-        await source.after(Place(0, 0), 10)
+        await source.read_events_after(Place(0, 0), 10)
     await load_books(database, ledger)
-    assert (await source.after(Place(0, 0), 1_000)).events
+    assert (await source.read_events_after(Place(0, 0), 1_000)).events
 
 
 async def test_books_of_another_network_are_refused(database: Database) -> None:
@@ -41,6 +43,6 @@ async def test_books_of_another_network_are_refused(database: Database) -> None:
     await database.write(initialize_books, genesis)
 
     with pytest.raises(WrongNetwork, match="belongs to another network"):
-        await BooksSource(database, replace(genesis, name="another"), ALL_EVENTS).after(
+        await BooksSource(database, replace(genesis, name="another"), ALL_EVENTS).read_events_after(
             Place(0, 0), 10
         )

@@ -12,7 +12,7 @@ from tallystick.testing import free_base_port
 
 async def test_waiting_relay_reports_not_ready_and_lag() -> None:
     progress = RelayStatus(
-        waits="Kafka cannot be reached", published=Place(7, 3), published_ms=7_000
+        blocked_reason="Kafka cannot be reached", published=Place(7, 3), published_ms=7_000
     )
     heights = iter((9, 12, 12))
 
@@ -34,7 +34,7 @@ async def test_waiting_relay_reports_not_ready_and_lag() -> None:
             lines = (await (await client.get("/metrics")).text()).splitlines()
             assert "tallystick_relay_publishes 0.0" in lines
             assert "tallystick_relay_lag_blocks 5.0" in lines
-            progress.waits = ""
+            progress.blocked_reason = ""
             assert (await client.get("/readyz")).status == 200
             assert (await client.get("/readyz")).status == 200  # only the books database is down
     finally:

@@ -95,7 +95,7 @@ class FakeSource:
     failing_reads: int = 0
     """The number of reads that fail before one succeeds."""
 
-    async def after(self, place: Place, payments_max: int) -> EventBatch:
+    async def read_events_after(self, place: Place, payments_max: int) -> EventBatch:
         if self.failing_reads:
             self.failing_reads -= 1
             raise OperationalError("the database cannot be reached")
@@ -155,7 +155,7 @@ async def test_second_relay_replaces_first() -> None:
     kafka = FakeKafka()
     first = make_relay(kafka, source=FakeSource(height=5))
     task = asyncio.create_task(first.run())
-    while first.progress.waits:
+    while first.progress.blocked_reason:
         await asyncio.sleep(0)
     await make_relay(kafka, owner=replace(IDENTITY, relay="second")).run(once=True)
     first.source.height = BLOCKS  # type: ignore[attr-defined]
@@ -170,7 +170,7 @@ async def test_relay_waits_for_rolled_back_books_without_duplicates() -> None:
     books.height = 7
     second_relay = make_relay(kafka, source=books)
     task = asyncio.create_task(second_relay.run(once=True))
-    while "rolled back" not in second_relay.progress.waits:
+    while "rolled back" not in second_relay.progress.blocked_reason:
         await asyncio.sleep(0)
     books.height = BLOCKS
     await task
@@ -196,7 +196,7 @@ async def test_begin_height_applies_only_to_new_topic() -> None:
 async def test_relay_stops_cleanly_on_request() -> None:
     service = make_relay(FakeKafka())
     task = asyncio.create_task(service.run())
-    while service.progress.waits:
+    while service.progress.blocked_reason:
         await asyncio.sleep(0)
     service.ending.set()
     await task

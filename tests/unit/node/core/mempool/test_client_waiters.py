@@ -52,7 +52,7 @@ def test_batch_is_answered_once_when_all_complete() -> None:
     assert submissions.drain() == []
 
 
-def test_answer_state_never_regresses() -> None:
+def test_reported_status_never_regresses() -> None:
     submissions = build_submissions(Wait.FINAL, A, B)
     submissions.notify_waiters(Answer("accepted", A))
     submissions.notify_waiters(Answer("received", A))
@@ -60,7 +60,7 @@ def test_answer_state_never_regresses() -> None:
     assert reply_states(submissions.drain()) == [["accepted", "pending"]]
 
 
-def test_departed_client_gets_current_state_once() -> None:
+def test_disconnected_client_gets_current_state_once() -> None:
     submissions = build_submissions(Wait.FINAL, A)
     submissions.reply_with_current_status(1)
     assert reply_states(submissions.drain()) == [["pending"]]
@@ -107,7 +107,7 @@ def test_unknown_token_is_ignored() -> None:
     assert not submissions.is_awaited(A)
 
 
-def test_accept_waiters_are_counted() -> None:
+def test_clients_waiting_for_acceptance_are_counted() -> None:
     """Acknowledgement signatures are verified only while a client is waiting for acceptance."""
     submissions = build_submissions(Wait.ACCEPTED, A)
     submissions.open_submission(2, Wait.FINAL, (B,))
@@ -120,7 +120,7 @@ def test_accept_waiters_are_counted() -> None:
     assert submissions.accept_waiters == 0
 
 
-def test_departed_client_learns_which_were_received() -> None:
+def test_disconnected_client_reply_lists_received_transactions() -> None:
     submissions = build_submissions(Wait.FINAL, A, B)
     submissions.mark_received([A])
     assert submissions.drain() == []
@@ -141,7 +141,7 @@ def test_final_block_answers_with_transaction_positions() -> None:
     assert [(answer.height, answer.index) for answer in reply.answers] == [(7, 5), (7, 3)]
 
 
-def test_unverified_submitter_does_not_learn_of_receipt() -> None:
+def test_receipt_is_hidden_from_unverified_submitter() -> None:
     """Another bank's client submits the same bytes and gives up before they are verified."""
     submissions = build_submissions(Wait.FINAL, A)
     submissions.open_submission(2, Wait.FINAL, (A,))

@@ -63,7 +63,12 @@ def test_duplicate_transaction_is_counted_once() -> None:
     pending = build_pending()
     assert pool.add(pending)
     assert not pool.add(pending)
-    assert (len(pool), pool.proposable_count, pool.orderable_count, pool.arrived) == (1, 1, 1, 1)
+    assert (len(pool), pool.proposable_count, pool.orderable_count, pool.arrived) == (
+        1,
+        1,
+        1,
+        1,
+    )
 
 
 def test_take_respects_limit_and_reduces_ready_count() -> None:
@@ -317,7 +322,12 @@ def test_bulk_add_matches_individual_adds() -> None:
         transaction.body.body_id for transaction in batch[:3]
     ]
     assert [transaction.number for transaction in batch[:3]] == [1, 2, 3]
-    assert (len(pool), pool.arrived, pool.proposable_count, pool.orderable_count) == (3, 3, 1, 1)
+    assert (len(pool), pool.arrived, pool.proposable_count, pool.orderable_count) == (
+        3,
+        3,
+        1,
+        1,
+    )
     assert pool.remaining_capacity(ME) == OWN_WAITING_MAX - 3
     assert not pool.add(*batch)
 

@@ -28,7 +28,7 @@ def test_payment_restored_from_disk_is_reported_received() -> None:
     assert network.submit_one(1, raw, wait=Wait.RECEIVED).state == "received"
 
 
-def test_departing_client_is_told_payment_was_received() -> None:
+def test_disconnecting_client_gets_received_status() -> None:
     network = ReplicaNetwork(running=(1, 2))
     raw = network.pay()
     network.submit(1, raw, wait=Wait.RECEIVED)

@@ -8,7 +8,7 @@ from tallystick.node.core.messages import Forward
 from tests.unit.node.core.lab import STEADY, ReplicaNetwork
 
 
-def test_forged_payments_do_not_use_bank_share() -> None:
+def test_forged_payments_do_not_consume_bank_quota() -> None:
     """Malicious validator 3 forwards payments from bank 0 signed with a wrong key. They may be
     ordered and rejected, but bank 0's real payment must be in the next block.
     """

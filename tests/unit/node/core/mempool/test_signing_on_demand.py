@@ -97,7 +97,7 @@ def test_vote_is_persisted_with_its_transactions() -> None:
     still has the block's transactions after a crash.
     """
     network = ReplicaNetwork()
-    voter = next(node for node in range(4) if not network.get_replica(node).leads and node != 1)
+    voter = next(node for node in range(4) if not network.get_replica(node).is_leader and node != 1)
     prepares_before, network.get_node(voter).held = count_prepares(network, voter), []
     network.submit(1, network.pay(), wait=Wait.FINAL)
     assert count_prepares(network, voter) == prepares_before

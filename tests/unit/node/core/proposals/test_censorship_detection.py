@@ -161,14 +161,14 @@ def test_expired_transaction_does_not_reset_count() -> None:
     pool, fairness = make_overdue_pool(1, each=2)
     for _ in range(UNFAIR_BLOCKS_MAX):
         fairness.count_unfair_block({7: 99})
-    pool.remove([next(iter(pool._all))])
+    pool.remove([next(iter(pool._transactions))])
     assert fairness.count_unfair_block({7: 99}) == 0
 
 
 def test_serving_bank_resets_count() -> None:
     pool, fairness = make_overdue_pool(1, each=2)
     assert {fairness.count_unfair_block({7: 99}) for _ in range(UNFAIR_BLOCKS_MAX)} == {None}
-    pool.remove([next(iter(pool._all))])
+    pool.remove([next(iter(pool._transactions))])
     results = [fairness.count_unfair_block({0: 1})]
     results += [fairness.count_unfair_block({7: 99}) for _ in range(UNFAIR_BLOCKS_MAX)]
     assert results == [None] * UNFAIR_BLOCKS_MAX + [0]

@@ -17,7 +17,7 @@ from tallystick.node.core.events import BodiesChecked, PeerFrame, PeerUp, Tick
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.messages import CATCH_UP_MESSAGE, Blocks, BlocksRequest, FinalBlock
 from tallystick.node.core.observer_replica import ObserverReplica
-from tallystick.node.core.sync.block_server import serve
+from tallystick.node.core.sync.block_server import serve_block_range
 from tallystick.node.core.sync.catch_up import CATCH_UP_TIMEOUT_MS, REQUEST_DELAY_MS, CatchUp
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.lab import ReplicaNetwork
@@ -61,7 +61,7 @@ def trigger_catch_up(cluster: ReplicaNetwork) -> int:
 
 def serve_blocks_from(ledger: Ledger, height: int) -> Blocks:
     """Return the block range that a validator with the full history serves from `height`."""
-    response = serve(ledger, height)
+    response = serve_block_range(ledger, height)
     assert isinstance(response, Blocks)
     return response
 
@@ -365,10 +365,10 @@ def test_unanswered_request_does_not_shorten_next_deadline(
     catch_up = CatchUp(Ledger(cluster.genesis, MemoryStore()))
     certificate = get_certificate(honest_response(cluster))
     catch_up.set_target(certificate, 1_000)
-    assert catch_up.ask(1_000 + REQUEST_DELAY_MS, [NodeId(0)]) is not None
+    assert catch_up.next_request(1_000 + REQUEST_DELAY_MS, [NodeId(0)]) is not None
     catch_up.target = None  # the missing blocks arrived through consensus; the peer never responded
     now_ms = 1_000 + REQUEST_DELAY_MS + 2 * CATCH_UP_TIMEOUT_MS
     catch_up.set_target(certificate, now_ms)
-    assert catch_up.ask(now_ms, [NodeId(0)]) is None
+    assert catch_up.next_request(now_ms, [NodeId(0)]) is None
     assert catch_up.deadline_ms == now_ms + REQUEST_DELAY_MS
-    assert catch_up.ask(now_ms + REQUEST_DELAY_MS, [NodeId(0)]) is not None
+    assert catch_up.next_request(now_ms + REQUEST_DELAY_MS, [NodeId(0)]) is not None

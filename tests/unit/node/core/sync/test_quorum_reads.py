@@ -19,10 +19,10 @@ from tests.unit.node.core.lab import ReplicaNetwork
 
 def test_read_during_round_waits_for_next_round() -> None:
     reads = QuorumReads(1_000)
-    reads.ask(1)
+    reads.register_read(1)
     first = reads.start_round_if_due(1_000, 0)
     assert first is not None
-    reads.ask(2)
+    reads.register_read(2)
     assert reads.start_round_if_due(1_001, 0) is None
     reads.on_read_index(first, Height(5))
     assert reads.pop_ready_readers(4) == []
@@ -36,7 +36,7 @@ def test_read_during_round_waits_for_next_round() -> None:
 
 def test_unanswered_round_is_retried_and_late_response_counts() -> None:
     reads = QuorumReads(1_000)
-    reads.ask(1)
+    reads.register_read(1)
     first = reads.start_round_if_due(1_000, 0)
     assert first is not None
     assert reads.deadline_ms == 1_000 + RETRY_MS
@@ -51,7 +51,7 @@ def test_response_from_previous_epoch_is_not_used() -> None:
     returned.
     """
     reads = QuorumReads(1_000)
-    reads.ask(1)
+    reads.register_read(1)
     first = reads.start_round_if_due(1_000, 0)
     assert first is not None
     reads.on_read_index(first, Height(9))
@@ -66,9 +66,9 @@ def test_round_numbers_increase_across_restarts() -> None:
     before, after = QuorumReads(1_000), QuorumReads(1_001)
     last = 0
     for token in range(1_000):
-        before.ask(token)
+        before.register_read(token)
         last = before.start_round_if_due(1_000 + token * RETRY_MS, 0) or 0
-    after.ask(1)
+    after.register_read(1)
     assert (after.start_round_if_due(1_001, 0) or 0) > last > 0
 
 
@@ -190,10 +190,10 @@ def test_leadership_transfer_needs_no_timeout(
     old_leader = current_leader(cluster)
     settle_issuance(cluster, old_leader)
     at_ms = cluster.now_ms
-    assert cluster.get_replica(old_leader).leads
+    assert cluster.get_replica(old_leader).is_leader
     cluster.deliver_event(old_leader, HandOver())
     assert cluster.now_ms == at_ms
-    assert not cluster.get_replica(old_leader).leads
+    assert not cluster.get_replica(old_leader).is_leader
     new_leader = current_leader(cluster)
     assert new_leader != old_leader
     cluster.crash(old_leader)
@@ -208,7 +208,7 @@ def test_follower_cannot_transfer_leadership(make_cluster: Callable[[], ReplicaN
     assert current_leader(cluster) == leader
     assert cluster.get_node((leader + 1) % 4).find_traces("transfer-refused")
     cluster.deliver_event(leader, HandOver(cluster.get_replica(leader).me))
-    assert cluster.get_replica(leader).leads
+    assert cluster.get_replica(leader).is_leader
 
 
 @pytest.mark.parametrize("clock_ms", [-2_000, 2_000])
@@ -217,11 +217,11 @@ def test_response_from_before_restart_is_not_used(clock_ms: int) -> None:
     be higher or lower than the new ones.
     """
     before = QuorumReads(10_000)
-    before.ask(1)
+    before.register_read(1)
     old_round = before.start_round_if_due(10_000, 0)
     assert old_round is not None
     reads = QuorumReads(10_000 + clock_ms)
-    reads.ask(7)
+    reads.register_read(7)
     new_round = reads.start_round_if_due(10_000 + clock_ms, 0)
     assert new_round is not None
     reads.on_read_index(old_round, Height(5))

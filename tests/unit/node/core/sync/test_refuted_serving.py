@@ -64,7 +64,7 @@ def limit_catch_up_frames(monkeypatch: pytest.MonkeyPatch, frame_bytes: int) -> 
     monkeypatch.setattr(bounds, "CATCH_UP_BYTES", frame_bytes // 4)
 
 
-def test_long_range_is_served_separately(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_block_range_is_served_separately(monkeypatch: pytest.MonkeyPatch) -> None:
     """A block range keeps only its last certificate. Combined with the preceding blocks, it may
     exceed the frame limit.
     """

@@ -26,7 +26,7 @@ from tallystick.node.core.ledger.ledger import _encode
 from tallystick.node.core.messages import CATCH_UP_MESSAGE, BlocksRequest
 from tallystick.node.core.observer_replica import ObserverReplica
 from tallystick.node.core.replica import Replica
-from tallystick.node.core.sync.block_server import serve
+from tallystick.node.core.sync.block_server import serve_block_range
 from tallystick.node.maintenance import data_folder as folder_module
 from tallystick.node.maintenance.atomic_swap import find_unfinished_operation
 from tallystick.node.maintenance.backup.manifest import (
@@ -478,7 +478,8 @@ def serve_blocks_request(lab: ReplicaNetwork, frame: bytes) -> bytes:
     request = CATCH_UP_MESSAGE.decode(frame[1:])
     assert isinstance(request, BlocksRequest)
     return pack(
-        Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(serve(lab.get_replica(1).ledger, request.height))
+        Channel.CATCH_UP,
+        CATCH_UP_MESSAGE.encode(serve_block_range(lab.get_replica(1).ledger, request.height)),
     )
 
 

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.parametrize("engine", ENGINES)
 
 
 @pytest.mark.parametrize("has_backup", [True, False])
-def test_blank_guards_do_not_resume_a_network_after_the_survivors_restart(engine, has_backup):
+def test_empty_guards_cannot_resume_network_after_recovery(engine, has_backup):
     network = DisasterNetwork(engine)
     for _ in range(2):
         network.settle(network.pay())
@@ -33,7 +33,7 @@ def test_blank_guards_do_not_resume_a_network_after_the_survivors_restart(engine
     assert network.get_replica(0).ledger.height == height
 
 
-def test_restored_ledger_with_the_validators_vote_is_refused_without_any_peer(engine):
+def test_restored_ledger_containing_own_vote_is_refused_offline(engine):
     network = DisasterNetwork(engine)
     voter = network.get_replica(0).ledger.blocks.certificate.votes[0].signer
     network.stop_all()
@@ -117,7 +117,7 @@ def test_blank_guard_stays_blank_until_the_rollback_check_completes(engine):
     assert network.get_node(3).guard.read() is None
 
 
-def test_blank_guard_that_missed_a_recovery_halts_without_a_vote_in_its_ledger(engine, monkeypatch):
+def test_empty_guard_halts_after_missed_recovery_even_without_stored_vote(engine, monkeypatch):
     monkeypatch.setattr(signing_history, "SEARCHED_BLOCKS_MAX", 1)
     network = DisasterNetwork(engine)
     network.settle(network.pay())

@@ -44,7 +44,7 @@ def truncate_log(report: Report) -> Report:
     return replace(report, log=replace(report.log, final_term=report.log.term + 1, rows=()))
 
 
-def test_block_that_only_lost_validators_knew_to_be_final_survives(network):
+def test_block_finalized_only_on_lost_validators_is_preserved(network):
     height, link = finalize_on_lost_validators(network, network.pay(amount_minor=7))
     plan = network.recover()
     assert (plan.tip_height, plan.tip_link) == (height, link)
@@ -186,7 +186,7 @@ def test_plan_does_not_revive_a_validator_twice(network):
             network.apply(plan, node)
 
 
-def test_second_recovery_outdates_the_first_plan(network):
+def test_second_recovery_invalidates_first_plan(network):
     first_plan = network.recover()
     network.start_all(range(4))
     network.settle(network.pay())
@@ -198,7 +198,7 @@ def test_second_recovery_outdates_the_first_plan(network):
     assert (network.balance(0, bank=1), get_generation(network, 0)) == (20, 2)
 
 
-def test_returning_machine_halts_and_its_owner_can_still_apply_the_plan(network):
+def test_returning_validator_halts_and_can_still_apply_plan(network):
     old_disk = network.copy_disk(3)
     plan = network.recover(lost=(2,))
     network.start_all(range(3))
@@ -216,7 +216,7 @@ def test_returning_machine_halts_and_its_owner_can_still_apply_the_plan(network)
     network.settle(network.pay())
 
 
-def test_returning_machines_and_a_frozen_survivor_neither_decide_nor_answer_reads(network):
+def test_stale_and_frozen_validators_cannot_commit_or_serve_reads(network):
     network.stop_all()
     network.freeze(0)
     network.start_all((0, 2, 3))
@@ -242,7 +242,7 @@ def test_generation_continues_into_an_epoch_with_new_validators(network):
     assert not network.list_halts()
 
 
-def test_tip_that_closes_the_epoch_needs_reports_from_the_next_set(network):
+def test_epoch_closing_block_requires_reports_from_next_validator_set(network):
     height, link = finalize_on_lost_validators(network, network.build_spare_activation())
     network.stop_all()
     reports = [network.freeze(0), network.freeze(1)]

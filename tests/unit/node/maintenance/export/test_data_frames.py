@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.cli.audit.query import connect
+from tallystick.cli.audit.query import connect_to_export
 
 GUIDE = Path(__file__).parents[5] / "docs/guides/audit-export.md"
 EXAMPLES = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
@@ -30,7 +30,7 @@ def test_example_gives_latest_balances_and_utc_times(
         ("JPY", "Alder", 300),
         ("JPY", "Birch", 9_700),
     ]
-    with connect(export) as database:
+    with connect_to_export(export) as database:
         sql = "SELECT day, block_time FROM payments WHERE status = 'settled' ORDER BY height"
         expected = [(day, time.replace(tzinfo=UTC)) for day, time in database.sql(sql).fetchall()]
     assert list(zip(settled["day"], settled["block_time"], strict=True)) == expected

@@ -7,7 +7,7 @@ import pyarrow.parquet as pq
 import pytest
 from msgspec.structs import replace
 
-from tallystick.cli.audit.query import connect
+from tallystick.cli.audit.query import connect_to_export
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.node.core.ledger.block_record import BlockRecord
@@ -168,7 +168,7 @@ def test_balances_reconcile_in_every_golden_scenario(level: int, tmp_path: Path)
     play.block()
     run_export(tmp_path, MemoryBlockSource(certify_blocks(play)), last_day)
     ExportVerifier(tmp_path, genesis(), last_day).run()
-    with connect(tmp_path) as database:
+    with connect_to_export(tmp_path) as database:
 
         def query_nonzero_rows(sql: str) -> set[tuple]:
             return {row for row in database.execute(sql).fetchall() if any(row[2:])}
@@ -214,7 +214,7 @@ def test_admitted_bank_is_named_in_resumed_export(tmp_path: Path) -> None:
     for day in (FIRST, SECOND):
         run_export(tmp_path, MemoryBlockSource(records), day)
     ExportVerifier(tmp_path, genesis(), SECOND).run()
-    with connect(tmp_path) as database:
+    with connect_to_export(tmp_path) as database:
         payments = (
             "SELECT payer_bank, payee_bank FROM payments WHERE moved_minor < 10 ORDER BY height"
         )

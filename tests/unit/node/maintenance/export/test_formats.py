@@ -13,7 +13,7 @@ import pyarrow.parquet as pq
 import pytest
 from msgspec.structs import replace
 
-from tallystick.cli.audit.query import connect
+from tallystick.cli.audit.query import connect_to_export
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.maintenance.export.manifest import read_manifest
 from tallystick.node.maintenance.export.mismatch import Mismatch
@@ -53,7 +53,10 @@ def test_continued_format_1_export_verifies_and_gets_new_views(mixed_export: Pat
 
 
 def test_views_match_across_formats(original_export: Path, mixed_export: Path) -> None:
-    with connect(original_export) as new_database, connect(mixed_export) as mixed_database:
+    with (
+        connect_to_export(original_export) as new_database,
+        connect_to_export(mixed_export) as mixed_database,
+    ):
         for table in TABLES:
             types = [column.type.upper() for column in table.columns] + ["DATE"]
             views = [

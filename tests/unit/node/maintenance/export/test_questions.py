@@ -10,7 +10,7 @@ from pathlib import Path
 import duckdb
 import pytest
 
-from tallystick.cli.audit.query import connect
+from tallystick.cli.audit.query import connect_to_export
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.node.maintenance.export.tables import TABLES
 from tallystick.node.maintenance.export.verifier import ExportVerifier
@@ -113,7 +113,7 @@ def test_guide_query_returns_expected_rows(
         (history.blocked.hex(), A, "09" * 32, True, None, None, None, 0),
     ]
     assert len(QUERIES) == 10
-    with connect(original_export) as database:
+    with connect_to_export(original_export) as database:
         rows = database.execute(QUERIES[number - 1]).fetchall()
     assert rows == (ANSWERS | {10: sorted(restricted)})[number]
 
@@ -153,7 +153,7 @@ def deadlines(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_only_intraday_deadlines_are_time_specific(deadlines: Path) -> None:
-    with connect(deadlines) as database:
+    with connect_to_export(deadlines) as database:
         rows = database.sql(QUERIES[4]).filter(f"bank = '{A}'").order("business_date").fetchall()
     assert rows == [
         (FIRST, "EUR", A, 0, 391, 0, 21, 0),
@@ -184,13 +184,13 @@ def test_level_7_export_has_both_blocked_assets_after_a_seed_is_replaced(tmp_pat
     verifier = ExportVerifier(tmp_path, genesis(), SECOND)
     verifier.run()
     assert [manifest.day for manifest in verifier.verified] == [FIRST, SECOND]
-    with connect(tmp_path) as database:
+    with connect_to_export(tmp_path) as database:
         orders = database.execute(QUERIES[9]).fetchall()
     assert [row[4:] for row in orders] == [("EUR", 10_000 - 40, 0, 700), ("JPY", None, None, 8)]
 
 
 def test_markers_do_not_count_as_payments(deadlines: Path) -> None:
-    with connect(deadlines) as database:
+    with connect_to_export(deadlines) as database:
         assert database.execute(QUERIES[0]).fetchall()[0] == (FIRST, "EUR", 5, 891)
         assert [row[3] for row in database.execute(QUERIES[8]).fetchall()] == [1]
 
@@ -215,7 +215,7 @@ def test_fraud_history_reads_exported_times_as_utc(
 
 
 def test_orders_show_each_blocked_amount_once(deadlines: Path) -> None:
-    with connect(deadlines) as database:
+    with connect_to_export(deadlines) as database:
         rows = database.sql(QUERIES[9]).fetchall()
     assert [(row[2][:2], *row[4:]) for row in rows if row[-1]] == [
         ("01", "EUR", 10_070, 0, 700),

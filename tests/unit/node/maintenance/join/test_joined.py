@@ -48,7 +48,7 @@ def rows(lab: ReplicaNetwork) -> dict[bytes, bytes]:
     return run_join(lab, FakeSnapshotSources(lab))[0].snapshot()
 
 
-def test_joined_backup_verifies_only_with_whole_from_row(
+def test_joined_backup_verifies_only_with_snapshot_marker(
     lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
     verify_backup(lab, write_backup(lab, tmp_path / "backup", rows))
@@ -57,7 +57,7 @@ def test_joined_backup_verifies_only_with_whole_from_row(
         verify_backup(lab, write_backup(lab, tmp_path / "without", incomplete_rows))
 
 
-def test_lost_transactions_are_not_mistaken_for_snapshot(
+def test_missing_transactions_are_not_attributed_to_snapshot_join(
     lab: ReplicaNetwork, rows: dict[bytes, bytes]
 ) -> None:
     """A row records the height from which blocks are complete. Below it, only transactions that
@@ -100,14 +100,14 @@ def test_corrupt_joined_ledger_is_repaired_from_peers(
     node = RepairTarget(folder, lab.genesis, member=False)
     with pytest.raises(OperationalError, match=r"BELOW_SNAPSHOT.*--from-snapshot"):
         asyncio.run(repair(node, None, check_vote=lab.keys.verify))
-    result = asyncio.run(repair(node, FakePeer(lab).ask, check_vote=lab.keys.verify))
-    assert result.fetched == tuple(range(1, result.height + 1))
+    result = asyncio.run(repair(node, FakePeer(lab).request_blocks, check_vote=lab.keys.verify))
+    assert result.fetched_heights == tuple(range(1, result.height + 1))
     repaired_rows = read_rows(folder)
     assert schema.COMPLETE_FROM not in repaired_rows
     assert verify_rows(lab, repaired_rows, Depth.EXECUTE).findings == ()
 
 
-def test_joined_ledger_compares_equal_to_executed(
+def test_joined_ledger_equals_fully_executed_ledger(
     lab: ReplicaNetwork, rows: dict[bytes, bytes]
 ) -> None:
     joined_ledger, executed_ledger = (

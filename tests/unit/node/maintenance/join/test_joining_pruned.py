@@ -80,7 +80,7 @@ def test_joined_ledger_matches_validator_except_transactions(lab: ReplicaNetwork
 
 
 def test_forged_pruning_boundary_drops_source(lab: ReplicaNetwork) -> None:
-    honest = lab.get_replica(0).ledger.blocks.horizon
+    honest = lab.get_replica(0).ledger.blocks.pruning_boundary
     assert honest is not None
     forgeries = (
         replace(honest, peaks=bytes(len(honest.peaks))),

@@ -35,7 +35,7 @@ from tallystick.node.core.messages import (
 from tallystick.node.core.observer_replica import ObserverReplica
 from tallystick.node.core.proposals.validation import ProposalValidator
 from tallystick.node.core.sync.block_outlines import build_outline, has_all_bodies
-from tallystick.node.core.sync.block_server import CatchUpServer, serve
+from tallystick.node.core.sync.block_server import CatchUpServer, serve_block_range
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.node.core.sync.snapshot_server import EARLY_MAX, IDLE_MS, STATES_MAX, SnapshotServer
 from tallystick.node.maintenance.atomic_swap import find_unfinished_operation
@@ -110,10 +110,10 @@ def test_joined_node_catches_up_to_same_state() -> None:
         network.submit_one(1, network.pay(2, 1, 500_000))
     height = network.get_replica(0).ledger.height
     rebuilder = LedgerRebuilder(
-        network.genesis, None, store, FakePeer(network).ask, network.keys.verify
+        network.genesis, None, store, FakePeer(network).request_blocks, network.keys.verify
     )
     ledger = asyncio.run(rebuilder.run(height))
-    assert rebuilder.fetched == list(range(joined_height + 1, height + 1))
+    assert rebuilder.fetched_heights == list(range(joined_height + 1, height + 1))
     assert ledger.state.root == network.get_replica(0).ledger.state.root
     assert_matches_executed_ledger(network, store)
     report = verify_rows(network, store.snapshot(), Depth.MERKLE)
@@ -385,7 +385,7 @@ def test_reads_below_snapshot_report_below_snapshot(lab: ReplicaNetwork) -> None
     joined_bundle, executed_bundle = map(BUNDLE.decode, bundles)
     assert joined_bundle.items == executed_bundle.items
     assert joined_bundle.block.header == executed_bundle.block.header
-    response = serve(ledger, 1)
+    response = serve_block_range(ledger, 1)
     assert response == BelowSnapshot(1, ledger.height + 1)
     assert is_response_to(BlocksRequest(1), response)
     with pytest.raises(OperationalError, match=r"BELOW_SNAPSHOT.*Use --depth merkle"):
@@ -408,7 +408,9 @@ def test_follower_skips_peer_that_joined_from_snapshot(lab: ReplicaNetwork) -> N
             elif isinstance(effect, SendNow) and effect.to is not None:
                 request = CATCH_UP_MESSAGE.decode(effect.frame[1:])
                 assert isinstance(request, BlocksRequest)
-                response = CATCH_UP_MESSAGE.encode(serve(ledgers[effect.to], request.height))
+                response = CATCH_UP_MESSAGE.encode(
+                    serve_block_range(ledgers[effect.to], request.height)
+                )
                 events.append(PeerFrame(effect.to, pack(Channel.CATCH_UP, response)))
                 queried_peers.add(effect.to)
     assert queried_peers == set(ledgers)

@@ -45,7 +45,7 @@ def test_intact_archive_passes_check(
     prune(store, lab.genesis, archive)
     rows_before = store.snapshot()
     report = run_archive_check(lab, archive, None if alone else store)
-    assert (report.first, report.faults, report.files) == (1, (), len(archive.list_files()))
+    assert (report.first, report.errors, report.files) == (1, (), len(archive.list_files()))
     assert alone or report.last == first_stored_height(store) - 1
     assert store.snapshot() == rows_before
 
@@ -62,10 +62,10 @@ def test_damaged_files_and_gaps_are_reported(
         files[index].path.write_bytes(files[index].path.read_bytes()[:-1])
     files[3].path.unlink()
     report = run_archive_check(lab, archive, None if alone else store)
-    file_errors = [error for error in report.faults if "blocks-" in error]
+    file_errors = [error for error in report.errors if "blocks-" in error]
     assert len(file_errors) == 2
     assert all(any(str(files[index].path) in error for error in file_errors) for index in (1, 4))
-    gaps = [error for error in report.faults if "not in any readable file" in error]
+    gaps = [error for error in report.errors if "not in any readable file" in error]
     assert len(gaps) == 2 - (len(files) == 5)
     assert report.first == files[0].first
 
@@ -76,7 +76,7 @@ def test_gap_between_ledger_and_archive_is_reported(lab: ReplicaNetwork, tmp_pat
     newest_file = archive.list_files()[0]
     newest_file.path.unlink()
     report = run_archive_check(lab, archive, store)
-    [gap] = report.faults
+    [gap] = report.errors
     assert str(newest_file.last) in gap
     assert "not in any readable file" in gap
     assert report.first == 0
@@ -92,7 +92,7 @@ def test_archive_of_later_epochs_requires_ledger(tmp_path: Path) -> None:
     with pytest.raises(OperationalError, match="add --config"):
         run_archive_check(network, archive, None)
     report = run_archive_check(network, archive, store)
-    assert (report.first, report.faults) == (1, ())
+    assert (report.first, report.errors) == (1, ())
 
 
 def test_certificate_in_later_archive_file_is_accepted(lab: ReplicaNetwork, tmp_path: Path) -> None:
@@ -101,5 +101,5 @@ def test_certificate_in_later_archive_file_is_accepted(lab: ReplicaNetwork, tmp_
     *_, third, _, lowest = archive.list_files()
     assert parse_archive_rows(lowest, archive.rows(lowest))[1][-1].certificate.height >= third.first
     report = run_archive_check(lab, archive, store)
-    assert (report.first, report.faults) == (1, ())
-    assert run_archive_check(lab, archive, None).faults == ()
+    assert (report.first, report.errors) == (1, ())
+    assert run_archive_check(lab, archive, None).errors == ()

@@ -185,7 +185,7 @@ def test_id_reused_in_non_final_block_stays_reserved() -> None:
     not final yet.
     """
     network, original = network_with_old_payment()
-    leader = next(node for node in range(4) if network.get_replica(node).leads)
+    leader = next(node for node in range(4) if network.get_replica(node).is_leader)
     lagging = (leader + 1) % 4
     ledger, leader_ledger = network.get_replica(lagging).ledger, network.get_replica(leader).ledger
     network.cut = {(node, lagging) for node in range(4) if node not in (leader, lagging)}

@@ -232,7 +232,7 @@ def test_any_archive_corruption_is_detected(
     def assert_restore_refused() -> None:
         store = MemoryStore(rows)
         result = restore_archive(lab, store, Archive(tmp_path, keys))
-        assert str(path) in result.lacking[0]
+        assert str(path) in result.missing_ranges[0]
         assert store.snapshot() == rows
 
     for offset in range(len(original)):
@@ -248,7 +248,9 @@ def test_any_archive_corruption_is_detected(
     swapped = first_path.read_bytes()
     first_path.write_bytes(original)
     path.write_bytes(swapped)
-    for message in restore_archive(lab, MemoryStore(rows), Archive(tmp_path, keys)).lacking[:2]:
+    for message in restore_archive(lab, MemoryStore(rows), Archive(tmp_path, keys)).missing_ranges[
+        :2
+    ]:
         assert re.search("do not match the range in its name|renamed", message)
 
 
@@ -370,7 +372,7 @@ def test_blocks_without_transactions_restore_unchanged(lab: ReplicaNetwork, tmp_
     assert verify_rows(lab, store.snapshot(), Depth.MERKLE).findings == ()
     restored = restore_archive(lab, store, Archive(tmp_path))
     assert restored.first == 1
-    assert "stored without transactions" in restored.lacking[0]
+    assert "stored without transactions" in restored.missing_ranges[0]
     for prefix in (schema.BLOCK, schema.LINK, schema.TAKEN, schema.REJECTED):
         assert select_table(store.snapshot(), prefix) == select_table(rows_before, prefix)
 

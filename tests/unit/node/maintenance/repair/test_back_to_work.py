@@ -31,9 +31,11 @@ def test_repaired_validator_votes_again(tmp_path: Path, height: int) -> None:
     lost_key = schema.height_key(schema.BLOCK, height)
     folder = write_database(tmp_path, {key: rows[key] for key in rows if key != lost_key})
     target = RepairTarget(folder, network.genesis, True, guard)
-    result = asyncio.run(repair(target, FakePeer(network).ask, check_vote=network.keys.verify))
+    result = asyncio.run(
+        repair(target, FakePeer(network).request_blocks, check_vote=network.keys.verify)
+    )
     assert result.height >= 7
-    assert height in result.fetched
+    assert height in result.fetched_heights
     repaired_rows = read_rows(folder)
     assert repaired_rows[schema.GUARD] == rows[schema.GUARD]
     assert repaired_rows.get(schema.ENGINE) == rows.get(schema.ENGINE)
@@ -90,7 +92,7 @@ def test_repair_from_snapshot_keeps_double_sign_guard(tmp_path: Path, why: str) 
     result = asyncio.run(
         repair(
             target,
-            FakePeer(network).ask,
+            FakePeer(network).request_blocks,
             check_vote=network.keys.verify,
             sources=FakeSnapshotSources(network),
             snapshot=why == "it was away for too long",

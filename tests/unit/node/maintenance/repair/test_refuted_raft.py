@@ -55,8 +55,8 @@ def test_repaired_raft_validator_rejoins(
     folder = write_database(tmp_path, {key: rows[key] for key in rows if key != lost_key})
     target = RepairTarget(folder, network.genesis, True, guard)
     peer = FakePeer(network, others[0])
-    result = asyncio.run(repair(target, peer.ask, check_vote=network.keys.verify))
-    assert lost_height in result.fetched
+    result = asyncio.run(repair(target, peer.request_blocks, check_vote=network.keys.verify))
+    assert lost_height in result.fetched_heights
 
     network.get_node(node).store = MemoryStore(read_rows(folder))
     network.start(node)
@@ -90,6 +90,8 @@ def test_repair_reaches_height_in_engine_record(
         lost_keys += [schema.height_key(table, height) for table in (schema.BLOCK, schema.LINK)]
     folder = write_database(tmp_path, {key: rows[key] for key in rows if key not in lost_keys})
     target = RepairTarget(folder, network.genesis, True, guard)
-    result = asyncio.run(repair(target, FakePeer(network, 2).ask, check_vote=network.keys.verify))
+    result = asyncio.run(
+        repair(target, FakePeer(network, 2).request_blocks, check_vote=network.keys.verify)
+    )
     assert result.height >= final_height
     assert read_rows(folder)[schema.ENGINE] == rows[schema.ENGINE]

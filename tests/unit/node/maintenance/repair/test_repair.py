@@ -93,7 +93,7 @@ def test_intact_ledger_is_not_rebuilt(
 ) -> None:
     folder = write_database(tmp_path, rows)
     result = run_repair(lab, folder, None)
-    assert (result.rebuilt, result.findings, result.kept) == (False, (), None)
+    assert (result.rebuilt, result.findings, result.old_ledger_folder) == (False, (), None)
     assert_same_ledger(lab, folder, rows)
 
 
@@ -113,23 +113,23 @@ def test_flipped_bit_in_any_table_is_repaired(
     ledger.close()
     corrupt_value(folder, rows[max(key for key in rows if key.startswith(table))])
     peer = FakePeer(lab)
-    result = run_repair(lab, folder, peer.ask)
+    result = run_repair(lab, folder, peer.request_blocks)
     assert result.rebuilt
     assert result.findings
     assert result.state_root == lab.get_replica(0).ledger.state.root
-    assert result.kept is not None
-    assert result.kept.is_dir()
+    assert result.old_ledger_folder is not None
+    assert result.old_ledger_folder.is_dir()
     assert_same_ledger(lab, folder, rows)
 
 
 @pytest.mark.parametrize("table", [*DERIVED_TABLES, schema.FINAL], ids=lambda table: table.decode())
-def test_wrong_row_needs_peer_only_for_blocks(
+def test_repair_needs_peer_only_for_damaged_blocks(
     lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path, table: bytes
 ) -> None:
     key = max(key for key in rows if key.startswith(table))
     folder = write_database(tmp_path, {**rows, key: flip_byte(rows[key], len(rows[key]) // 2)})
     peer = FakePeer(lab)
-    result = run_repair(lab, folder, peer.ask)
+    result = run_repair(lab, folder, peer.request_blocks)
     assert result.rebuilt
     assert bool(peer.requested_heights) == (table == schema.BLOCK)
     assert_same_ledger(lab, folder, rows)
@@ -158,9 +158,9 @@ def test_repair_stops_at_missing_block_and_resumes(
     assert block_key(5) in read_rows(folder)
     assert "run `tallystick ledger repair` again" in str(find_unfinished_operation(folder))
     peer = FakePeer(lab)
-    result = run_repair(lab, folder, peer.ask)
+    result = run_repair(lab, folder, peer.request_blocks)
     assert peer.requested_heights == [4]  # the first attempt already rebuilt blocks 1 to 3
-    assert result.fetched == (4, 5, 6, 7)
+    assert result.fetched_heights == (4, 5, 6, 7)
     assert_same_ledger(lab, folder, rows)
 
 
@@ -174,7 +174,7 @@ def test_peer_blocks_require_valid_certificate(
     async def fetch_forged_first(height: int) -> Blocks | None:
         nonlocal response_count
         response_count += 1
-        honest = await peer.ask(height)
+        honest = await peer.request_blocks(height)
         assert honest is not None
         assert honest.certificate is not None
         block = honest.blocks[0]
@@ -239,7 +239,7 @@ def test_damaged_vote_record_is_refused_with_remedy(
     damaged = {**rows, key: rows[key][:-1], block_key(3): b"\xc0"}
     folder = write_database(tmp_path, damaged)
     with pytest.raises(VoteRecordLost, match="spare id"):
-        run_repair(lab, folder, FakePeer(lab).ask)
+        run_repair(lab, folder, FakePeer(lab).request_blocks)
     assert read_rows(folder) == damaged
     assert find_unfinished_operation(folder) is None
 
@@ -308,9 +308,9 @@ def test_flipped_bit_in_log_is_reported_as_damage(
     with pytest.raises(OperationalError, match="files are damaged"):
         LevelStore(tmp_path)
     with pytest.raises(VoteRecordLost, match="cannot open the database"):
-        run_repair(lab, tmp_path, FakePeer(lab).ask)
+        run_repair(lab, tmp_path, FakePeer(lab).request_blocks)
     observer = RepairTarget(tmp_path, lab.genesis, member=False)
-    result = asyncio.run(repair(observer, FakePeer(lab).ask, check_vote=lab.keys.verify))
+    result = asyncio.run(repair(observer, FakePeer(lab).request_blocks, check_vote=lab.keys.verify))
     assert (result.rebuilt, result.height) == (True, 0)  # it resyncs from genesis
 
 
@@ -394,7 +394,7 @@ def test_ledger_swap_completes_after_power_failure(
         monkeypatch.setattr(Path, "rename", rename)
         monkeypatch.setattr(folder_module, "sync_folder", sync)
         with pytest.raises(PowerLost):
-            run_repair(lab, folder, FakePeer(lab).ask)
+            run_repair(lab, folder, FakePeer(lab).request_blocks)
         monkeypatch.setattr(Path, "rename", real_rename)
         assert find_unfinished_operation(folder) is not None, stop_at
         result = run_repair(lab, folder, None)

@@ -93,7 +93,7 @@ def assert_history_complete(
 ) -> None:
     """Assert that the ledger and its archive together can be re-executed from genesis."""
     store, result = restore_archived_blocks(cluster, rows, archive)
-    assert (result.first, result.lacking) == (1, ())
+    assert (result.first, result.missing_ranges) == (1, ())
     assert schema.COMPLETE_FROM not in store.snapshot()
     assert verify_rows(cluster, store.snapshot(), Depth.EXECUTE).findings == ()
 
@@ -161,7 +161,7 @@ def test_only_unavailable_block_becomes_outline(cluster: ReplicaNetwork, tmp_pat
     assert first_complete_height(MemoryStore(repaired_rows)) == last_height
     store, restored = restore_archived_blocks(cluster, repaired_rows, archive)
     assert restored.first == 1
-    assert [message.split(" is ")[0] for message in restored.lacking] == [
+    assert [message.split(" is ")[0] for message in restored.missing_ranges] == [
         f"block {last_height - 1}"
     ]
     assert verify_rows(cluster, store.snapshot(), Depth.MERKLE).findings == ()
@@ -238,7 +238,7 @@ def test_rejoined_node_stays_contiguous_with_old_archive(
     store, result = restore_archived_blocks(cluster, read_rows(tmp_path / "without"), archive)
     assert result.first == 1
     last_height = cluster.get_replica(0).ledger.height
-    [message] = result.lacking
+    [message] = result.missing_ranges
     assert re.match(rf"blocks \d+ to {last_height} are stored without transactions", message)
     assert verify_rows(cluster, store.snapshot(), Depth.MERKLE).findings == ()
 
@@ -274,7 +274,7 @@ def test_restore_reports_every_gap_and_unreadable_file(
     store, result = restore_archived_blocks(cluster, rows, archive)
     assert result.first == files[0].first == missing_file.last + 1
     assert verify_rows(cluster, store.snapshot(), Depth.MERKLE).findings == ()
-    damage_message, gap_message = result.lacking
+    damage_message, gap_message = result.missing_ranges
     assert str(corrupt_file.path) in damage_message
     assert (
         f"blocks {older_file.last + 1} to {missing_file.last} are not in any readable file"
@@ -411,7 +411,7 @@ def test_join_succeeds_despite_gap_after_archive(tmp_path: Path) -> None:
     assert [
         f"blocks 3 to {cluster.get_replica(0).ledger.first - 1} are not in any readable file"
         in message
-        for message in result.lacking
+        for message in result.missing_ranges
     ] == [True]
 
 

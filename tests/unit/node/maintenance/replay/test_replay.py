@@ -58,7 +58,7 @@ class InlineTransport:
 
     executor: segment.SegmentExecutor
     dies: Callable[[str], bool]
-    lost = (ConnectionError,)
+    worker_lost_errors = (ConnectionError,)
 
     def submit(self, method: str, *arguments: object) -> Future[Any]:
         if self.dies(method):
@@ -185,7 +185,10 @@ def inflate_balance(rows: Rows, account: bytes) -> tuple[Rows, str]:
 
 def is_complete(report: ReplayReport, sources: ReplaySources) -> bool:
     statuses = {status for _, status, _ in report.segments}
-    return statuses == {Status.VERIFIED} and report.verified.link == sources.rows[schema.FINAL][8:]
+    return (
+        statuses == {Status.VERIFIED}
+        and report.verified_height.link == sources.rows[schema.FINAL][8:]
+    )
 
 
 def test_segments_execute_every_transaction_once(sources: ReplaySources) -> None:
@@ -194,7 +197,7 @@ def test_segments_execute_every_transaction_once(sources: ReplaySources) -> None
     assert is_complete(report, sources)
     assert len(report.segments) == len(sources.snapshots) + 1 > 4
     body_count = sum(
-        len(sources.block(height + 1).bodies) for height in range(report.verified.height)
+        len(sources.block(height + 1).bodies) for height in range(report.verified_height.height)
     )
     assert sum(position.transactions for _, _, position in report.segments) == body_count
 
@@ -319,7 +322,7 @@ def test_missing_block_is_reported_and_later_segments_are_conditional(
     assert [str(problem) for problem in report.problems] == [
         f"block {height} is missing (in ledger)"
     ]
-    assert (report.verified.height, report.exit_code) == (height - 1, 3)
+    assert (report.verified_height.height, report.exit_code) == (height - 1, 3)
     statuses = [status for _, status, _ in report.segments]
     assert statuses[:3] == [Status.VERIFIED, Status.FAILED, Status.CONDITIONAL]
 
@@ -379,7 +382,7 @@ def test_block_may_carry_certificate_from_next_segment(sources: ReplaySources) -
         sources.change_block(block_height, certificate=later_certificate)
     assert sources.replay().problems == ()
     del sources.rows[schema.height_key(schema.BLOCK, later_certificate.height)]
-    assert sources.replay().verified.height == height - 1
+    assert sources.replay().verified_height.height == height - 1
 
 
 def test_archive_ending_early_is_reported(sources: ReplaySources, tmp_path: Path) -> None:
@@ -431,7 +434,10 @@ def test_replay_fails_when_segment_always_kills_worker(sources: ReplaySources) -
 def test_range_starts_at_previous_snapshot(sources: ReplaySources) -> None:
     start_height, last_height = sources.snapshots[1].height, sources.snapshots[3].height + 1
     report = sources.replay(first=start_height + 1, last=last_height)
-    assert (report.segments[0][0].first, report.verified.height) == (start_height + 1, last_height)
+    assert (report.segments[0][0].first_height, report.verified_height.height) == (
+        start_height + 1,
+        last_height,
+    )
     assert report.problems == ()
 
 
@@ -455,7 +461,7 @@ def test_final_segment_starts_first_then_largest_first(
     )
 
     def measure_segment_bytes(replayed: Segment) -> int:
-        heights = range(replayed.first, replayed.last + 1)
+        heights = range(replayed.first_height, replayed.last + 1)
         return sum(len(sources.rows[schema.height_key(schema.BLOCK, height)]) for height in heights)
 
     expected = [final_segment, *sorted(other_segments, key=measure_segment_bytes, reverse=True)]

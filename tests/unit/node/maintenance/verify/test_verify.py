@@ -128,7 +128,7 @@ def test_row_of_unknown_table_is_reported(
     cluster: ReplicaNetwork, rows: dict[bytes, bytes]
 ) -> None:
     report = verify_rows(cluster, {**rows, b"Zebra": b"1"}, Depth.RECORDS)
-    assert [finding.sentence() for finding in report.findings] == [
+    assert [finding.describe() for finding in report.findings] == [
         "unknown 5a65627261: belongs to a table unknown to this release"
     ]
 
@@ -141,12 +141,12 @@ def test_damaged_consensus_records_are_reported(
         assert [finding.key for finding in report.findings] == [key]
     pending_key = schema.PENDING + bytes(32)
     report = verify_rows(cluster, {**rows, pending_key: b"garbage"}, Depth.RECORDS)
-    assert [finding.sentence() for finding in report.findings] == [
+    assert [finding.describe() for finding in report.findings] == [
         f"pending {pending_key.hex()}: is not a block"
     ]
     batch_key = schema.BATCH + bytes(32)
     report = verify_rows(cluster, {**rows, batch_key: _encode([b"transaction"])}, Depth.RECORDS)
-    assert "do not match the digest in its key" in report.findings[0].sentence()
+    assert "do not match the digest in its key" in report.findings[0].describe()
 
 
 # -- damage that only the certificates reveal --
@@ -274,7 +274,7 @@ def test_covering_certificate_is_accepted_only_when_valid(
     assert "above the last final block" in report.findings[0].what
 
 
-def test_block_may_carry_child_certificate_when_child_carries_another(
+def test_block_verifies_with_alternative_certificate_of_its_child(
     cluster: ReplicaNetwork, rows: dict[bytes, bytes]
 ) -> None:
     """Some blocks came from a validator that voted on them, and the rest from one that caught
@@ -306,7 +306,7 @@ class UnreadableStore(MemoryStore):
         return super().get(key)
 
 
-def test_damaged_whole_from_marker_is_reported(
+def test_damaged_snapshot_marker_is_reported(
     cluster: ReplicaNetwork, rows: dict[bytes, bytes]
 ) -> None:
     """Verification must report damage instead of raising an error, or the ledger could not be
@@ -320,7 +320,7 @@ def test_damaged_whole_from_marker_is_reported(
     assert verify_rows(cluster, next_height_rows, Depth.MERKLE).findings == ()
 
 
-def test_checksum_failure_on_absent_row_invents_no_block(rows: dict[bytes, bytes]) -> None:
+def test_checksum_failure_on_absent_row_is_not_counted_as_block(rows: dict[bytes, bytes]) -> None:
     """Otherwise a repair would request a block that never existed."""
     link_key, absent_block_key = (
         schema.height_key(table, 8) for table in (schema.LINK, schema.BLOCK)

@@ -83,4 +83,4 @@ def test_row_outside_any_window_is_reported(
 ) -> None:
     rows[consumed_row_key(list_window_starts(rows)[0], 9)] = bytes(ENTRY_BYTES)
     (finding,) = verify_rows(cluster, rows, Depth.MERKLE).findings
-    assert "1 rows that belong to no expiry window" in finding.sentence()
+    assert "1 rows that belong to no expiry window" in finding.describe()

@@ -45,9 +45,9 @@ def collect_deliveries(
     """Return the bodies of all of a webhook's events by id, and check that retries match them."""
     source, bodies = LedgerEvents(harness.books), {}
     while True:
-        events, position = harness.run(source.after(webhook, limit))
+        events, position = harness.run(source.read_events_after(webhook, limit))
         for event in events:
-            assert harness.run(source.at(webhook, event.position, event.side)) == event
+            assert harness.run(source.read_event_at(webhook, event.position, event.side)) == event
             event_key = subscriptions.format_event_id(event.position, event.side)
             assert subscriptions.parse_event_id(event_key) == (event.position, event.side)
             assert bodies.setdefault(event_key, body := json.loads(event.body)) is body

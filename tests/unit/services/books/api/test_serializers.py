@@ -6,7 +6,7 @@ from tallystick.services.books.api.schemas import Line, Payment
 from tallystick.services.books.api.serializers import json_text, serialize_line, serialize_payment
 from tallystick.services.books.database.connections import open_database
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import PaymentQuery, list_entries, payments
+from tallystick.services.books.queries import PaymentQuery, list_entries, list_payments
 from tests.books.ledgers import build_everyday_scenario, load_books
 
 
@@ -19,7 +19,7 @@ async def test_fast_serializers_match_model_output(
         Viewer("supervisor", everything=True),
     )
     lines = (await books.ask(list_entries, viewer, PaymentQuery(limit=200))).lines
-    payment_lines = (await books.ask(payments, viewer, PaymentQuery(limit=200))).lines
+    payment_lines = (await books.ask(list_payments, viewer, PaymentQuery(limit=200))).lines
     await database.close()
     assert any(line.findings for line in lines)
     for text in [json_text(serialize_line(line)) for line in lines]:

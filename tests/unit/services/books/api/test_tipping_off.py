@@ -75,7 +75,7 @@ def collect_visible_text(harness, made, token, viewer, holder) -> str:
         )
     )
     webhook = Webhook(1, "", (), viewer, None, 0, kinds=ALL_KINDS)
-    events, _ = harness.run(LedgerEvents(harness.books).after(webhook, 200))
+    events, _ = harness.run(LedgerEvents(harness.books).read_events_after(webhook, 200))
     bodies = [item.body for item in replies if item.status == 200]
     return b"".join([*bodies, stream.text, *(item.body for item in events)]).decode()
 

@@ -22,7 +22,7 @@ from tallystick.services.books.queries import (
     fetch_statement_totals,
     history,
     list_entries,
-    payments,
+    list_payments,
     read_balances,
 )
 from tallystick.services.personal_data.vault import Vault
@@ -63,7 +63,7 @@ async def run_all_queries(books: Books, accounts: list[bytes], height: int) -> l
     results = []
     for viewer in (*VIEWERS, Viewer("app", accounts=frozenset(accounts[:2]))):
         for query in generate_queries(height):
-            results.append(await query_or_reason(books, payments, viewer, query))
+            results.append(await query_or_reason(books, list_payments, viewer, query))
             results.append(await query_or_reason(books, history, viewer, accounts[0], query))
         results.append(await query_or_reason(books, list_entries, viewer, PaymentQuery(limit=7)))
         for account in accounts:
@@ -132,7 +132,7 @@ async def test_cache_reflects_late_account_opening_and_new_reference(
             PaymentQuery(to_ms=town.blocks[known_height - 1].header.time_ms),
         )
         queries = [
-            (payments, viewer, query)
+            (list_payments, viewer, query)
             for viewer in VIEWERS
             for query in (PaymentQuery(), *closed_queries)
         ]

@@ -21,7 +21,7 @@ QUERIES = {
     "logs of blocks": ("transfers", LogQuery(2, 9)),
     "logs of a payee": ("transfers", LogQuery(2, 9, payees=frozenset({ALICE}))),
     "logs of a payer": ("transfers", LogQuery(2, 9, frozenset({"USD"}), frozenset({ALICE}))),
-    "reach": ("reach", 1, 9),
+    "last_scannable_height": ("last_scannable_height", 1, 9),
     "an address": ("find_address_holder", ALICE),
     "a key": ("list_spendable_accounts", ALICE),
     "supply": ("supply_minor", "USD", 9),

@@ -222,7 +222,7 @@ async def test_excess_logs_are_refused_and_reach_is_limited(
     monkeypatch.setattr(module, "SCANNED_MAX", 5)
     with pytest.raises(RpcError, match="more than 5 payments"):
         await read_ledger(books, EVERYTHING, "transfers", LogQuery(0, height))
-    reach = await read_ledger(books, EVERYTHING, "reach", 1, height)
+    reach = await read_ledger(books, EVERYTHING, "last_scannable_height", 1, height)
     assert 1 <= reach < height
     assert await read_ledger(books, EVERYTHING, "transfers", LogQuery(1, reach)) is not None
     assert LOGS_MAX == 10_000

@@ -145,13 +145,13 @@ async def test_provider_verifies_results_and_refuses_forged_legs(books: Books) -
     for viewer in (Viewer("a bank", participant=BIRCH), EVERYTHING):
         service = RpcHarness(books, viewer)
         logs = await service.ask("eth_getLogs", [FULL_RANGE])
-        assert await service.proven.logs([FULL_RANGE]) == logs
+        assert await service.proven.get_logs([FULL_RANGE]) == logs
     for name in ("split", "unfunded", "captured", "matched", "redeemed", "seized", "declined"):
         block = [hex(shared_settlement_scenario().places[name].height), True]
         result = await service.ask("eth_getBlockReceipts", block[:1])
         assert await service.proven.get_block_receipts(block[:1]) == result != []
         result = await service.ask("eth_getBlockByNumber", block)
-        assert await service.proven.block("eth_getBlockByNumber", block) == result
+        assert await service.proven.get_block("eth_getBlockByNumber", block) == result
     first, second, _ = (log for log in logs if log["transactionHash"] == transaction_hash("split"))
     (side,) = (log for log in logs if log["transactionHash"] == transaction_hash("first_side"))
     for forged in (
@@ -162,7 +162,7 @@ async def test_provider_verifies_results_and_refuses_forged_legs(books: Books) -
     ):
         service.forged["eth_getLogs"] = forged
         with pytest.raises(Untrusted):
-            await service.proven.logs([FULL_RANGE])
+            await service.proven.get_logs([FULL_RANGE])
 
 
 async def test_netted_payments_each_have_one_gross_event(database: Database) -> None:

@@ -26,7 +26,7 @@ from tallystick.services.books.queries import (
     history,
     index_scan,
     list_entries,
-    payments,
+    list_payments,
     read_balances,
 )
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger, build_random_ledger
@@ -229,7 +229,7 @@ def test_filter_matches_model(ask: RunQuery, name: str) -> None:
         ]
         lines = fetch_all_lines(ask, history, SUPERVISOR, account, wanted=query)
         assert_lines_match(lines, expected, query.newest_first)
-    results = fetch_all_lines(ask, payments, SUPERVISOR, wanted=query)
+    results = fetch_all_lines(ask, list_payments, SUPERVISOR, wanted=query)
     positions = {entry.place for entry in model_entries() if matches(entry)}
     if query.other is not None:  # either side
         positions |= {entry.place for entry in model_entries() if entry.account == query.other}

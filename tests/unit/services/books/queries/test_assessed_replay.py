@@ -18,7 +18,7 @@ from tallystick.services.books.compliance.controls.routes import (
     _serialize_difference,
 )
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.wallet.core.replay_report import result_lines
+from tallystick.wallet.core.replay_report import format_result_lines
 from tests.books.ledgers import ALDER, CAP_MINOR, CENTRAL, load_books
 from tests.books.settlement import SettlementScenario
 from tests.ledger_actions import limit_row
@@ -138,7 +138,7 @@ async def test_basic_limits_and_tier_changes_are_replayed(database):
 def test_report_lists_rules_not_replayed():
     omitted = [{"measure": "fraud_score", "payments": 3}]
     replay = {"payments": 7, "totals": [], "differences": [], "not_replayed": omitted}
-    assert list(result_lines(replay)) == [
+    assert list(format_result_lines(replay)) == [
         "  no payment would have had a different result under the rules that were replayed",
         "  not replayed: fraud score rules on 3 payments without a recorded fraud score result",
     ]

@@ -18,7 +18,7 @@ from tallystick.services.books.compliance.fraud_alerts.queries import (
     get_fraud_service_status,
     list_alerts_reviewed_between,
     load_fraud_alerts_at,
-    notices,
+    query_fraud_alerts,
     require_fraud_alert,
 )
 from tallystick.services.books.compliance.fraud_alerts.views import Verdict
@@ -77,7 +77,7 @@ def alert_names(alerts):
 
 
 def list_alert_names(run_query, viewer, **filters):
-    return alert_names(run_query(notices, viewer, FraudAlertQuery(**filters)).lines)
+    return alert_names(run_query(query_fraud_alerts, viewer, FraudAlertQuery(**filters)).lines)
 
 
 def set_disposition(populated, viewer, name, is_fraud, at_ms=NOW_MS, compliance=True):
@@ -211,9 +211,11 @@ def test_long_author_name_is_truncated(filled, ask):
 
 def test_past_day_ignores_later_dispositions(filled, ask):
     def list_at_midnight(snapshot, judged):
-        query = FraudAlertQuery(judged=judged, reviewed_before_ms=MIDNIGHT_MS)
+        query = FraudAlertQuery(reviewed=judged, reviewed_before_ms=MIDNIGHT_MS)
         return alert_names(
-            notices(queries.snapshot_as_of(snapshot, MIDNIGHT_MS), ALDER_BANK, query).lines
+            query_fraud_alerts(
+                queries.snapshot_as_of(snapshot, MIDNIGHT_MS), ALDER_BANK, query
+            ).lines
         )
 
     set_disposition(filled, ALDER_BANK, "yesterday", True, MIDNIGHT_MS)
@@ -236,11 +238,11 @@ def test_paging_and_limited_scans_miss_no_alerts(filled, ask, monkeypatch, limit
     monkeypatch.setattr(questions, "SCANNED_ALERTS_MAX", searched)
     for name in ALDER_ALERTS[:3]:
         set_disposition(filled, ALDER_BANK, name, False)
-    query = FraudAlertQuery(judged=False, limit=limit)
-    pages = [ask(notices, ALDER_BANK, query)]
+    query = FraudAlertQuery(reviewed=False, limit=limit)
+    pages = [ask(query_fraud_alerts, ALDER_BANK, query)]
     assert (pages[0].searched_to is not None) == (searched < len(ALDER_ALERTS))
     while pages[-1].next is not None:
-        pages.append(ask(notices, ALDER_BANK, replace(query, before=pages[-1].next)))
+        pages.append(ask(query_fraud_alerts, ALDER_BANK, replace(query, before=pages[-1].next)))
     assert [name for page in pages for name in alert_names(page.lines)] == ALDER_ALERTS[3:]
 
 
@@ -248,7 +250,14 @@ def test_paging_and_limited_scans_miss_no_alerts(filled, ask, monkeypatch, limit
 def test_alert_queries_do_no_full_table_scan(ask, monkeypatch, viewer):
     large = (*test_plans.LARGE_TABLES, NOTICES.name, VERDICTS.name, "fraud_verdict_history")
     monkeypatch.setattr(test_plans, "LARGE_TABLES", large)
-    assert ask(test_plans.find_full_scans, notices, (viewer, FraudAlertQuery(judged=False))) == []
+    assert (
+        ask(
+            test_plans.find_full_scans,
+            query_fraud_alerts,
+            (viewer, FraudAlertQuery(reviewed=False)),
+        )
+        == []
+    )
     assert (
         ask(test_plans.find_full_scans, list_alerts_reviewed_between, (viewer, 0, NOW_MS, 10)) == []
     )

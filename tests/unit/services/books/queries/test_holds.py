@@ -7,7 +7,7 @@ import pytest
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.holds import payer_activity
-from tallystick.services.books.compliance.holds.queries import list_ended_holds, waiting
+from tallystick.services.books.compliance.holds.queries import list_ended_holds, query_held_payments
 from tallystick.services.books.database.connections import Database
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Case
@@ -34,7 +34,7 @@ async def test_open_and_decided_holds_are_listed(
 ) -> None:
     scenario = build_held_payment_scenario()
     books = await load_books(database, scenario.town)
-    (case,) = (await books.ask(waiting, OFFICER)).cases
+    (case,) = (await books.ask(query_held_payments, OFFICER)).cases
     assert case.digest == scenario.began["waits"].digest
     assert (case.payment.status, case.ended, case.decisions) == (Status.HELD, None, ())
     assert [finding.rule for finding in case.payment.findings] == [1, 2, 4]
@@ -53,14 +53,14 @@ async def test_open_and_decided_holds_are_listed(
     ]
 
 
-async def test_past_snapshot_shows_holds_open_then(database: Database) -> None:
+async def test_past_snapshot_shows_holds_open_at_that_time(database: Database) -> None:
     scenario = build_held_payment_scenario()
     books = await load_books(database, scenario.town)
     height = scenario.began["released"].height
     past_ms = scenario.town.blocks[height].header.time_ms
 
     def query_past_holds(snapshot: ReadSnapshot) -> tuple[Case, ...]:
-        return waiting(snapshot_as_of(snapshot, past_ms), OFFICER).cases
+        return query_held_payments(snapshot_as_of(snapshot, past_ms), OFFICER).cases
 
     cases = await books.ask(query_past_holds)
     assert [case.digest for case in cases] == [
@@ -108,7 +108,7 @@ async def test_hold_visibility_depends_on_viewer(
         "payee's bank": Viewer("c", participant=BIRCH),
         "payee": Viewer("d", participant=BIRCH, accounts=frozenset({scenario.bob.account})),
     }[side]
-    visible = (await books.ask(waiting, viewer)).cases
+    visible = (await books.ask(query_held_payments, viewer)).cases
     assert len(visible) == cases
     for case in visible:
         assert bool(case.payment.findings) == findings
@@ -124,7 +124,7 @@ async def test_hold_includes_payers_usual_activity(database: Database) -> None:
     )
     ledger.seal(ledger.make_holdable_payment(scenario.alice, scenario.bob, CAP_MINOR + 9))
     books = await load_books(database, ledger)
-    *_, case = (await books.ask(waiting, OFFICER)).cases
+    *_, case = (await books.ask(query_held_payments, OFFICER)).cases
     usual = case.usual
     assert usual is not None
     # Includes the payment that a reviewer released.
@@ -176,7 +176,7 @@ async def test_activity_beyond_limit_is_marked_partial(
         *(scenario.town.make_transfer(scenario.alice, scenario.bob, 1_00) for _ in range(sent))
     )
     books = await load_books(database, scenario.town)
-    (case,) = (await books.ask(waiting, OFFICER)).cases
+    (case,) = (await books.ask(query_held_payments, OFFICER)).cases
     assert [(activity.payments, activity.is_partial) for activity in case.since_held or ()] == [
         (2, is_partial)
     ]

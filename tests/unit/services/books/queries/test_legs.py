@@ -18,7 +18,7 @@ from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet, Period
 from tallystick.services.books import queries
 from tallystick.services.books.compliance.controls.limit_replay import replay_change
-from tallystick.services.books.compliance.holds.queries import waiting
+from tallystick.services.books.compliance.holds.queries import query_held_payments
 from tallystick.services.books.compliance.restrictions.customers import find_customer
 from tallystick.services.books.compliance.restrictions.queries import (
     count_restrictions_by_bank,
@@ -217,7 +217,7 @@ def test_pending_lists_show_each_party_only_own_payments(ask, scenario):
     _, deal = list_pending(scenario.alice)
     assert (deal.counterparty.account, len(deal.legs)) == (scenario.alice.account, 2)
     assert deal.mismatch.differences == (("amount_minor", 1, "5500", "5499"),)
-    (case,) = ask(waiting, Viewer("bank", participant=ALDER)).cases
+    (case,) = ask(query_held_payments, Viewer("bank", participant=ALDER)).cases
     assert [leg.asked_minor for leg in case.legs] == [700_00, 100_00]
     (finding,) = (candidate for candidate in case.payment.limit_findings if candidate.outcome)
     description = describe_limit_finding(finding, case.payment.asset)

@@ -67,7 +67,7 @@ def test_day_begins_at_midnight_in_given_zone(ask: RunQuery) -> None:
     assert ask(parse_named_period, "2026-03-29", NEPAL).last_height == 2
 
 
-def test_months_and_years_join_without_gap(ask: RunQuery) -> None:
+def test_consecutive_months_and_years_have_no_gap(ask: RunQuery) -> None:
     march, april, year = (
         ask(parse_named_period, text, ZURICH) for text in ("2026-03", "2026-04", "2026")
     )
@@ -90,7 +90,7 @@ def test_day_without_blocks_has_statement(ask: RunQuery) -> None:
     assert (totals.opening_minor, totals.closing_minor, totals.payments) == (3_00, 3_00, 0)
 
 
-def test_height_at_time_is_last_block_by_then(ask: RunQuery) -> None:
+def test_height_at_time_returns_last_block_up_to_that_time(ask: RunQuery) -> None:
     second_block_ms = parse_local_ms(MOMENTS[1], ZURICH)
     assert [
         ask(find_height_at, time_ms)
@@ -107,7 +107,7 @@ def test_invalid_period_error_shows_expected_format(text: str) -> None:
     assert raised.value.reason is RejectReason.BAD_REQUEST
 
 
-def test_year_one_is_period_before_every_block(ask: RunQuery) -> None:
+def test_year_one_precedes_every_block(ask: RunQuery) -> None:
     for zone in (ZURICH, NEPAL, ZoneInfo("UTC")):
         period = ask(parse_named_period, "0001", zone)
         assert (period.first_height, period.last_height) == (1, 0)

@@ -71,7 +71,7 @@ def generate_query_cases() -> Iterator[tuple[str, Callable[..., Any], tuple[Any,
     for viewer in (SUPERVISOR, BANK_VIEWER, CUSTOMER_VIEWER):
         viewer_name = viewer.name
         for name, query in PAGE_QUERIES.items():
-            yield f"payments for {viewer_name}: {name}", queries.payments, (viewer, query)
+            yield f"payments for {viewer_name}: {name}", queries.list_payments, (viewer, query)
             yield f"entries for {viewer_name}: {name}", queries.list_entries, (viewer, query)
             yield f"history for {viewer_name}: {name}", queries.history, (viewer, ALICE, query)
         yield f"balances for {viewer_name}", queries.read_balances, (viewer, ALICE)

@@ -81,7 +81,7 @@ def test_payee_sees_only_settled_payments_in_all_event_feeds(ask):
         (Status.SETTLED, 100),
         (Status.SETTLED, 9),
     ]
-    listed = ask(queries.payments, BIRCH_VIEWER, OLDEST_FIRST).lines
+    listed = ask(queries.list_payments, BIRCH_VIEWER, OLDEST_FIRST).lines
     assert {item.status for item in listed if item.payer.participant != BIRCH} == {Status.SETTLED}
     batch = ask(event_reader.read_events_after, event_reader.EventFilter(BIRCH, True), START, 1_000)
     published = [
@@ -149,7 +149,7 @@ async def test_queue_keeps_ledger_order_when_blocks_arrive_singly(database):
         ]
 
 
-def test_each_queued_payment_reports_what_it_waits_for(ask):
+def test_each_queued_payment_reports_its_blocking_reason(ask):
     assert [
         (payment.amount_minor // MILLION, payment.waiting_for)
         for payment in ask(get_bank_queue, ALDER_VIEWER, "USD")
@@ -176,7 +176,7 @@ def test_reported_funds_needed_are_exactly_enough_to_release_queue(ask):
 def test_supervisor_sees_which_banks_are_short(ask):
     (gridlock,) = ask(list_gridlocks, SUPERVISOR)
     shortfalls = [
-        (entry.account.participant, entry.short_minor // MILLION) for entry in gridlock.accounts
+        (entry.account.participant, entry.shortfall_minor // MILLION) for entry in gridlock.accounts
     ]
     assert shortfalls == [(ALDER, 60), (CEDAR, 18), (BIRCH, 0)]
     assert (gridlock.payments, gridlock.amount_minor, gridlock.settling) == (6, 255 * MILLION, 0)
@@ -199,7 +199,7 @@ async def test_restricted_payer_queue_is_excluded_from_netting_estimate(database
 
 
 @pytest.mark.parametrize("scenario", [shared_settlement_scenario, shared_queue_scenario])
-async def test_proven_statement_lists_exactly_receipts_verifier_expects(database, scenario):
+async def test_proven_statement_contains_exactly_the_required_receipts(database, scenario):
     town = scenario().town
     books, bodies, outcomes = await load_books(database, town), {}, []
     for block in town.blocks:

@@ -16,7 +16,7 @@ from tallystick.services.books.queries import (
     get_payment,
     history,
     list_entries,
-    payments,
+    list_payments,
 )
 from tests.books.ledgers import ALDER, BIRCH, AccountHolder, FakeLedger
 from tests.unit.services.books.queries.conftest import PopulatedBooks, RunQuery
@@ -68,7 +68,7 @@ def test_payment_is_found_by_payer_reference(ask: RunQuery, typed: str, index: i
         (Viewer("b", participant=BIRCH), bob),
     ):
         for page in (
-            ask(payments, viewer, PaymentQuery(id=typed)),
+            ask(list_payments, viewer, PaymentQuery(id=typed)),
             ask(history, viewer, holder.account, PaymentQuery(id=typed)),
             ask(list_entries, viewer, PaymentQuery(id=typed)),
         ):
@@ -82,16 +82,18 @@ def test_account_and_id_find_payment_that_used_id(ask: RunQuery) -> None:
     assert ask(get_payment, viewer, (bob.account, b"\x66" * 32)).place == Place(5, 2)
     attempt = ask(get_payment, viewer, (alice.account, b"\x55" * 32))
     assert attempt.reason is RejectReason.WRONG_KEYS
-    lines = ask(payments, viewer, PaymentQuery(id="66" * 32)).lines
+    lines = ask(list_payments, viewer, PaymentQuery(id="66" * 32)).lines
     assert [line.place for line in lines] == [Place(5, 2), Place(5, 0), Place(4, 4)]
 
 
 def test_malformed_id_is_refused_with_its_length(ask: RunQuery) -> None:
     with pytest.raises(Refused) as raised:
-        ask(payments, Viewer("", everything=True), PaymentQuery(id="33" * 31))
+        ask(list_payments, Viewer("", everything=True), PaymentQuery(id="33" * 31))
     assert raised.value.reason is RejectReason.BAD_FIELD
     assert "62" in raised.value.detail
-    assert not ask(payments, Viewer("", everything=True), PaymentQuery(id="rent for May")).lines
+    assert not ask(
+        list_payments, Viewer("", everything=True), PaymentQuery(id="rent for May")
+    ).lines
 
 
 def test_bank_reference_is_visible_only_to_payer_side(filled: PopulatedBooks) -> None:
@@ -115,7 +117,7 @@ def test_bank_reference_is_visible_only_to_payer_side(filled: PopulatedBooks) ->
     for viewer in payer_viewers + other_viewers:
         expected_reference = "Rent for May" if viewer in payer_viewers else None
         assert filled.ask(get_payment, viewer, Place(4, 2)).reference == expected_reference
-        lines = filled.ask(payments, viewer, PaymentQuery(id="rent  for MAY")).lines
+        lines = filled.ask(list_payments, viewer, PaymentQuery(id="rent  for MAY")).lines
         assert [line.place for line in lines] == ([Place(4, 2)] if viewer in payer_viewers else [])
         assert {
             line.reference for line in filled.ask(list_entries, viewer, PaymentQuery()).lines

@@ -43,7 +43,7 @@ def test_hidden_reason_advises_contacting_bank() -> None:
     )
 
 
-def test_waiting_payment_is_not_called_refused() -> None:
+def test_held_payment_is_not_described_as_refused() -> None:
     queued_advice = get_rejection_advice(RejectReason.INSUFFICIENT_FUNDS, Status.QUEUED)
     assert queued_advice.title == "Waiting for funds"
     assert (

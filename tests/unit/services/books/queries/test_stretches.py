@@ -67,7 +67,7 @@ def test_lowest_balance_of_any_span_matches_full_scan(ask: RunQuery) -> None:
     assert ask(compare_random_spans) > 80
 
 
-def test_statement_reports_lowest_balance_and_its_place(ask: RunQuery) -> None:
+def test_statement_reports_lowest_balance_and_its_position(ask: RunQuery) -> None:
     account = ask(_read_busy_account)
     height = len(town().blocks)
     for totals in ask(fetch_statement_totals, SUPERVISOR, account, height // 2, height):

@@ -33,8 +33,8 @@ from tallystick.services.books.queries import (
     list_bank_flows,
     list_entries,
     list_open_alerts,
+    list_payments,
     list_throughput,
-    payments,
     read_balances,
 )
 from tests.books.keys import create_vault
@@ -134,7 +134,9 @@ def test_account_queries_are_limited_to_owners_and_supervisor(ask: RunQuery, kin
 @pytest.mark.parametrize("kind", VIEWER_KINDS)
 def test_each_viewer_sees_payment_details_per_visibility_table(ask: RunQuery, kind: str) -> None:
     viewer = build_viewers()[kind]
-    listed = {line.place: line for line in ask(payments, viewer, PaymentQuery(limit=200)).lines}
+    listed = {
+        line.place: line for line in ask(list_payments, viewer, PaymentQuery(limit=200)).lines
+    }
     visible_places = set()
     for block in town().blocks:
         for leaf in block.outcomes:
@@ -142,7 +144,7 @@ def test_each_viewer_sees_payment_details_per_visibility_table(ask: RunQuery, ki
             place = Place(outcome.height, outcome.index)
             full_view = ask(get_payment, build_viewers()["supervisor"], place)
             payee = full_view.payee
-            side = viewer.side(
+            side = viewer.get_side(
                 full_view.payer.account,
                 full_view.payer.participant,
                 payee and payee.account,
@@ -180,7 +182,7 @@ def test_each_viewer_sees_payment_details_per_visibility_table(ask: RunQuery, ki
 @pytest.mark.parametrize("kind", VIEWER_KINDS)
 def test_search_by_reason_reveals_only_visible_reasons(ask: RunQuery, kind: str) -> None:
     viewer = build_viewers()[kind]
-    for query_function in (payments, list_entries):
+    for query_function in (list_payments, list_entries):
         all_lines = ask(query_function, viewer, PaymentQuery(limit=200)).lines
         for reason in RejectReason:
             if reason.on_ledger:
@@ -264,9 +266,9 @@ def _collect_results(ask: RunQuery, viewer: Viewer, bob: AccountHolder) -> list[
     return [
         ask(history, viewer, bob.account, query),
         ask(read_balances, viewer, bob.account),
-        ask(payments, viewer, query),
-        ask(payments, viewer, replace(query, status=Status.REJECTED)),
-        ask(payments, viewer, replace(query, other=int(ALDER))),
+        ask(list_payments, viewer, query),
+        ask(list_payments, viewer, replace(query, status=Status.REJECTED)),
+        ask(list_payments, viewer, replace(query, other=int(ALDER))),
         ask(list_entries, viewer, query),
         ask(list_bank_flows, viewer, *period),
         ask(count_rejections, viewer, *period),

@@ -329,8 +329,10 @@ def test_event_consumers_read_same_data_from_shard(harnesses: Harnesses, bank: i
 def test_webhook_gets_same_events_and_retries(harnesses: Harnesses, bank: int) -> None:
     async def read_deliveries(harness: PagesHarness, viewer: Viewer) -> Any:
         source, webhook = LedgerEvents(harness.books), Webhook(1, "", (), viewer, None, 0)
-        events, position = await source.after(webhook, 200)
-        retried = [await source.at(webhook, event.position, event.side) for event in events[::9]]
+        events, position = await source.read_events_after(webhook, 200)
+        retried = [
+            await source.read_event_at(webhook, event.position, event.side) for event in events[::9]
+        ]
         return events, retried, position
 
     viewer, harness_pair = (

@@ -113,7 +113,7 @@ def test_approver_must_be_another_user_with_another_key_of_the_account(
     assert (approve(bank, id_, user, key).status, bank.state(id_)) == (status, "waiting")
 
 
-def test_threshold_of_three_needs_three_people(tmp_path: Path) -> None:
+def test_threshold_of_three_requires_three_approvers(tmp_path: Path) -> None:
     bank = ApprovingBank(tmp_path, threshold=3)
     with bank.serve():
         id_ = prepare(bank).document["id"]
@@ -203,7 +203,7 @@ def test_id_used_by_another_transaction_supersedes_approval(bank: ApprovingBank)
 
 
 @pytest.mark.parametrize(("lost", "final_state"), [("request", "expired"), ("response", "settled")])
-def test_unknown_outcome_is_not_a_failure_until_a_block_proves_it(
+def test_unknown_outcome_is_not_shown_as_failure_until_proven(
     bank: ApprovingBank, lost: str, final_state: str
 ) -> None:
     path, bank.nodes.lose = prepare_in_form(bank), lost
@@ -217,7 +217,7 @@ def test_unknown_outcome_is_not_a_failure_until_a_block_proves_it(
     assert bank.state(path.rpartition("/")[2]) == final_state
 
 
-def test_check_again_submits_the_stored_transaction(bank: ApprovingBank) -> None:
+def test_recheck_resubmits_stored_transaction(bank: ApprovingBank) -> None:
     path, bank.nodes.lose = prepare_in_form(bank), "request"
     approve_in_form(bank, path)
     bank.nodes.lose = ""

@@ -22,7 +22,7 @@ from tallystick.services.books import queries
 from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.compliance.controls.pages import USAGE
 from tallystick.services.books.compliance.controls.past_assessments import PastAssessments
-from tallystick.services.books.compliance.holds.queries import waiting
+from tallystick.services.books.compliance.holds.queries import query_held_payments
 from tallystick.services.books.compliance.restrictions.queries import list_active_restrictions
 from tallystick.services.books.compliance.screening.hits import (
     BlockedPayment,
@@ -165,7 +165,9 @@ async def test_bank_clear_result_stops_counting_after_upgrade(database):
             for position in (scenario.places["before"], scenario.places["after"])
         ]
         past = PastAssessments(snapshot, rows)
-        return [[result.screening_hit for result in past.of(row, ALDER)] for row in rows]
+        return [
+            [result.screening_hit for result in past.get_assessment(row, ALDER)] for row in rows
+        ]
 
     books = await load_books(database, ledger)
     assert await books.ask(read_screening_results) == [[False, False], [False, None]]
@@ -204,7 +206,7 @@ async def test_recalled_hold_leaves_held_payments_list(database):
         ),
     )
     books = await load_books(database, ledger, banks=(ALDER,))
-    cases = (await books.ask(waiting, ALDER_STAFF)).cases
+    cases = (await books.ask(query_held_payments, ALDER_STAFF)).cases
     assert payer.account not in [case.payment.payer.account for case in cases]
     denied = await books.ask(queries.get_payment, ALDER_STAFF, scenario.places["denied"])
     balances = await books.ask(queries.read_balances, ALDER_STAFF, payer.account)

@@ -43,8 +43,8 @@ def test_elapsed_time_uses_at_most_two_units() -> None:
 
 
 def test_times_use_network_zone_with_seasonal_name() -> None:
-    assert ZURICH.when(NOON_MS) == "6 Jan 2026, 12:00:00"
-    assert ZURICH.clock(NOON_MS + 1_999) == "12:00:01"
+    assert ZURICH.format_datetime(NOON_MS) == "6 Jan 2026, 12:00:00"
+    assert ZURICH.format_time(NOON_MS + 1_999) == "12:00:01"
     assert ZURICH.name(NOON_MS) == "Europe/Zurich (CET)"
     assert ZURICH.name(NOON_MS + 180 * 86_400_000) == "Europe/Zurich (CEST)"
     assert Zone(ZoneInfo("UTC")).name(NOON_MS) == "UTC"

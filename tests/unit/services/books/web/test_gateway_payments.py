@@ -103,7 +103,7 @@ def test_payment_is_found_by_uetr_and_end_to_end_id(harness, ledger, treasurer, 
         assert (match.uetr, match.message.amount_minor) == (payment.uetr, str(payment.amount_minor))
 
 
-def test_payment_is_found_by_remittance_text_which_stays_text(harness, ledger, treasurer):
+def test_remittance_text_is_searchable_and_escaped(harness, ledger, treasurer):
     for payment in (REJECTED, RECEIVED):
         reference = f"Invoice <{payment.end_to_end_id}>"
         page = search_page(treasurer, reference)
@@ -274,7 +274,7 @@ def test_erasure_removes_the_message_and_keeps_others_searchable(ledger, tmp_pat
         token, vault = harness.bank(ledger.alder), harness.vault
         books = SimpleNamespace(keys=vault, database=harness.database)
         kinds = [PASSED_RECORDS, GATEWAY_RECORDS]
-        unrelated_subject = DataSubject(*vault.same(vault.person("name:a stranger")))
+        unrelated_subject = DataSubject(*vault.same(vault.get_or_create_person("name:a stranger")))
         harness.run(
             erase_subject(books, kinds, unrelated_subject, wait_s=0)
         )  # replaces the token secret

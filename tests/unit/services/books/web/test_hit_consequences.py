@@ -180,7 +180,7 @@ def test_queued_gateway_payment_is_rescreened_and_ended(bank):
         outgoing_key(payment.account, payment.id),
         ScreenedParty("Zoran Mekvist", "creditor"),
     )
-    people = (stage.vault.person(*party.marks),)
+    people = (stage.vault.get_or_create_person(*party.marks),)
     request = ScreeningRequest(
         key, ALDER, payment.account, None, bank.town.now_ms, people, (party,)
     )
@@ -244,7 +244,7 @@ def screen_root_account(bank):
     bank.made.seal("rule funded", bank.made.make_policy_change(ALDER, rows), funding)
 
 
-def test_gateway_hits_have_own_cases_and_own_amounts(bank):
+def test_gateway_hits_have_separate_cases_and_amounts(bank):
     screen_root_account(bank)
     for amount_minor in range(1_01, 1_17):
         decline_gateway_payment(bank, "Drovenhall Shipping", amount_minor)
@@ -279,7 +279,7 @@ def test_shared_block_is_seized_only_up_to_confirmed_payment(bank):
     assert "Amount released : 5.00 USD" in history
 
 
-def test_plan_of_first_format_is_still_read():
+def test_seizure_plan_in_legacy_format_is_readable():
     fields = b"r" * 16, b"s" * 20, b"c" * 20, b"b" * 20, 4_00, 1_000
     for asset in ((), ("USD",)):
         plan = _decode_plan(b64encode(msgpack.encode((*fields, *asset))).decode())
@@ -302,7 +302,7 @@ def test_export_names_list_version(bank):
     assert f"List: test, version {version}" in summary
 
 
-def test_case_cannot_be_reopened_beside_another_open_case(bank):
+def test_case_cannot_be_reopened_while_another_is_open(bank):
     officer, form = bank.sign_in(), {"account": bank.customer().account.hex(), "text": "A call."}
     bank.stage.index_new_blocks()
     first = officer.send("/cases", **form).headers["location"]

@@ -145,7 +145,7 @@ def test_form_offers_appointed_reviewers_or_text_field(scenario, officer, nodes,
 
 
 @pytest.mark.parametrize("scope", ["read:all", "read:all submit", "read:own"])
-def test_only_visitors_who_can_decide_get_form(harness, scenario, case_path, scope):
+def test_decision_form_is_shown_only_to_reviewers(harness, scenario, case_path, scope):
     visitor = PageClient(harness).sign_in(harness.token(scope, ALDER))
     page = visitor.open(case_path)
     assert (page.status, 'name="verdict"' in page.html) == (200, False)

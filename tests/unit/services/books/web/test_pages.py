@@ -144,7 +144,7 @@ def test_statement_opens_with_previous_day_closing_balance(
     assert alder.open(f"{base_url}soon").status == 400
 
 
-def test_search_finds_payment_by_place_id_or_amount(
+def test_search_finds_payment_by_position_id_or_amount(
     alder: PageClient, scenario: EverydayScenario
 ) -> None:
     place = format_place(scenario, "CAP_PER_PAYMENT")

@@ -20,7 +20,7 @@ from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NewAsset, NewLimit
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.core.payee_credential import Badge, badge_digest
+from tallystick.wallet.core.payee_credential import Badge, credential_digest
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import Terms
@@ -149,7 +149,7 @@ def make_payment_request(
     digester = Digester(Domain(terms.chain, terms.genesis_hash))
     badge_fields = day.bob.account, BIRCH, "Bob", day.town.now_ms // 1_000 + 10**7
     key = LocalSigner(derive_spend_key(day.town.get_root_holder(BIRCH).key).secret)
-    badge = Badge(*badge_fields, (key.sign(badge_digest(digester, *badge_fields), None),))
+    badge = Badge(*badge_fields, (key.sign(credential_digest(digester, *badge_fields), None),))
     until_s = created_s + 86_400
     return PaymentRequest(
         1,

@@ -93,7 +93,7 @@ def test_long_session_uses_two_cookies_until_replaced() -> None:
         "/",
         headers={"Cookie": "; ".join(f"{name}={value}" for name, value in cookies.items())},
     )
-    assert SESSIONS.of(request, 0) == identity
+    assert SESSIONS.get_identity(request, 0) == identity
     set_session_cookie(response, SESSIONS.encrypt_session(IDENTITY), 60)
     cookies |= {"__Host-books": response.cookies["__Host-books"].value}
     request = make_mocked_request(
@@ -101,7 +101,7 @@ def test_long_session_uses_two_cookies_until_replaced() -> None:
         "/",
         headers={"Cookie": "; ".join(f"{name}={value}" for name, value in cookies.items())},
     )
-    assert SESSIONS.of(request, 0) == IDENTITY
+    assert SESSIONS.get_identity(request, 0) == IDENTITY
 
 
 def test_oversized_token_is_dropped_and_flagged() -> None:

@@ -88,7 +88,7 @@ def treasurer(tmp_path) -> Iterator[Treasurer]:
         yield Treasurer(pages, nodes)
 
 
-def test_form_queues_payment_and_offers_to_queue_behind_it(treasurer):
+def test_form_queues_payment_and_offers_queueing_for_later_ones(treasurer):
     page = treasurer.review("75000000", priority="urgent")
     assert "Pay 75,000,000.00 USD" in page.text
     assert "it is queued with urgent priority" in page.text

@@ -20,7 +20,7 @@ async def test_event_has_iso_time_and_legacy_timestamp(database: Database) -> No
     webhook = Webhook(
         1, "https://bank.example/", (), Viewer("supervisor", everything=True), None, 0
     )
-    batch, _ = await events.after(webhook, 1)
+    batch, _ = await events.read_events_after(webhook, 1)
     payload = json.loads(batch[0].body)
     event_time = datetime.fromisoformat(payload["time"])
     assert payload["time"].endswith("Z")
@@ -34,4 +34,4 @@ async def test_lagging_replica_does_not_rewind_cursor(database: Database) -> Non
     supervisor = Viewer("supervisor", everything=True)
     future_position = Place(ledger.ledger.height + 5, INDEX_MAX).position
     webhook = Webhook(1, "https://bank.example/", (), supervisor, None, position=future_position)
-    assert await events.after(webhook, 32) == ([], future_position)
+    assert await events.read_events_after(webhook, 32) == ([], future_position)

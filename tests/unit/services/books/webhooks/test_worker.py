@@ -69,14 +69,14 @@ class FakeEventSource:
     def _event(self, position):
         return Event(position, 1, b'{"n": %d}' % (position >> 20))
 
-    async def after(self, webhook, most):
+    async def read_events_after(self, webhook, most):
         first = (webhook.position >> 20) + 1
         positions = [Place(height, 0).position for height in range(first, self.last + 1)[:most]]
         return [self._event(position) for position in positions], (positions or [webhook.position])[
             -1
         ]
 
-    async def at(self, webhook, position, side):
+    async def read_event_at(self, webhook, position, side):
         return self._event(position)
 
 
@@ -212,11 +212,11 @@ class BusyEventSource(FakeEventSource):
 
     refusals = 3
 
-    async def after(self, webhook, most):
+    async def read_events_after(self, webhook, most):
         if self.refusals:
             self.refusals -= 1
             raise Refused(RejectReason.NOT_READY, "Another release makes these books anew.")
-        return await super().after(webhook, most)
+        return await super().read_events_after(webhook, most)
 
 
 async def test_worker_retries_while_books_are_not_ready(database, vault, receiver):

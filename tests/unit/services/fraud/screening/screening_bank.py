@@ -65,7 +65,7 @@ class ScreeningBank:
 
     async def run_until_idle(self) -> None:
         """Run background screening until nothing is waiting."""
-        while await self.background.screen_directories() | await self.background.requests():
+        while await self.background.screen_directories() | await self.background.screen_requests():
             pass
 
     async def is_hit(

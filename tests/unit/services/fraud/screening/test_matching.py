@@ -120,7 +120,7 @@ def test_letter_filter_misses_no_similar_string():
         ("Zhuang Weimeng", "ZHUANG, Weiming"),
     ],
 )
-def test_routine_forms_of_listed_name_are_hits(screened, listed):
+def test_common_variants_of_listed_name_match(screened, listed):
     assert NameIndex({"": [ListEntry("1", "other", listed)]}).search(screened, DEFAULT_THRESHOLD)
 
 
@@ -137,7 +137,7 @@ def test_routine_forms_of_listed_name_are_hits(screened, listed):
         ("Dunmarra Aircraft", "DUNMARRA SHIPPING"),
     ],
 )
-def test_similar_names_of_other_parties_are_no_hits(screened, listed):
+def test_similar_names_of_other_parties_do_not_match(screened, listed):
     assert score_pair(screened, listed) < DEFAULT_THRESHOLD
 
 
@@ -146,7 +146,7 @@ def test_written_out_umlauts_cost_one_point_each():
 
 
 @pytest.mark.parametrize("threshold", [50, 66, 80, 92])
-def test_search_finds_exactly_what_pairwise_scores_find(threshold):
+def test_index_search_matches_pairwise_scoring(threshold):
     rng = random.Random(threshold)
     words = [
         "abd",
@@ -228,12 +228,12 @@ PERSON = ListEntry(
         (("organization", "", ""), {}, 83),
     ],
 )
-def test_details_lower_score_only_where_both_sides_state_them(details, entry_changes, score):
+def test_details_lower_score_only_if_present_on_both_sides(details, entry_changes, score):
     index = NameIndex({"": [msgspec.structs.replace(PERSON, **entry_changes)]})
     assert index.search("Oskel Varnik", 50, PartyDetails(*details))[0].score == score
 
 
-def test_document_is_found_however_its_number_is_written():
+def test_document_number_matches_in_any_format():
     documents = (Document("Passport", "travel document A 013-9243"), Document("IMO", "9569712"))
     index = NameIndex({"": [ListEntry("1", "other", "Varnik", documents=documents)]})
     assert all(map(index.lookup_document, ("a0139243", "9569712", "IMO 9569712")))

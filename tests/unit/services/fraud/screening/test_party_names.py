@@ -72,7 +72,7 @@ async def test_credential_counts_only_for_its_payee_and_bank(env):
     assert await screen(env, payee) is True  # The open hit stays with the account.
 
 
-async def test_credential_of_payment_that_may_wait_is_kept_for_rescreening(env):
+async def test_credential_of_holdable_payment_is_kept_for_rescreening(env):
     until_ms = env.town.now_ms + 60_000
     for payee, name in (env.stranger, "Marta Quill"), (env.other, "Corner Bakery"):
         certified = CertifiedName(payee.account, BIRCH, name, until_ms)

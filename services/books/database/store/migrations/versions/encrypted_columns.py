@@ -142,10 +142,10 @@ def _webhooks(vault: Vault, rows: Rows) -> None:
     for row in rows:
         viewer = row.pop("viewer")
         accounts = [bytes.fromhex(account) for account in json.loads(viewer)[3]]
-        people = _holders(vault, accounts) or [vault.person("house:books")]
+        people = _holders(vault, accounts) or [vault.get_or_create_person("house:books")]
         secrets = [each for each in (row.pop("secret"), row.pop("secret_before")) if each]
         row |= {
             "people": b"".join(people),
-            "sealed": vault.seal(people, json.dumps([viewer, *secrets]).encode(), "webhook"),
+            "sealed": vault.encrypt(people, json.dumps([viewer, *secrets]).encode(), "webhook"),
             "maker": vault.search_tokens(viewer, "webhook")[0],
         }
