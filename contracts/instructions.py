@@ -133,13 +133,17 @@ def _apply_cleared_instruction(
     first_pending = deals.find_first_side(working_set, instruction) if is_deal else None
     if is_deal and first_pending is None:
         return _reserve_funds(working_set, instruction, debtor, attempts, PendingState.COUNTERPARTY)
+    is_other_side_stopped = False
     if first_pending is not None:
-        if reason := interbank.find_pending_stop_reason(working_set, first_pending.instruction):
+        reason = interbank.find_pending_stop_reason(working_set, first_pending.instruction)
+        if reason is RejectReason.BUSINESS_DAY_CLOSED:  # the other side's queue is confidential
             return rejected_decision(reason)
-        if pending.is_stopped(working_set, first_pending, first_pending.instruction.own_amounts):
-            return outcomes.DECLINED
+        is_other_side_stopped = reason is not None or pending.is_stopped(
+            working_set, first_pending, first_pending.instruction.own_amounts
+        )
     digest = working_set.used_ids[instruction.account + instruction.id]
-    if not working_set.controls.admit_credits(pending.legs_to_credits(instruction.legs), digest):
+    all_credits = pending.legs_to_credits(instruction.legs)
+    if not working_set.controls.admit_credits(all_credits, digest, is_other_side_stopped):
         return outcomes.DECLINED
     for asset, attempt in attempts.items():
         debit_immediately(working_set, instruction.account, debtor, asset, attempt)

@@ -106,7 +106,7 @@ class Level(Struct, array_like=True, frozen=True):
     rotates_validator_keys: bool = False
     """Whether validator ids can get new keys (see `tallystick.contracts.validator_keys`)."""
     checks_every_payee_bank: bool = False
-    """Whether each bank's rows see its part of a payment, even if another bank refuses first."""
+    """Whether each bank's rows see its part of a payment, even if another bank stops it."""
 
 
 _FIRST_KINDS: Final = (
@@ -233,7 +233,7 @@ _LEVEL_7: Final = replace(
         ("retired-key", 1),
         ("signing-limits", 1),
     ),
-    golden="32615cfd9bead19b118d49b90c99cc0d0b1209e1ba93b5d81d952c68588efa66",
+    golden="91d31c3e3a4bc7b3ab3e84046ea5a7ce36f4dc96818304a95af1feb76839351b",
     bank_roles=(*_LEVEL_6.bank_roles, "account-opener", "credential-signer", "issuer"),
     independent_approvals=True,
     binding_orders=True,

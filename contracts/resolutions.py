@@ -142,13 +142,13 @@ def _capture_authorization(
     (leg,) = pending_payment.instruction.legs
     if resolution.amount_minor > leg.amount_minor:
         return rejected_decision(RejectReason.CAPTURE_TOO_LARGE)
-    if stop_reason := find_pending_stop_reason(working_set, pending_payment.instruction):
+    stop_reason = find_pending_stop_reason(working_set, pending_payment.instruction)
+    if stop_reason is RejectReason.BUSINESS_DAY_CLOSED:  # the payer's queue is confidential
         return rejected_decision(stop_reason)
     moved = (resolution.amount_minor,)
     credit = Credit(leg.debtor, leg.creditor, leg.asset, resolution.amount_minor)
-    if pending.is_stopped(
-        working_set, pending_payment, moved
-    ) or not working_set.controls.admit_credits([credit], resolution.payment):
+    is_stopped = stop_reason is not None or pending.is_stopped(working_set, pending_payment, moved)
+    if not working_set.controls.admit_credits([credit], resolution.payment, is_stopped):
         return outcomes.DECLINED
     pending.settle(working_set, pending_payment, Cause.POSTED, moved)
     return outcomes.SETTLED

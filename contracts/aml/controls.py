@@ -219,16 +219,20 @@ class Controls:
     def assessment(self, bank: int, digest: bytes, for_network: bool) -> Assessment:
         return self._assess(bank, digest, for_network)
 
-    def admit_credits(self, incoming_credits: Sequence[Credit], digest: bytes) -> bool:
+    def admit_credits(
+        self, incoming_credits: Sequence[Credit], digest: bytes, is_payer_stopped: bool = False
+    ) -> bool:
         """Apply the payees' restrictions and rows to the credits of one payment, all or nothing.
 
         Call this only once the payment is known to be funded. Otherwise a stranger could use up a
         payee's limits for free. If it returns True, the credits are counted, and the caller must
         call `mark_delivered` for each of them when it changes the balance.
 
-        A bank's findings must not depend on another bank's credits. Otherwise it could add a credit
-        that it always refuses, and learn for free whether the payee before it would accept.
+        A bank's findings must not depend on another bank's decision, including `is_payer_stopped`.
+        Otherwise it could always refuse its own credit, and learn that decision for free.
         """
+        if is_payer_stopped and not self.checks_every_payee_bank:
+            return False
         reports: list[tuple[Profile, Credit, IncomingFinding]] = []
         counted: list[Credit] = []
         refusing_banks: list[int] = []
@@ -246,7 +250,7 @@ class Controls:
             else:
                 self._count_credit(credit, 1)
                 counted.append(credit)
-        if refusing_banks:
+        if refusing_banks or is_payer_stopped:
             for credit in counted:
                 self._count_credit(credit, -1)
             return False

@@ -11,8 +11,10 @@ from tallystick.network.proofs.incoming_findings import (
 )
 from tallystick.network.wire.transactions import Ruling
 from tests.ledger_actions import limit_row
-from tests.vectors.levels.controls import HELD, REVIEW
-from tests.vectors.levels.scenario import Scenario
+from tests.vectors.levels.controls import HELD, NO_DEBITS, REVIEW
+from tests.vectors.levels.instructions import AUTHORIZED, CAPTURE, COMMITTED
+from tests.vectors.levels.queues import LARGE, UNFUNDED, QueueScenario
+from tests.vectors.levels.scenario import DAY_MS, Scenario
 
 ROWS = limit_row("received_amount", 10, action=REPORT), limit_row("received_amount", 500)
 
@@ -72,6 +74,26 @@ def test_bank_findings_do_not_reveal_whether_another_payee_accepts(level, expect
         accounts = [credit.account for credit in read_latest_batch(s).credits]
         own_finding_counts.append(accounts.count(s.savings))
     assert own_finding_counts == expected
+
+
+@pytest.mark.parametrize("payer_state", ["free", "restricted", "behind urgent payment"])
+def test_refusing_payee_learns_nothing_about_the_payer(payer_state) -> None:
+    s = QueueScenario(7)
+    terms = 1, [s.leg(s.alice, s.bob, 7), s.leg(s.bob, s.alice, 7, "JPY")], s.now_ms + DAY_MS
+    s.expect(
+        (authorization := s.authorize(s.alice, s.bob, 9), AUTHORIZED),
+        (s.commit(s.alice, *terms), COMMITTED),
+        s.set_limits(s.birch, limit_row("received_amount", 1), holder=s.bob),
+    )
+    if payer_state == "restricted":
+        s.expect(s.restrict(s.alder, s.alice, NO_DEBITS))
+    elif payer_state != "free":
+        s.expect((s.queue(s.alice, s.bob, LARGE, priority=2), UNFUNDED))
+    s.expect(
+        (s.resolve(s.bob, authorization, CAPTURE), "DECLINED"),
+        (s.commit(s.bob, *terms), "DECLINED"),
+    )
+    assert [credit.amount_minor for credit in read_latest_batch(s).credits] == [9, 7]
 
 
 def test_report_finding_is_invisible_to_payer_bank() -> None:

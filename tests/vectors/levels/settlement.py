@@ -41,13 +41,16 @@ class PendingPayments:
         s.expect(s.set_limits(s.alder, holder=s.alice))
 
     def completion_steps(self, expected: str) -> list[Step]:
-        """Return the transactions that would settle the payments."""
+        """Return the transactions that would settle the payments. Bob's bank must not learn of
+        Alder's queue.
+        """
+        bob_outcome = "DECLINED" if expected == BLOCKED else expected
         s, (payment, split, authorization, _) = self._scenario, self.payments
         return [
             (s.decide(s.reviewer, payment, Ruling.LET_GO), expected),
             (s.resolve(s.reviewer, split, ResolveAction.RELEASE), expected),
-            (s.resolve(s.bob, authorization, ResolveAction.CAPTURE), expected),
-            (s.commit(s.bob, 1, *self._terms), expected),
+            (s.resolve(s.bob, authorization, ResolveAction.CAPTURE), bob_outcome),
+            (s.commit(s.bob, 1, *self._terms), bob_outcome),
         ]
 
 
