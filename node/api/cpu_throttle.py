@@ -11,6 +11,7 @@ import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
@@ -31,6 +32,7 @@ class CpuThrottle:
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
         self._available_at_s = 0.0
+        self._bank_locks = WeakValueDictionary[int, asyncio.Lock]()
 
     @asynccontextmanager
     async def acquire(self) -> AsyncIterator[None]:
@@ -46,6 +48,12 @@ class CpuThrottle:
             finally:
                 ended_s = time.monotonic()
                 self._available_at_s = ended_s + PAUSE_FACTOR * (ended_s - started_s)
+
+    @asynccontextmanager
+    async def acquire_for(self, bank: int) -> AsyncIterator[None]:
+        """Like `acquire`, but all of a bank's requests share one place in the queue."""
+        async with self._bank_locks.setdefault(bank, asyncio.Lock()), self.acquire():
+            yield
 
     async def receipt(self, reader: Ledger, height: int, index: int) -> Receipt:
         """Return the receipt at `height` and `index`, throttled unless the block is cached."""

@@ -24,11 +24,12 @@ from tallystick.node.core.sync.feed_index import FeedIndex, IndexedBlock, incomp
 PAGE_BLOCKS: Final = 256
 """A page ends at the first certified block after this many blocks, or after the limits below."""
 PAGE_ENTRIES: Final = 2_000
-"""About a megabyte."""
 PAGE_OUTCOMES: Final = 32_768
-"""The outcomes of all banks that a page may span. Loading them takes half a second."""
+"""The outcomes of all banks that a page may span, which bounds the work of loading it."""
+COSIGNED_OUTCOMES_MAX: Final = 4 * PAGE_OUTCOMES
+"""The same bound for a co-signature. A page may pass its limit to reach a certified block."""
 STEP_OUTCOMES: Final = 512
-"""A step ends once it has indexed this many stored outcomes, which takes a few milliseconds."""
+"""A step ends once it has indexed this many stored outcomes."""
 BLOCK_OUTCOMES: Final = 8
 """What loading a block costs apart from its outcomes, in outcomes."""
 
@@ -118,6 +119,8 @@ class FeedBuilder:
                 or self._entry_count >= PAGE_ENTRIES
                 or self._outcome_count >= PAGE_OUTCOMES
             )
+        if self._outcome_count > COSIGNED_OUTCOMES_MAX and not self._is_complete:
+            raise Refused(RejectReason.BAD_REQUEST, "The range is longer than a page.")
         if len(self._blocks) == PAGE_BLOCKS_MAX and not self._is_complete:
             raise Refused(
                 RejectReason.BAD_REQUEST, f"A page covers at most {PAGE_BLOCKS_MAX} blocks."

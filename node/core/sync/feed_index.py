@@ -37,7 +37,7 @@ from tallystick.node.core.ledger.speculative_state import Layer
 CACHED_MS: Final = 5_000
 """How long a block stays cached, in block time. Followers poll several times a second."""
 CACHED_OUTCOMES_MAX: Final = 32_768
-"""The cache also drops its oldest blocks beyond this many outcomes, of about 2 kB each."""
+"""The cache also drops its oldest blocks beyond this many outcomes."""
 LOG_BATCHES_PER_STEP: Final = 32
 """How many links of the log of incoming findings one step checks."""
 GAP_ROUNDING: Final = 1_024

@@ -281,7 +281,8 @@ class BlockFollower:
                 continue
             last_header = block_range.blocks[-1].header
             age_ms = self._now_ms() - last_header.time_ms
-            if last_header.height == response.height and age_ms > BEHIND_MS:
+            is_suspect = last_header.height == response.height or self._range_source.rotates_nodes
+            if is_suspect and age_ms > BEHIND_MS:
                 self._source.behind(response.by, f"its last block is {age_ms} ms old")
             await queue.put(FetchedRange(block_range, *source_info))
             pause_s = received_s + self._range_source.poll_interval_s - time.monotonic()

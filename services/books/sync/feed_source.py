@@ -41,6 +41,7 @@ class BankFeed:
     """The `RangeSource` for one bank's feed."""
 
     poll_interval_s = POLL_INTERVAL_S
+    rotates_nodes = True
 
     def __init__(
         self,

@@ -22,6 +22,13 @@ class RangeSource(Protocol):
         """The minimum time between two requests once the follower has caught up."""
         ...
 
+    @property
+    def rotates_nodes(self) -> bool:
+        """Whether the nodes take turns until the follower has caught up. Another organization's
+        node could otherwise hold it back by serving true blocks slowly.
+        """
+        ...
+
     async def prepare(self, database: Database) -> None:
         """Make the database ready for the block after its last one, or raise `OperationalError`."""
         ...
@@ -48,6 +55,7 @@ class WholeBlocks:
     """The `RangeSource` for whole blocks, which prove their own completeness."""
 
     poll_interval_s = 0.0
+    rotates_nodes = False
 
     async def prepare(self, database: Database) -> None:
         if await database.write(is_following_feed):

@@ -1,16 +1,19 @@
 """Validators derive the same feed from recent and stored blocks, and never sign what they lack."""
 
+import asyncio
+
 import msgspec
 import pytest
 from msgspec.structs import replace
 
 from tallystick.network.proofs.feed_pages import check_feed_block
 from tallystick.network.wire.errors import Refused
+from tallystick.node.api.cpu_throttle import CpuThrottle
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.sync import feed_index
+from tallystick.node.core.sync import feed_builder, feed_index
 from tallystick.node.core.sync.ledger_reader import LedgerReader
-from tests.books.feeds import build_page, iter_pages
+from tests.books.feeds import FeedNetwork, build_page, iter_pages
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL
 from tests.books.shards import shared_mixed_scenario
 from tests.unit.services.books.test_incoming_findings import ledger_with_reports
@@ -37,6 +40,26 @@ def test_recent_blocks_give_same_feed_as_stored_blocks(monkeypatch):
         for block in stored_blocks:
             check_feed_block(block)
     assert not readers[ledger].start_feed_page(ALDER, 2, None).add_cached_blocks()
+
+
+def test_cosigner_refuses_range_that_no_page_covers(monkeypatch):
+    network = FeedNetwork(ledger_with_reports().town.ledger, ALDER)
+    validator, height = network.validators[0], network.ledger.height
+    assert validator.cosign(1, height).summary.last == height
+    monkeypatch.setattr(feed_builder, "COSIGNED_OUTCOMES_MAX", 2)
+    with pytest.raises(Refused, match="longer than a page"):
+        validator.cosign(1, height)
+
+
+async def test_one_banks_requests_take_only_one_turn_each_round():
+    throttle, turns = CpuThrottle(), []
+
+    async def take_turn(bank):
+        async with throttle.acquire_for(bank):
+            turns.append(bank)
+
+    await asyncio.gather(*map(take_turn, [ALDER, ALDER, ALDER, BIRCH]))
+    assert turns == [ALDER, BIRCH, ALDER, ALDER]
 
 
 @pytest.mark.parametrize("lost", [{"incoming": b""}, {"findings": ()}])

@@ -216,6 +216,15 @@ async def assert_findings_complete(database, ledger):
     assert await database.read(find_complete_height, frozenset({BIRCH})) == ledger.height
 
 
+async def test_validator_that_serves_true_pages_slowly_is_replaced(database, monkeypatch):
+    monkeypatch.setattr(feed_builder, "PAGE_BLOCKS", 1)
+    network = FeedNetwork(ledger_with_reports().town.ledger, ALDER)
+    served_heights = []
+    network.validators[0].tamper = lambda block: served_heights.append(block.header.height) or block
+    await follow_to_end(database, network)
+    assert served_heights == list(range(1, network.ledger.height + 1, len(network.validators)))
+
+
 async def test_lying_cosigner_is_named_and_down_validator_is_not(database):
     network = FeedNetwork(ledger_with_reports().town.ledger, ALDER)
     network.validators[1].cosigns_falsely = True
