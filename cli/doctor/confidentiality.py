@@ -17,6 +17,12 @@ from tallystick.cli.doctor.findings import (
 )
 from tallystick.cli.wallet_support.wallet_factory import load_token_file
 from tallystick.contracts.state import MEMBERSHIP
+from tallystick.network.proofs.governance_records import (
+    COMPLIANCE,
+    FREEZE_AUTHORITY,
+    ROLE,
+    SERVICES,
+)
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.node.config import NodeConfig
@@ -102,7 +108,26 @@ async def _check_servers(wallet: Wallet) -> list[Finding]:
         await nodes.close()
         await books.close()
     passed = ok_finding(_SUBJECT, f"none of {len(results)} servers shows this token other banks")
-    return [finding for finding in results if finding is not None] or [passed]
+    findings = [finding for finding in results if finding is not None] or [passed]
+    if roles := await _list_hosted_roles(wallet):
+        message = f"this bank receives the transactions of the network's roles {', '.join(roles)}"
+        remedy = "unless it competes with no bank, ask the governor to move them to an operator"
+        findings.append(warning_finding(_SUBJECT, message, remedy))
+    return findings
+
+
+async def _list_hosted_roles(wallet: Wallet) -> list[str]:
+    """Return the assigned roles that act on other banks' accounts, and whose holder this bank may
+    read.
+    """
+    roles = []
+    for role in (COMPLIANCE, FREEZE_AUTHORITY, *SERVICES.values()):
+        with suppress(WalletError):
+            if assignment := (await wallet.reader.record(f"role/{role}")).value:
+                holder = ROLE.decode(assignment).holder
+                if (await wallet.reader.record(f"account/{holder.hex()}")).value:
+                    roles.append(role)
+    return roles
 
 
 async def _has_validator(wallet: Wallet, bank: int) -> bool:

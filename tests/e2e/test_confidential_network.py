@@ -100,6 +100,14 @@ def list_errors(network: RunningNetwork, token_file: Path) -> dict[str, str]:
     return {finding.about: finding.says for finding in findings if finding.verdict != Verdict.OK}
 
 
+def test_doctor_warns_a_bank_that_hosts_a_network_role(network: RunningNetwork) -> None:
+    with network.blocking_wallet("central-bank") as governor:
+        assert governor.apply_change({"role": [{"role": "freeze-authority", "holder": "bank-c"}]})
+    network.fund(network.account("bank-c"), "1.00")
+    errors = list_errors(network, network.folder / "tokens" / "bank-c.jwt")
+    assert errors["confidentiality"].endswith("roles freeze-authority")
+
+
 def test_doctor_reports_each_server_that_leaks(network: RunningNetwork, tmp_path: Path) -> None:
     network.start_observer()
     network.start_books("regulator")
