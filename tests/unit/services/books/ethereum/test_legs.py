@@ -58,7 +58,7 @@ class RpcHarness:
         )
         self.proven = ProvenReads(wallet, self, owners, AssetRegistry(genesis))
 
-    async def ask(self, method: str, params: Any, **_: Any) -> Any:
+    async def call_method(self, method: str, params: Any, **_: Any) -> Any:
         return self.forged.get(method) or await self._books.ask(
             lambda snapshot: self._methods.dispatch(
                 LedgerReads(snapshot, self._viewer, DigestCache()), method, params
@@ -72,7 +72,7 @@ class RpcHarness:
             raise Untrusted("another account's address")
 
     async def fetch_log_amounts(self, name: str) -> list[int] | None:
-        receipt = await self.ask("eth_getTransactionReceipt", [transaction_hash(name)])
+        receipt = await self.call_method("eth_getTransactionReceipt", [transaction_hash(name)])
         return receipt and [int(log["data"], 16) for log in receipt["logs"]]
 
 
@@ -135,7 +135,9 @@ async def test_customer_sees_only_own_legs_and_neutral_reason(books: Books) -> N
         *[None] * 6,
     ]
     reasons = {
-        (await alice.ask("eth_getTransactionReceipt", [transaction_hash(name)]))["revertReason"]
+        (await alice.call_method("eth_getTransactionReceipt", [transaction_hash(name)]))[
+            "revertReason"
+        ]
         for name in ("declined", "hit", "bounced")
     }
     assert [b"(DECLINED)" in bytes.fromhex(reason[2:]) for reason in reasons] == [True]
@@ -144,13 +146,13 @@ async def test_customer_sees_only_own_legs_and_neutral_reason(books: Books) -> N
 async def test_provider_verifies_results_and_refuses_forged_legs(books: Books) -> None:
     for viewer in (Viewer("a bank", participant=BIRCH), EVERYTHING):
         service = RpcHarness(books, viewer)
-        logs = await service.ask("eth_getLogs", [FULL_RANGE])
+        logs = await service.call_method("eth_getLogs", [FULL_RANGE])
         assert await service.proven.get_logs([FULL_RANGE]) == logs
     for name in ("split", "unfunded", "captured", "matched", "redeemed", "seized", "declined"):
         block = [hex(shared_settlement_scenario().places[name].height), True]
-        result = await service.ask("eth_getBlockReceipts", block[:1])
+        result = await service.call_method("eth_getBlockReceipts", block[:1])
         assert await service.proven.get_block_receipts(block[:1]) == result != []
-        result = await service.ask("eth_getBlockByNumber", block)
+        result = await service.call_method("eth_getBlockByNumber", block)
         assert await service.proven.get_block("eth_getBlockByNumber", block) == result
     first, second, _ = (log for log in logs if log["transactionHash"] == transaction_hash("split"))
     (side,) = (log for log in logs if log["transactionHash"] == transaction_hash("first_side"))

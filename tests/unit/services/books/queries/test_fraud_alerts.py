@@ -159,9 +159,9 @@ def test_score_maps_to_rarity(ask):
 def test_bank_and_supervisor_dispositions_are_independent(filled, ask):
     set_disposition(filled, ALDER_BANK, "abroad", True, NOW_MS - 5)
     set_disposition(filled, replace(ALDER_BANK, name="token:carl"), "abroad", False)
-    assert list_alert_names(ask, ALDER_BANK, judged=True) == ["abroad"]
-    assert "abroad" not in list_alert_names(ask, ALDER_BANK, judged=False)
-    assert "abroad" in list_alert_names(ask, SUPERVISOR_VIEWER, judged=False)
+    assert list_alert_names(ask, ALDER_BANK, reviewed=True) == ["abroad"]
+    assert "abroad" not in list_alert_names(ask, ALDER_BANK, reviewed=False)
+    assert "abroad" in list_alert_names(ask, SUPERVISOR_VIEWER, reviewed=False)
     set_disposition(filled, SUPERVISOR_VIEWER, "abroad", True)
     position = SCENARIO.get_position("abroad")
     bank_alert, supervisor_alert = (
@@ -210,8 +210,8 @@ def test_long_author_name_is_truncated(filled, ask):
 
 
 def test_past_day_ignores_later_dispositions(filled, ask):
-    def list_at_midnight(snapshot, judged):
-        query = FraudAlertQuery(reviewed=judged, reviewed_before_ms=MIDNIGHT_MS)
+    def list_at_midnight(snapshot, reviewed):
+        query = FraudAlertQuery(reviewed=reviewed, reviewed_before_ms=MIDNIGHT_MS)
         return alert_names(
             query_fraud_alerts(
                 queries.snapshot_as_of(snapshot, MIDNIGHT_MS), ALDER_BANK, query

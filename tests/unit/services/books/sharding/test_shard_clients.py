@@ -108,7 +108,7 @@ async def test_retry_after_nodes_prune_id_never_reports_it_unused(
     ]
     token = getattr(harnesses[0], kind)(BOB)
     with (
-        patch.multiple(_ValidatorLookup, ask=ask_nodes, deny=kind == "customer"),
+        patch.multiple(_ValidatorLookup, ask=ask_nodes, is_denied=kind == "customer"),
         patch.object(UsedIds, "_fetch_recent_height", AsyncMock(return_value=TOWN.ledger.height)),
     ):
         async with Wallet(_write_network_file(tmp_path, book_shards=shards), token=token) as wallet:
