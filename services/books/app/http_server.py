@@ -209,7 +209,7 @@ class PaymentSubmitter:
             Wallet(self.network, token=token) as wallet,
             asyncio.timeout(REVIEWERS_TIMEOUT_S),
         ):
-            record = await wallet.state_record(f"appointed/{bank}")
+            record = await wallet.reader.record(f"appointed/{bank}")
         return () if record.value is None else APPOINTMENT.decode(record.value).deciders
 
     async def account_keys(self, account: bytes, token: str) -> AccountKeys:
