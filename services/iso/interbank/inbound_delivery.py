@@ -9,10 +9,11 @@ import asyncio
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Final, NamedTuple, Protocol
+from functools import lru_cache
+from typing import Any, Final, NamedTuple, Protocol
 
 import structlog
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, Select, Table, select, tuple_
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.header_writer import RespondingBank
@@ -251,34 +252,9 @@ def _read_settled_payments(snapshot: ReadSnapshot) -> tuple[list[SettledInboundP
     """Return settled payments whose messages await delivery, and the latest indexed block's
     time.
     """
-    payments = snapshot.tables.payments.c
-    accounts = snapshot.tables.accounts
-    assets = snapshot.tables.assets.c
-    payer = accounts.alias("payer")
-    payee = accounts.alias("payee")
-    conditions = (
-        PASSED.c.until_ms.is_not(None),
-        PASSED.c.state != int(State.READY),
-        PASSED.c.root != ZERO,
-    )
-    rows = snapshot.connection.execute(
-        select(
-            PASSED,
-            payments.position,
-            payments.id,
-            payments.amount_minor,
-            payer.c.account.label("payer"),
-            payee.c.account.label("payee"),
-            assets.code,
-        )
-        .join(snapshot.tables.payments, payments.request == PASSED.c.root)
-        .join(payer, payer.c.number == payments.payer)
-        .join(payee, payee.c.number == payments.payee)
-        .join(snapshot.tables.assets, assets.number == payments.asset)
-        .where(*conditions, payments.status == int(Status.SETTLED))
-        .order_by(PASSED.c.state)
-        .limit(DELIVERY_BATCH_MAX)
-    )
+    tables = snapshot.tables
+    query = _select_settled_payments(tables.payments, tables.accounts, tables.assets)
+    rows = snapshot.connection.execute(query.limit(DELIVERY_BATCH_MAX))
     settled = [
         SettledInboundPayment(
             decode_row(row),
@@ -292,6 +268,38 @@ def _read_settled_payments(snapshot: ReadSnapshot) -> tuple[list[SettledInboundP
         for row in rows
     ]
     return settled, snapshot.as_of.time_ms
+
+
+@lru_cache(maxsize=2)
+def _select_settled_payments(payments: Table, accounts: Table, assets: Table) -> Select[Any]:
+    """Return the query for undelivered messages and their settled payments."""
+    payer, payee = accounts.alias("payer"), accounts.alias("payee")
+    # With a plain join on the commitment, SQLite would read every payment and message ever stored.
+    committing = payments.alias("committing").c
+    legs = select(committing.position, committing.leg).where(committing.request == PASSED.c.root)
+    has_commitment = tuple_(payments.c.position, payments.c.leg).in_(legs.correlate(PASSED))
+    return (
+        select(
+            PASSED,
+            payments.c.position,
+            payments.c.id,
+            payments.c.amount_minor,
+            payer.c.account.label("payer"),
+            payee.c.account.label("payee"),
+            assets.c.code,
+        )
+        .join_from(PASSED, payments, has_commitment)
+        .join(payer, payer.c.number == payments.c.payer)
+        .join(payee, payee.c.number == payments.c.payee)
+        .join(assets, assets.c.number == payments.c.asset)
+        .where(
+            PASSED.c.until_ms.is_not(None),
+            PASSED.c.state != int(State.READY),
+            PASSED.c.root != ZERO,
+            payments.c.status == int(Status.SETTLED),
+        )
+        .order_by(PASSED.c.state)
+    )
 
 
 def _read_overdue_pending_keys(snapshot: ReadSnapshot, before_ms: int) -> list[Key]:

@@ -55,3 +55,19 @@ async def test_backlog_is_not_deleted_during_delivery(town, tmp_path, monkeypatc
         await birch.index_and_deliver()
         await birch.index_and_deliver()
         assert len(birch.received_files()) == 2
+
+
+async def test_delivery_does_not_scan_earlier_payments_or_messages(town, tmp_path):
+    def explain_query(snapshot):
+        connection, tables = snapshot.connection, snapshot.tables
+        query = inbound_delivery._select_settled_payments(
+            tables.payments, tables.accounts, tables.assets
+        ).compile(connection)
+        values = tuple(query.params[name] for name in query.positiontup)
+        return [row[3] for row in connection.exec_driver_sql(f"EXPLAIN QUERY PLAN {query}", values)]
+
+    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (_, birch):
+        await birch.index_and_deliver()
+        first_step, *steps = await birch.books.ask(explain_query)
+    assert "INDEX passed_messages_until" in first_step or "INDEX passed_messages_open" in first_step
+    assert [step for step in steps if "SCAN" in step or "AUTOMATIC" in step] == []
