@@ -10,10 +10,16 @@ a different one.
 from collections.abc import Collection
 from hashlib import sha256
 
-_TEXT_ESCAPES = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", "\r": "&#xD;"})
 _ATTRIBUTE_ESCAPES = str.maketrans(
     {"&": "&amp;", "<": "&lt;", '"': "&quot;", "\t": "&#x9;", "\n": "&#xA;", "\r": "&#xD;"}
 )
+
+
+def escape_text(text: str) -> str:
+    """Escape an element's text. This is several times as fast as `str.translate`."""
+    return (
+        text.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;").replace("\r", "&#xD;")
+    )
 
 
 class CanonicalWriter:
@@ -52,7 +58,7 @@ class CanonicalWriter:
         self._pieces.append(f"<{tag}{attribute_text}>")
 
     def text(self, text: str) -> None:
-        self._pieces.append(text.translate(_TEXT_ESCAPES))
+        self._pieces.append(escape_text(text))
 
     def end(self, tag: str) -> None:
         self._pieces.append(f"</{tag}>")

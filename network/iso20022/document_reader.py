@@ -21,6 +21,10 @@ _SCHEMA_HINTS: Final = {f"{_XSI_PREFIX}schemaLocation", f"{_XSI_PREFIX}noNamespa
 
 _ORIGINAL_PAYMENT: Final = "OriginalPayment"
 """The group that quotes an earlier payment, whose addresses were valid when it was made."""
+_FINISHED_GROUPS: Final = frozenset(
+    (*PAYMENT_AMOUNT_PATHS, *SUMMED_GROUPS, *RULES, *value_builder.PART_BUILDERS)
+)
+"""The groups that have totals, business rules or a value."""
 
 
 class DocumentReader:
@@ -42,7 +46,6 @@ class DocumentReader:
         self.writer.start(root, namespace)
         self.orders = OrderSplitter(self.writer) if split_orders else None
         self._namespace = namespace
-        self._prefix = f"{namespace} "
         self._stack = [self.root]
         self._texts: list[str] = []
         self._schema_errors = 0
@@ -50,26 +53,24 @@ class DocumentReader:
     def start(self, name: str, attributes: dict[str, str], line: int) -> None:
         """Handle a start tag."""
         parent = self._stack[-1]
-        self._check_no_text(parent)
-        if name.startswith(self._prefix):
-            namespace = self._namespace
-            tag = name[len(self._prefix) :]
-        else:
-            namespace, _, tag = name.rpartition(" ")
-        element = Element(tag, FREE, line, namespace=namespace, errors_before=self._schema_errors)
+        if self._texts:
+            self._check_no_text(parent)
+        namespace, _, tag = name.rpartition(" ")
+        element = Element(tag, FREE, line, 0, namespace, [])
+        element.errors_before = self._schema_errors
         self._stack.append(element)
         if isinstance(parent.content, FieldFormat):
             self._record_schema_error("is not allowed inside a text element")
-        elif not parent.content.free:
-            part = parent.content.parts.get(tag) if namespace == self._namespace else None
-            if part is None:
-                self._record_schema_error(
-                    f"is not allowed here: {_describe_allowed_children(parent)}"
-                )
+        elif namespace == self._namespace and (part := parent.content.parts.get(tag)):
+            element.content = part.content
+            if parent.place in part.follows:
+                parent.place, parent.times = part.place, 1
             else:
-                element.content = part.content
                 self._check_position(parent, part)
-                element.number = parent.times if part.max_occurs > 1 else 0
+            if part.max_occurs > 1:
+                element.number = parent.times
+        elif not parent.content.free:
+            self._record_schema_error(f"is not allowed here: {_describe_allowed_children(parent)}")
         if self.orders is not None and (group := _get_split_group(element)):
             self.orders.start_group(group)
         if element.content is FREE:
@@ -103,9 +104,11 @@ class DocumentReader:
                 self.writer.text(text)
             self._check_no_text(element)
         else:
-            self._check_no_text(element)
+            if self._texts:
+                self._check_no_text(element)
             self._check_required_children(element, content)
-            self._finish_group(element, content)
+            if content.name in _FINISHED_GROUPS:
+                self._finish_group(element, content)
         self.writer.end(element.tag)
         self._stack.pop()
         if not self._stack:

@@ -117,8 +117,10 @@ def _normalize_time(text: str) -> str:
     """Normalize a date or time: strip whitespace and trailing fractional zeros, and write UTC as
     Z.
     """
-    text = re.sub(r"(\.\d*?)0+(?=$|[Z+-])", r"\1", text.strip(_WHITESPACE))
-    return re.sub(r"[+-]00:00$", "Z", re.sub(r"\.(?=$|[Z+-])", "", text))
+    text = text.strip(_WHITESPACE)
+    if "." in text:
+        text = re.sub(r"\.(?=$|[Z+-])", "", re.sub(r"(\.\d*?)0+(?=$|[Z+-])", r"\1", text))
+    return f"{text[:-6]}Z" if text.endswith(("+00:00", "-00:00")) else text
 
 
 _NUMBER: Final = re.compile(r"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)")

@@ -48,6 +48,10 @@ class Part:
     min_occurs: int
     max_occurs: int
     content: Group | FieldFormat
+    follows: range = range(0)
+    """The positions of the children that it may directly follow, with -1 for the group's start. It
+    does not include its own.
+    """
 
 
 FREE: Final = Group("anything", free=True)
@@ -83,14 +87,17 @@ def _expand_shorthand(parts: str) -> str:
 
 
 def _populate_group(group: Group, parts: str, groups: dict[str, Group]) -> None:
+    last_required = -1
     for position, match in enumerate(_PART_PATTERN.finditer(parts)):
         tag = match[1]
         cardinality = match[2] or ""
         type_spec = match[3]
         min_occurs, max_occurs = _CARDINALITIES.get(cardinality) or (0, int(cardinality[1:]))
-        group.parts[tag] = Part(
-            tag, position, min_occurs, max_occurs, _resolve_content_type(type_spec, groups)
-        )
+        content = _resolve_content_type(type_spec, groups)
+        follows = range(-1, 0) if group.choice else range(last_required, position)
+        group.parts[tag] = Part(tag, position, min_occurs, max_occurs, content, follows)
+        if min_occurs:
+            last_required = position
     group.required = tuple(part for part in group.parts.values() if part.min_occurs)
 
 

@@ -243,7 +243,7 @@ class _DocumentParser:
                 f"Line {self.line} uses XInclude, which is not allowed: put the whole message in "
                 "one file."
             )
-        self._listener.start(name, attributes, self.line)
+        self._listener.start(name, attributes, self._line_offset + self._parser.CurrentLineNumber)
 
     def _on_end_element(self, _: str) -> None:
         self._depth -= 1

@@ -9,13 +9,13 @@ from datetime import date, datetime
 from typing import Final
 
 from tallystick.network.iso20022 import amounts
+from tallystick.network.iso20022.canonical_form import escape_text
 from tallystick.network.iso20022.messages import NAMESPACE
 from tallystick.network.iso20022.values import Account, Agent, Party
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.errors import invariant
 
 _DECLARATION: Final = '<?xml version="1.0" encoding="UTF-8"?>\n'
-_ESCAPE_TABLE: Final = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", "\r": "&#xD;"})
 _INVALID_XML_CHARS: Final = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 """Matches characters that XML 1.0 does not allow, even when escaped."""
 
@@ -26,8 +26,10 @@ def text_element(tag: str, text: str | None, length_max: int = 35) -> str:
     """Return an element with escaped text of at most `length_max` characters, or "" for no text."""
     if not text:
         return ""
-    escaped = _INVALID_XML_CHARS.sub("\ufffd", text[:length_max]).translate(_ESCAPE_TABLE)
-    return f"<{tag}>{escaped}</{tag}>"
+    text = text[:length_max]
+    if not text.isprintable():
+        text = _INVALID_XML_CHARS.sub("\ufffd", text)
+    return f"<{tag}>{escape_text(text)}</{tag}>"
 
 
 def parent_element(tag: str, *parts: str) -> str:

@@ -69,7 +69,8 @@ def list_attempt_ids(id_: bytes) -> list[PaymentId]:
     """
     if parse_uetr_id(id_) is None:
         return [PaymentId(id_)]
-    return [derive_attempt_id(id_, attempt) for attempt in range(1, ATTEMPTS_MAX + 1)]
+    head, tail = id_[:8], id_[16:]
+    return [PaymentId(head + earlier.to_bytes(8, "big") + tail) for earlier in range(ATTEMPTS_MAX)]
 
 
 def ids_for_uetr(uetr: str) -> list[PaymentId]:

@@ -53,14 +53,11 @@ def extract_parties(canonical: bytes) -> tuple[ScreenedParty, ...]:
 
 
 def _parse_party(parent: Element, element: Element) -> ScreenedParty:
-    name, bic, lei = (
-        _first_text(element, "Nm"),
-        _first_text(element, *_BICS),
-        _first_text(element, "LEI"),
-    )
+    texts = _index_texts(element)
+    name, bic, lei = texts.get("Nm", ""), _get_bic(texts), texts.get("LEI", "")
     account, iban, mark = parent.find(f"{element.tag}Acct"), "", ""
     if account is not None:
-        iban, number = _first_text(account, "IBAN"), account.findtext("Id/Othr/Id")
+        iban, number = _index_texts(account).get("IBAN", ""), account.findtext("Id/Othr/Id")
         if iban:
             mark = iban_mark(iban)
         elif number and (code := _parse_bank_code(parent.find(f"{element.tag}Agt"))):
@@ -74,7 +71,7 @@ def _parse_party(parent: Element, element: Element) -> ScreenedParty:
         _ROLES[element.tag],
         mark,
         identifiers,
-        _first_text(element, "BirthDt"),
+        texts.get("BirthDt", ""),
         locations=_parse_locations(element, iban, bic),
     )
 
@@ -98,9 +95,17 @@ def _parse_bank_code(agent: Element | None) -> str:
     """Return a bank's BIC or clearing system member id, like `data_subjects.bank_identifier`."""
     if agent is None:
         return ""
-    system, member = agent.findtext(".//ClrSysId/*"), _first_text(agent, "MmbId")
-    return _first_text(agent, *_BICS) or (f"{system}/{member}" if system and member else "")
+    texts = _index_texts(agent)
+    if bic := _get_bic(texts):
+        return bic
+    system, member = agent.findtext(".//ClrSysId/*"), texts.get("MmbId")
+    return f"{system}/{member}" if system and member else ""
 
 
-def _first_text(element: Element, *tags: str) -> str:
-    return next((child.text for tag in tags for child in element.iter(tag) if child.text), "")
+def _index_texts(element: Element) -> dict[str, str]:
+    """Return the first text of each tag within an element."""
+    return {child.tag: child.text for child in reversed([*element.iter()]) if child.text}
+
+
+def _get_bic(texts: dict[str, str]) -> str:
+    return next(filter(None, map(texts.get, _BICS)), "")
