@@ -2,7 +2,8 @@
 whether its account is a settlement account, and the currencies' calendars.
 
 A stale value cannot cause a second payment, because every form of a payment has the same id. A
-token that may submit but not read this state must not stop payments.
+token that may submit but not read this state must not stop payments. No record leaves the gateway,
+so on a confidential network f+1 signatures suffice.
 """
 
 import asyncio
@@ -99,7 +100,7 @@ class NetworkRules:
         calendar = None
         read_ms = self._wallet.now_ms()
         try:
-            value = (await self._wallet.state_record(f"calendar/{asset}")).value
+            value = (await self._wallet.reader.record(f"calendar/{asset}")).value
             calendar = NO_CALENDAR if value is None else CALENDAR_RECORD.decode(value)
         except WalletError as error:
             if not _is_out_of_scope(error):
@@ -127,14 +128,12 @@ class NetworkRules:
         if wallet.account == wallet.terms.root_account(ParticipantId(self._bank)):
             return True
         try:
-            value = (
-                await wallet.state_record(f"bank-role/{self._bank}/{SETTLEMENT_ACCOUNT}")
-            ).value
+            record = await wallet.reader.record(f"bank-role/{self._bank}/{SETTLEMENT_ACCOUNT}")
         except Denied as error:
             if not _is_out_of_scope(error):
                 raise
             return None
-        return value is not None and ROLE.decode(value).holder == wallet.account
+        return record.value is not None and ROLE.decode(record.value).holder == wallet.account
 
 
 def _is_out_of_scope(error: WalletError) -> bool:

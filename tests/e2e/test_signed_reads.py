@@ -33,6 +33,7 @@ from tallystick.services.books.index.account_proofs import PROOF_INTERVAL_MS
 from tallystick.services.books.sync.node_client import NodeConnections
 from tallystick.services.books.sync.proof_collector import ProofCollector
 from tallystick.services.iso.interbank.root_keys import LedgerRootKeys
+from tallystick.services.iso.network_rules import NetworkRules
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.errors import Denied, Unreachable
@@ -232,6 +233,16 @@ async def test_live_read_asks_two_validators_and_a_file_three(net, requests, mon
         saved = await wallet.record("rules")
         assert len(requests) == len(saved.signatures) == 3
         assert verify_record(saved, net.file.genesis).ok
+
+
+async def test_gateway_reads_its_role_and_calendar_from_two_validators(net, requests, monkeypatch):
+    monkeypatch.setattr("tallystick.wallet.verification.cosigners.HEDGE_AFTER_S", 60)
+    async with net.wallet("bank-a") as wallet:
+        rules = NetworkRules(wallet, wallet.banks.find("bank-a").id)
+        wallet.own_account = bytes(20)  # the role is not read for the bank's root account
+        assert await rules.calendar("USD") is not None
+    for name in ("bank-role", "calendar"):
+        assert sum(name in path for _, path in requests) == 2
 
 
 async def test_record_that_changes_between_the_requests_is_read(net, monkeypatch):
