@@ -20,7 +20,7 @@ from localnet.network import LocalNetwork, ScriptError
 from tallystick.wallet.transport.tls import Credentials, pinned_context
 
 CONNECTING_MAX = 16
-"""Concurrent TLS handshakes. More would overflow the node's listen backlog."""
+"""Concurrent TLS handshakes. A busy node resets those that take longer than its timeout."""
 RESPONSE_TIMEOUT_S = 70.0
 """Time limit for a response, which exceeds the longest wait that a submission may request."""
 

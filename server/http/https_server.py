@@ -68,7 +68,12 @@ class ApiServer:
         await self._runner.setup()
         try:
             self._listener = await listen(
-                self._create_protocol, host, port, self._context, bounds.TLS_HANDSHAKE_S
+                self._create_protocol,
+                host,
+                port,
+                self._context,
+                bounds.TLS_HANDSHAKE_S,
+                backlog=bounds.CONNECTIONS_MAX,
             )
         except OSError as error:
             raise OperationalError(

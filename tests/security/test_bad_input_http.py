@@ -548,6 +548,18 @@ def test_idle_anonymous_connections_do_not_block_clients(tmp_path: Path) -> None
             connection.close()
 
 
+def test_burst_of_connections_waits_for_a_busy_server(tmp_path: Path) -> None:
+    with NodeApiHarness(tmp_path) as harness, contextlib.ExitStack() as stack:
+        address = harness.server._listener.sockets[0].getsockname()
+        resume = threading.Event()
+        stack.callback(resume.set)
+        harness._loop.call_soon_threadsafe(resume.wait)
+        connections = [
+            stack.enter_context(socket.create_connection(address, timeout=5)) for _ in range(300)
+        ]
+        assert all(connection.getpeername() == address for connection in connections)
+
+
 def test_slow_headers_close_connection(tmp_path: Path) -> None:
     harness = NodeApiHarness(tmp_path, idle_s=0.2)
     with harness, harness.edge.connect() as connection:
