@@ -4,116 +4,40 @@ Four validators and two banks run on this machine. Each bank has its own books s
 fraud service. A payment is complete when the payer has its ACSC and the payee's gateway has
 delivered its message. The plain rate is that of signed payments, one per request, on a second
 network of the same kind without the banks' services.
+
+The run fails if a payment is lost, declined, reported twice or paid twice.
 """
 
 import argparse
 import asyncio
-import re
 import time
-from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from decimal import Decimal
 from functools import partial
-from itertools import cycle, permutations
+from itertools import permutations
 from pathlib import Path
 from typing import Any
 
-import aiohttp
 from rich.console import Console
 from rich.table import Table
 
 from benches import screened_network
-from benches.iso import build_transfer_xml
 from benches.load import percentile
 from benches.measurement import LoadProcess, describe_machine
+from benches.payment_hubs import PaymentHubs, open_session
 from benches.runner import run_and_report
 from benches.screened_network import BANKS, BenchBank
 from benches.settlement import SINGLE_CONNECTIONS, throughput
-from localnet.gateway import LocalGateway, get_root_account, open_root_wallet
+from localnet.gateway import get_root_account, open_root_wallet
 from localnet.network import BUSY_S, LocalNetwork, ScriptError
 from tallystick.cli.controls.reports import STARTER_TEMPLATE
-from tallystick.network.transport.https_client import pinned_tls_context
 
-VALIDATORS = 4
 CHANNELS = ("folder", "http")
-POLL_S = 0.01
-RETRY_S = 0.1
-"""Pause before a request that was rate-limited or answered with PDNG is sent again."""
-_UETR = re.compile(rb"UETR>([0-9a-f-]{36})<")
-
-
-class PaymentHubs:
-    """Plays both banks' payment hubs: sends messages, and consumes the gateways' folders."""
-
-    def __init__(
-        self,
-        payer: LocalGateway,
-        payee: LocalGateway,
-        session: aiohttp.ClientSession,
-        creditors: Sequence[str],
-    ) -> None:
-        self._payer, self._payee, self._session = payer, payee, session
-        self._creditors = cycle(enumerate(creditors))
-        self._awaited: dict[tuple[str, bytes], asyncio.Future[None]] = {}
-        """By folder and UETR."""
-        self._counts = Counter[str]()
-
-    async def pay(self, channel: str) -> float:
-        """Send one payment, and return the milliseconds until it is complete."""
-        message = build_transfer_xml(*next(self._creditors)).encode()
-        (uetr,) = _UETR.findall(message)
-        folders = ("out", "received") if channel == "folder" else ("received",)
-        futures = {(folder, uetr): asyncio.Future[None]() for folder in folders}
-        self._awaited |= futures
-        self._counts["sent"] += 1
-        started_s = time.monotonic()
-        if channel == "folder":
-            self._payer.hand_in(f"{uetr.decode()}.xml", message)
-        else:
-            await self._post_until_settled(message)
-        await asyncio.gather(*futures.values())
-        return 1_000 * (time.monotonic() - started_s)
-
-    async def consume_folders(self) -> None:
-        """Read and delete the gateways' files until cancelled. A rejection raises `ScriptError`."""
-        while True:
-            for folder, gateway in (("out", self._payer), ("received", self._payee)):
-                for content in _take_files(gateway.place(folder)):
-                    is_final = folder == "received" or _is_settled(content)
-                    key = folder, _UETR.findall(content)[0]
-                    if is_final and (future := self._awaited.pop(key, None)):
-                        future.set_result(None)
-            for gateway in (self._payer, self._payee):
-                entries = _take_files(gateway.place("booked"))
-                self._counts["booked"] += sum(b">1.25<" in content for content in entries)
-            await asyncio.sleep(POLL_S)
-
-    async def wait_for_notifications(self) -> None:
-        """Wait until both banks have a camt.054 for every payment."""
-        while self._counts["booked"] < 2 * self._counts["sent"]:
-            await asyncio.sleep(POLL_S)
-
-    async def _post_until_settled(self, message: bytes) -> None:
-        url = f"https://127.0.0.1:{self._payer.port}/v1/iso20022"
-        while True:
-            async with self._session.post(url, data=message) as response:
-                content = await response.read()
-            if response.status != 429 and _is_settled(content):
-                return
-            await asyncio.sleep(RETRY_S)
-
-
-def _take_files(folder: Path) -> Iterator[bytes]:
-    for file in folder.glob("*.xml"):
-        yield file.read_bytes()
-        file.unlink()
-
-
-def _is_settled(response: bytes) -> bool:
-    if not re.search(rb"<TxSts>(ACSC|PDNG)<", response):
-        raise ScriptError(f"a clean payment did not settle: {response.decode()}")
-    return b"<TxSts>ACSC<" in response
+AMOUNT = Decimal("1.25")
+"""The amount of each message that `build_transfer_xml` returns."""
+MEMORY_STEPS = 10
 
 
 async def measure_rate(hubs: PaymentHubs, channel: str, count: int, in_flight: int) -> float:
@@ -143,18 +67,18 @@ async def measure_latencies(
 async def measure_channels(
     hubs: PaymentHubs, banks: Sequence[BenchBank], options: argparse.Namespace
 ) -> dict[str, Any]:
+    """Measure the rate, the CPU cost and the latency of each channel."""
     network = banks[0].gateway.network
 
     async def wait_until_idle() -> None:
-        await hubs.wait_for_notifications()
+        await hubs.wait_for_all_files()
         for bank in banks:
             await asyncio.to_thread(bank.wait_for_fraud_service)
 
     results: dict[str, Any] = {}
     for channel in CHANNELS:
         Console(stderr=True).print(f"[dim]{options.payments:,} payments by {channel}[/]")
-        warm_up = options.in_flight if results else max(options.in_flight, options.creditors)
-        await measure_rate(hubs, channel, warm_up, options.in_flight)
+        await measure_rate(hubs, channel, options.creditors, options.in_flight)  # warm-up
         await wait_until_idle()
         cpu_before_s = screened_network.read_cpu_s(network)
         per_s = await measure_rate(hubs, channel, options.payments, options.in_flight)
@@ -167,33 +91,49 @@ async def measure_channels(
             "p99_ms": round(percentile(latencies_ms, 99)),
             "cpu_ms": cpu_ms,
         }
+        await wait_until_idle()
     return results
+
+
+async def measure_memory(
+    hubs: PaymentHubs, banks: Sequence[BenchBank], options: argparse.Namespace
+) -> dict[str, Any]:
+    """Return each gateway's private memory in MB after every round. The channels take turns."""
+    network = banks[0].gateway.network
+    memory_mb: dict[str, list[int]] = {f"{bank.gateway.bank} gateway": [] for bank in banks}
+    for step in range(1, MEMORY_STEPS + 1):
+        for channel in CHANNELS:
+            await measure_rate(hubs, channel, options.payments // 2, options.in_flight)
+        await hubs.wait_for_all_files()
+        for name, readings in memory_mb.items():
+            readings.append(network.memory_mb(name))
+        Console(stderr=True).print(f"[dim]round {step} of {MEMORY_STEPS}: {memory_mb}[/]")
+    return memory_mb
 
 
 async def drive_hubs(
     banks: Sequence[BenchBank], creditors: Sequence[str], options: argparse.Namespace
-) -> dict[str, Any]:
+) -> tuple[dict[str, Any], int]:
+    """Run the measurement that the options select. Return it and the number of payments."""
     payer, payee = (bank.gateway for bank in banks)
-    async with aiohttp.ClientSession(
-        connector=aiohttp.TCPConnector(
-            limit=0, ssl=pinned_tls_context(payer.certificate), keepalive_timeout=BUSY_S
-        ),
-        headers={"Authorization": f"Bearer {payer.network.token(payer.bank)}"},
-    ) as session:
+    measure = measure_memory if options.memory else measure_channels
+    async with open_session(payer) as session:
         hubs = PaymentHubs(payer, payee, session, creditors)
-        tasks = (
-            asyncio.create_task(hubs.consume_folders()),
-            measurement := asyncio.create_task(measure_channels(hubs, banks, options)),
-        )
+        consumer = asyncio.create_task(hubs.consume_folders(options.timeout))
+        measurement = asyncio.create_task(measure(hubs, banks, options))
         finished, unfinished = await asyncio.wait(
-            tasks, timeout=options.timeout, return_when=asyncio.FIRST_COMPLETED
+            (consumer, measurement), return_when=asyncio.FIRST_COMPLETED
         )
         for task in unfinished:
             task.cancel()
-        if not finished:
-            raise ScriptError(f"the payments were not complete after {options.timeout} s")
-        finished.pop().result()
-        return measurement.result()
+        for task in finished:
+            task.result()
+        return measurement.result(), hubs.sent
+
+
+def read_payee_balance(network: LocalNetwork) -> Decimal:
+    with open_root_wallet(network, BANKS[1]) as wallet:
+        return wallet.balance(confirmed=True).amounts["EUR"]
 
 
 def start_banks(network: LocalNetwork) -> list[BenchBank]:
@@ -219,7 +159,7 @@ def start_banks(network: LocalNetwork) -> list[BenchBank]:
 def measure_plain_rate(folder: Path, options: argparse.Namespace) -> float:
     Console(stderr=True).print("[dim]signed payments, one per request[/]")
     with (
-        screened_network.run_validators(folder, VALIDATORS, options.confidential) as network,
+        screened_network.run_validators(folder, options.members, options.confidential) as network,
         closing(LoadProcess(network)) as load,
     ):
         load.ask("open")
@@ -227,22 +167,34 @@ def measure_plain_rate(folder: Path, options: argparse.Namespace) -> float:
         return float(result["settled_per_s"])
 
 
-def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    machine = describe_machine()
-    with screened_network.run_validators(
-        folder / "banks", VALIDATORS, options.confidential
-    ) as network:
+def measure_banks(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
+    """Run both banks, and check that the ledger has credited each payment exactly once."""
+    with screened_network.run_validators(folder, options.members, options.confidential) as network:
         creditors = screened_network.write_sanctions_list(network, options.names, options.creditors)
-        channels = asyncio.run(drive_hubs(start_banks(network), creditors, options))
+        banks = start_banks(network)
+        opening = read_payee_balance(network)
+        result, sent = asyncio.run(drive_hubs(banks, creditors, options))
+        if (credited := read_payee_balance(network) - opening) != sent * AMOUNT:
+            raise ScriptError(f"{sent} payments of {AMOUNT} EUR credited {credited} EUR")
+        return result
+
+
+def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
+    result = {"machine": describe_machine(), "confidential": options.confidential}
+    measured = measure_banks(folder / "banks", options)
+    if options.memory:
+        return result | {"payments_per_round": options.payments, "memory_mb": measured}
     plain_per_s = measure_plain_rate(folder / "plain", options)
-    for run in channels.values():
+    for run in measured.values():
         run["ratio"] = round(run["per_s"] / plain_per_s, 3)
-    return {
-        "machine": machine,
-        "confidential": options.confidential,
-        "plain_per_s": plain_per_s,
-        "channels": channels,
-    }
+    return result | {"plain_per_s": plain_per_s, "channels": measured}
+
+
+def build_memory_table(result: dict[str, Any]) -> Table:
+    table = Table("payments", *result["memory_mb"], title="Private memory, MB")
+    for step, readings in enumerate(zip(*result["memory_mb"].values(), strict=True), 1):
+        table.add_row(f"{step * result['payments_per_round']:,}", *map(str, readings))
+    return table
 
 
 def build_table(result: dict[str, Any]) -> Table:
@@ -261,17 +213,31 @@ def build_table(result: dict[str, Any]) -> Table:
     return table
 
 
-def main(arguments: list[str]) -> int:
+def parse_options(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser("bench end-to-end", description=__doc__)
     for name, default, description in (
-        ("payments", 5_000, "payments for each channel's rate"),
-        ("in-flight", 1_000, "payments that are incomplete at one time"),
-        ("seconds", 15, "duration of each latency measurement, and of the plain rate's"),
+        ("payments", 5_000, "payments for each channel's rate, or for each round of --memory"),
+        ("in-flight", 2_000, "payments that are incomplete at one time"),
+        ("seconds", 10, "duration of each latency measurement, and of the plain rate's"),
         ("names", 40_000, "names on the sanctions list"),
         ("creditors", 1_000, "distinct creditors"),
-        ("timeout", 900, "seconds after which the run fails"),
+        ("members", 4, "validators"),
+        ("timeout", 120, "seconds without progress after which a payment counts as lost"),
     ):
         parser.add_argument(f"--{name}", type=int, default=default, help=description)
     parser.add_argument("--confidential", action="store_true", help="use operators and feed books")
+    parser.add_argument(
+        "--memory", action="store_true", help="measure the gateways' memory over ten rounds instead"
+    )
     parser.add_argument("--json", type=Path, metavar="FILE")
-    return run_and_report(run_benchmark, build_table, parser.parse_args(arguments))
+    options = parser.parse_args(arguments)
+    if min(options.payments, options.in_flight, options.creditors, options.seconds) < 1:
+        parser.error("--payments, --in-flight, --creditors and --seconds must be at least 1")
+    return options
+
+
+def main(arguments: list[str]) -> int:
+    options = parse_options(arguments)
+    return run_and_report(
+        run_benchmark, build_memory_table if options.memory else build_table, options
+    )

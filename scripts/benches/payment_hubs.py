@@ -1,0 +1,152 @@
+"""Plays two banks' payment hubs, and checks that each payment is reported exactly once."""
+
+import asyncio
+import os
+import re
+import time
+from collections.abc import Iterator, Sequence
+from itertools import cycle
+from pathlib import Path
+
+import aiohttp
+
+from benches.iso import build_transfer_xml
+from localnet.gateway import LocalGateway
+from localnet.network import ScriptError
+from tallystick.network.transport.https_client import pinned_tls_context
+from tallystick.server.bounds import IDLE_CONNECTION_S, REQUESTS_PER_PRINCIPAL_MAX
+
+POLL_S = 0.01
+RETRY_S = 0.1
+"""Pause before a request that was rate-limited or answered with PDNG is sent again."""
+HANDSHAKES_MAX = 16
+"""Concurrent TLS handshakes. A busy gateway resets those that take longer than its timeout."""
+KEEP_ALIVE_S = IDLE_CONNECTION_S - 15
+"""Shorter than the gateway's limit, so that no request is sent on a connection that it closes."""
+STATUS, MESSAGE = "ACSC", "delivered message"
+DEBIT, CREDIT = "payer's camt.054", "payee's camt.054"
+_UETR = re.compile(rb"UETR>([0-9a-f-]{36})<")
+
+
+def open_session(gateway: LocalGateway) -> aiohttp.ClientSession:
+    """Return a session with the gateway's bank's token, which opens few connections at a time."""
+    handshakes = asyncio.Semaphore(HANDSHAKES_MAX)
+
+    async def begin_handshake(*_: object) -> None:
+        await handshakes.acquire()
+
+    async def end_handshake(*_: object) -> None:
+        handshakes.release()
+
+    trace = aiohttp.TraceConfig()
+    trace.on_connection_create_start.append(begin_handshake)
+    trace.on_connection_create_end.append(end_handshake)
+    context = pinned_tls_context(gateway.certificate)
+    return aiohttp.ClientSession(
+        connector=aiohttp.TCPConnector(limit=0, ssl=context, keepalive_timeout=KEEP_ALIVE_S),
+        headers={"Authorization": f"Bearer {gateway.network.token(gateway.bank)}"},
+        trace_configs=[trace],
+    )
+
+
+class PaymentHubs:
+    """Sends messages to one gateway, and consumes the folders of both."""
+
+    def __init__(
+        self,
+        payer: LocalGateway,
+        payee: LocalGateway,
+        session: aiohttp.ClientSession,
+        creditors: Sequence[str],
+    ) -> None:
+        self._payer, self._session = payer, session
+        self._creditors = cycle(enumerate(creditors))
+        self._folders = {
+            STATUS: payer.place("out"),
+            MESSAGE: payee.place("received"),
+            DEBIT: payer.place("booked"),
+            CREDIT: payee.place("booked"),
+        }
+        self._expected: dict[tuple[str, str], asyncio.Future[None]] = {}
+        """The files that have not appeared yet, by kind and UETR."""
+        self._request_slots = asyncio.Semaphore(REQUESTS_PER_PRINCIPAL_MAX)
+        self.sent = 0
+
+    async def pay(self, channel: str) -> float:
+        """Send one payment, and return the milliseconds until it is complete."""
+        message = build_transfer_xml(*next(self._creditors)).encode()
+        uetr = _UETR.findall(message)[0].decode()
+        files = {kind: asyncio.Future[None]() for kind in self._folders}
+        self._expected |= {(kind, uetr): file for kind, file in files.items()}
+        self.sent += 1
+        started_s = time.monotonic()
+        if channel == "folder":
+            self._payer.hand_in(f"{uetr}.xml", message)
+            await files[STATUS]
+        else:
+            async with self._request_slots:
+                await self._post_until_settled(message)
+        await files[MESSAGE]
+        return 1_000 * (time.monotonic() - started_s)
+
+    async def consume_folders(self, timeout_s: float) -> None:
+        """Read and delete the gateways' files until cancelled.
+
+        Raises:
+            ScriptError: A payment is rejected or reported twice, or no expected file has appeared
+                for `timeout_s`.
+        """
+        progress_s = time.monotonic()
+        while time.monotonic() - progress_s < timeout_s:
+            await asyncio.sleep(POLL_S)
+            if self._consume_files() or not self._expected:
+                progress_s = time.monotonic()
+        kind, uetr = next(iter(self._expected))
+        raise ScriptError(
+            f"{len(self._expected)} files are missing after {timeout_s} s, "
+            f"such as the {kind} for {uetr}"
+        )
+
+    async def wait_for_all_files(self) -> None:
+        """Wait until every payment also has a camt.054 at both banks."""
+        await asyncio.gather(*self._expected.values())
+
+    def _consume_files(self) -> bool:
+        """Consume the files that are there now, and return whether one of them was expected."""
+        expected_count = len(self._expected)
+        for kind, folder in self._folders.items():
+            for content in _take_files(folder):
+                if kind == STATUS and not _is_settled(content):
+                    continue
+                if match := _UETR.search(content):  # the entry for the payer's funding has none
+                    uetr = match[1].decode()
+                    if (file := self._expected.pop((kind, uetr), None)) is None:
+                        raise ScriptError(f"the payment {uetr} has a second {kind}")
+                    file.set_result(None)
+        return len(self._expected) < expected_count
+
+    async def _post_until_settled(self, message: bytes) -> None:
+        url = f"https://127.0.0.1:{self._payer.port}/v1/iso20022"
+        while True:
+            try:
+                async with self._session.post(url, data=message) as response:
+                    content = await response.read()
+            except aiohttp.ClientError as error:
+                raise ScriptError(f"a request to the gateway failed: {error!r}") from None
+            if response.status != 429 and _is_settled(content):
+                return
+            await asyncio.sleep(RETRY_S)
+
+
+def _take_files(folder: Path) -> Iterator[bytes]:
+    for name in os.listdir(folder):  # noqa: PTH208  # `glob` costs several times as much
+        if name.endswith(".xml"):
+            file = folder / name
+            yield file.read_bytes()
+            file.unlink()
+
+
+def _is_settled(response: bytes) -> bool:
+    if not re.search(rb"<TxSts>(ACSC|PDNG)<", response):
+        raise ScriptError(f"a clean payment did not settle: {response.decode()}")
+    return b"<TxSts>ACSC<" in response
