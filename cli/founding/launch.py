@@ -75,6 +75,7 @@ class Launch:
         if founding is not None and self._descriptor.governor_key is not None:
             self._holder = KeyHolder(folder, founding, exchange, folder.open_governor_key())
         self._wallets: dict[str, Wallet] = {}
+        self._node_errors: list[str] = []
 
     async def run(
         self, timeout_s: float, node: NodeProcess | None, report: Callable[[str], None]
@@ -92,11 +93,15 @@ class Launch:
                     open_wallets.push_async_callback(wallet.close)
             while True:
                 try:
-                    return await self.advance()
+                    level = await self.advance()
                 except SignerUnavailable:
                     raise
                 except (Waiting, WalletError) as error:
                     reason = self._describe_obstacle(error)
+                else:
+                    for message in self._node_errors:
+                        report(f"warning: finished without {message}")
+                    return level
                 if node is not None:
                     node.check_running()
                 if time.monotonic() >= deadline_s:
@@ -117,7 +122,7 @@ class Launch:
     async def advance(self) -> int:
         """Perform every step that is possible now. Raise `Waiting` if steps remain."""
         wallet = self._wallets[self._folder.name]
-        level = await _fetch_level(wallet)
+        level = await self._fetch_level(wallet)
         if self._founding is not None:
             if level < self._target_level and self._descriptor.validator is not None:
                 await self._publish_readiness()
@@ -133,6 +138,27 @@ class Launch:
         if self._must_replace_seed:
             await self._replace_own_seed(wallet)
         return level
+
+    async def _fetch_level(self, wallet: Wallet) -> int:
+        """Return the protocol level, once the party's validator or a quorum has a final block.
+
+        A bank on a confidential network lists every validator, and one of them must not block it.
+        """
+        network = await wallet.level()
+        self._node_errors = [
+            self._describe_node_error(node.name, node.error)
+            for node in network.nodes
+            if node.error is not None
+        ]
+        if self._node_errors and len(network.knowing(1)) < network.quorum:
+            raise Waiting(self._node_errors[0])
+        return network.level
+
+    def _describe_node_error(self, name: str, error: WalletError) -> str:
+        message = f"the node of {name}: {error.message}"
+        if error.code == "UNAUTHENTICATED" and self._descriptor.node is None:
+            return f"{message} Its operator must run `tallystick node host-bank`."
+        return message
 
     async def _publish_readiness(self) -> None:
         wallet = self._wallets[OPERATOR]
@@ -238,15 +264,6 @@ class Launch:
         await _send(wallet, approval)
         self._seed_marker.touch()
         self._must_replace_seed = False
-
-
-async def _fetch_level(wallet: Wallet) -> int:
-    """Return the protocol level of the validator that the party uses, once it has a final block."""
-    network = await wallet.level()
-    for node in network.nodes:
-        if node.error is not None:
-            raise Waiting(f"the node of {node.name}: {node.error.message}")
-    return network.level
 
 
 def _generate_id() -> PaymentId:
