@@ -7,7 +7,7 @@ from typing import Final
 from tallystick.network.wire.bank_directory import Bank, Banks
 from tallystick.network.wire.ids import AccountId
 from tallystick.wallet._api.base import WalletBase
-from tallystick.wallet.errors import Denied, NotFound, WalletError
+from tallystick.wallet.errors import Denied, NotFound, Unreachable, WalletError
 
 BANKS_LEVEL: Final = 7
 """The first protocol level at which banks can be admitted."""
@@ -63,11 +63,14 @@ class BankQueriesMixin(WalletBase):
         """
         if self.signer is None or self._find_root_bank() is not None:
             return
+        self._account_search_outage = None
         try:
             async with asyncio.timeout(self.endpoints.patience.unreachable_s):
                 await self.learn_banks()
                 if self.own_account is None and self.signer.key:
                     self.own_account = await self._find_admitted_root(self.signer.key)
+        except Unreachable as error:
+            self._account_search_outage = error
         except (WalletError, TimeoutError) as error:
             reason = error.message if isinstance(error, WalletError) else "timed out"
             self._account_search_note += f". The search of admitted banks failed: {reason}"

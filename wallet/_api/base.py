@@ -92,6 +92,8 @@ class WalletBase:
     """
     _account_search_note = " (a bank's key in the genesis file)"
     """Where the wallet looked for the signer's key, or why it could not."""
+    _account_search_outage: Unreachable | None = None
+    """The error of the last search for the signer's key, if too few nodes responded."""
     _reported_level = 0
     """A protocol level that a node has reported. The level never decreases."""
 
@@ -101,8 +103,11 @@ class WalletBase:
 
         Raises:
             BadFile: No account was given, and the signer's key is not a participant's root key.
+            Unreachable: No account was given, and the nodes did not respond to the search for it.
         """
         if self.own_account is None:
+            if self._account_search_outage is not None:
+                raise self._account_search_outage
             raise BadFile(
                 "cannot tell which account to use: no account was given, and the signer's key "
                 f"is not a participant's root key{self._account_search_note}",
