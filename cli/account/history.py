@@ -256,6 +256,8 @@ async def _save_proven_statement(wallet: "Wallet", period: str, out: Path) -> in
                 "The books service will now store proofs twice a day. Try again after the "
                 "period has ended."
             )
+            if wallet.network.confidential and wallet.network.book_shards:
+                hint += " Feed books can prove only periods that begin after the first proof."
             raise NotFound(f"There are no proofs yet: {error.detail}", hint=hint) from None
         content = statement_to_bytes(await _wait_for_proven_statement(wallet, period))
     write_output(out, content, replace=True)

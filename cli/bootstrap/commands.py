@@ -303,7 +303,7 @@ def _print_running_network(
     pages = [
         f"{url} (sign in with {runner.folder / 'tokens' / (owner if bank_urls else bank)}.jwt)"
         for owner, url in books_urls.items()
-    ] or ["not running: install the extra `books`"]
+    ] or ["not running: install the extra `books`, which history and statements also need"]
     print_result(
         as_json,
         document | {"books": books_url, "bank_books": bank_urls, "first_payment": command},

@@ -24,6 +24,8 @@ def diagnose_shards(path: Path, token_path: Path | None = None) -> Finding:
         network = NetworkFile.load(path)
     except BadFile as error:
         return error_finding("network file", error.message)
+    if network.confidential:  # a bank's file lists only its own books, and operators need none
+        return ok_finding(_SUBJECT, f"feed books listed: {len(network.book_shards) or 'none'}")
     if not network.book_shards:
         return ok_finding(
             _SUBJECT,
@@ -31,8 +33,6 @@ def diagnose_shards(path: Path, token_path: Path | None = None) -> Finding:
         )
     covered = {bank for shard in network.book_shards for bank in shard.banks}
     banks = _load_banks(network, token_path)
-    if network.confidential:  # a bank's file lists only its own books, and operators need none
-        return ok_finding(_SUBJECT, f"the feed books of {len(covered)} banks are listed")
     missing = ", ".join(bank.name for bank in banks if bank.id not in covered)
     if not missing and (unknown := [str(bank) for bank in covered if bank not in banks]):
         message = f"a shard lists bank {', '.join(sorted(unknown))}, which is not known to exist"

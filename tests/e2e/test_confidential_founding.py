@@ -7,6 +7,7 @@ import shutil
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -165,10 +166,15 @@ def test_founded_network_admits_a_bank_that_builds_its_own_books(parties: Partie
     assert "operators.json" in invoke("network", "describe", *own_file).stderr
     parties.describe("bank-c", "north/operators.json", "--bank-id", 9)
     run("bank", "admit", "exchange/bank-c.descriptor.json", "--yes", *act_as("north"))
-    for name in OPERATORS:
-        config = "--config", f"{name}/node/node.toml"
-        run("node", "host-bank", "exchange/bank-c.descriptor.json", "--bank-id", 9, *config)
+    host_bank = "node", "host-bank", "exchange/bank-c.descriptor.json", "--bank-id", 9, "--config"
+    for name in OPERATORS[1:]:
+        run(*host_bank, f"{name}/node/node.toml")
     parties.launch(("bank-c",))
+    output = invoke("network", "launch", "--folder", "bank-c").output
+    assert "finished without the node of north" in output
+    assert "must run `tallystick node host-bank`" in output
+    run(*host_bank, "north/node/node.toml")
+    wait_until(lambda: list_verdicts("bank-c") == [Verdict.OK], "north refuses bank-c", BUSY_S)
     parties.start("bank-c")
     run("pay", get_account("bank-c"), "2.00", "USD", *act_as("bank-a"))
 
@@ -179,6 +185,15 @@ def test_founded_network_admits_a_bank_that_builds_its_own_books(parties: Partie
             with pytest.raises(Denied):
                 wallet.balance(get_account("bank-a"))
         parties.wait_for_history(name, amounts)
+
+    statement = "account", "statement", "--proven", "--out", "statement.json", *act_as("bank-b")
+    result = invoke(*statement, datetime.now(UTC).year)
+    assert (result.exit_code, "only periods that begin after" in result.stderr) == (3, True)
+
+    # An admitted bank looks up its own account, so an outage must not look like a usage error.
+    for name in OPERATORS:
+        parties.runners.pop(name).close()
+    assert invoke("account", "balance", *act_as("bank-c")).exit_code == 5
 
 
 async def _skip_drop_replaced(*_: object) -> None:

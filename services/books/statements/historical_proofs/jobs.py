@@ -30,7 +30,8 @@ OPEN_MAX: Final = 100
 
 NOT_ON_FEED_MESSAGE: Final = (
     "these books follow one bank's feed, so they cannot replay the ledger to prove a past period. "
-    "Enable statement proofs for the account to prove later periods"
+    "If statement proofs were enabled before the period began, try again 12 hours after its end. "
+    "Otherwise, only later periods can be proven"
 )
 
 PROOF_JOBS: Final = Table(

@@ -143,6 +143,11 @@ def test_doctor_reports_bank_without_shard(
     assert (finding.verdict, says in finding.says) == (verdict, True)
 
 
+def test_doctor_does_not_expect_full_books_to_serve_confidential_banks(tmp_path: Path) -> None:
+    path = _write_network_file(tmp_path, books=[UNREACHABLE_ENDPOINT], confidential=True)
+    assert diagnose_shards(path).says == "feed books listed: none"
+
+
 def test_shard_entry_requires_bank_list(tmp_path: Path) -> None:
     with pytest.raises(BadFile, match=r"book_shards: .*banks"):
         NetworkFile.load(_write_network_file(tmp_path, book_shards=[UNREACHABLE_ENDPOINT]))
