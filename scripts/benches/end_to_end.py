@@ -89,6 +89,7 @@ async def measure_channels(
             "per_s": round(per_s, 1),
             "p50_ms": round(percentile(latencies_ms, 50)),
             "p99_ms": round(percentile(latencies_ms, 99)),
+            "connection_errors": hubs.connection_errors,
             "cpu_ms": cpu_ms,
         }
         await wait_until_idle()
@@ -206,6 +207,7 @@ def build_table(result: dict[str, Any]) -> Table:
         (f"÷ plain rate of {result['plain_per_s']:,.0f}/s", "ratio"),
         ("p50 at half the rate, ms", "p50_ms"),
         ("p99 at half the rate, ms", "p99_ms"),
+        ("connection errors", "connection_errors"),
     ):
         table.add_row(label, *(str(run[field]) for run in runs))
     for row in screened_network.format_cpu_rows([run["cpu_ms"] for run in runs]):

@@ -18,9 +18,7 @@ from tallystick.server.bounds import IDLE_CONNECTION_S, REQUESTS_PER_PRINCIPAL_M
 
 POLL_S = 0.01
 RETRY_S = 0.1
-"""Pause before a request that was rate-limited or answered with PDNG is sent again."""
-HANDSHAKES_MAX = 16
-"""Concurrent TLS handshakes. A busy gateway resets those that take longer than its timeout."""
+"""Pause before a request is sent again after a 429, a PDNG or a connection error."""
 KEEP_ALIVE_S = IDLE_CONNECTION_S - 15
 """Shorter than the gateway's limit, so that no request is sent on a connection that it closes."""
 STATUS, MESSAGE = "ACSC", "delivered message"
@@ -29,23 +27,11 @@ _UETR = re.compile(rb"UETR>([0-9a-f-]{36})<")
 
 
 def open_session(gateway: LocalGateway) -> aiohttp.ClientSession:
-    """Return a session with the gateway's bank's token, which opens few connections at a time."""
-    handshakes = asyncio.Semaphore(HANDSHAKES_MAX)
-
-    async def begin_handshake(*_: object) -> None:
-        await handshakes.acquire()
-
-    async def end_handshake(*_: object) -> None:
-        handshakes.release()
-
-    trace = aiohttp.TraceConfig()
-    trace.on_connection_create_start.append(begin_handshake)
-    trace.on_connection_create_end.append(end_handshake)
+    """Return a session with the gateway's bank's token."""
     context = pinned_tls_context(gateway.certificate)
     return aiohttp.ClientSession(
         connector=aiohttp.TCPConnector(limit=0, ssl=context, keepalive_timeout=KEEP_ALIVE_S),
         headers={"Authorization": f"Bearer {gateway.network.token(gateway.bank)}"},
-        trace_configs=[trace],
     )
 
 
@@ -71,6 +57,7 @@ class PaymentHubs:
         """The files that have not appeared yet, by kind and UETR."""
         self._request_slots = asyncio.Semaphore(REQUESTS_PER_PRINCIPAL_MAX)
         self.sent = 0
+        self.connection_errors = 0
 
     async def pay(self, channel: str) -> float:
         """Send one payment, and return the milliseconds until it is complete."""
@@ -131,10 +118,10 @@ class PaymentHubs:
             try:
                 async with self._session.post(url, data=message) as response:
                     content = await response.read()
-            except aiohttp.ClientError as error:
-                raise ScriptError(f"a request to the gateway failed: {error!r}") from None
-            if response.status != 429 and _is_settled(content):
-                return
+                if response.status != 429 and _is_settled(content):
+                    return
+            except aiohttp.ClientConnectionError:
+                self.connection_errors += 1
             await asyncio.sleep(RETRY_S)
 
 
