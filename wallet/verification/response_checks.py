@@ -135,13 +135,11 @@ class Checker:
         self._member_pins = {member.tls_key_hash for member in genesis.members}
 
     def is_member(self, pin: bytes) -> bool:
-        """Return whether a pinned TLS key belongs to a validator, according to the genesis document
-        or the latest verified epoch.
-        """
-        latest_members = self._verifier.newest.members
-        return pin in self._member_pins or any(
-            pin == member.tls_key_hash for member in latest_members
-        )
+        """Return whether a pinned TLS key belongs to a validator of the latest verified epoch."""
+        newest = self._verifier.newest
+        if newest.epoch == 0:
+            return pin in self._member_pins
+        return any(pin == member.tls_key_hash for member in newest.members)
 
     @property
     def members(self) -> MemberSet:

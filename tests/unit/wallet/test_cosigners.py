@@ -126,3 +126,12 @@ async def test_relayed_signature_counts_once():
     validators.tamper = lambda node, record: only_signature
     with pytest.raises(Unreachable, match="Only 1 of the 2"):
         await validators.reader.record("rules")
+
+
+async def test_retired_validators_tls_key_no_longer_counts():
+    validators = FakeValidators({0: 1, 2: 1, 3: 1, 101: 1})
+    checker = validators.reader._checker
+    staying, retired = (member.tls_key_hash for member in checker.genesis.members[:2])
+    assert checker.is_member(retired)
+    await validators.reader.record("rules")
+    assert (checker.is_member(staying), checker.is_member(retired)) == (True, False)
