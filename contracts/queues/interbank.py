@@ -67,6 +67,8 @@ def _find_stop_reason(
     if not working_set.level.binding_business_day:
         return None
     priority = Priority.NORMAL if isinstance(payment, Transfer) else payment.priority
+    # A closed day in any leg comes first, or the reason would reveal the queue of an earlier leg.
+    is_blocked = False
     for leg in own_legs(payment):
         bank = _find_bank(working_set, leg.debtor)
         if bank == _find_bank(working_set, leg.creditor):
@@ -77,9 +79,10 @@ def _find_stop_reason(
             return reason
         if is_suspended(working_set, bank):  # its queue cannot move, and must not block a capture
             continue
-        if working_set.queues.must_wait(bank, leg.asset, leg.debtor, priority):
-            return RejectReason.BLOCKED_BY_QUEUE
-    return None
+        is_blocked = is_blocked or working_set.queues.must_wait(
+            bank, leg.asset, leg.debtor, priority
+        )
+    return RejectReason.BLOCKED_BY_QUEUE if is_blocked else None
 
 
 def _find_stopped_accounts(working_set: WorkingSet, bank: int, asset: str) -> frozenset[bytes]:

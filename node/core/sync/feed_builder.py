@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from tallystick.network.proofs.feed_pages import (
     FEED_VERSION,
     PAGE_BLOCKS_MAX,
@@ -11,6 +13,7 @@ from tallystick.network.proofs.feed_pages import (
     FeedSummary,
     summarize_blocks,
 )
+from tallystick.network.proofs.incoming_findings import CreditFindings
 from tallystick.network.proofs.pruned_tree import select_gap_roots
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import OUTCOME, Outcome2
@@ -99,7 +102,7 @@ class FeedBuilder:
     def _add_block(self, indexed: IndexedBlock) -> None:
         record, entries = indexed.record, indexed.list_entries(self._bank)
         sizes = (len(record.bodies), len(record.outcomes)) if entries else (0, 0)
-        incoming = tuple([credit for credit in indexed.incoming if credit.bank == self._bank])
+        incoming = _select_incoming(indexed, self._bank)
         outline = record.header, record.result, sizes, entries, incoming, indexed.announced
         if entries and self._last_height is None:
             self._blocks.append(FeedBlock(*outline, *_select_rows(indexed, entries)))
@@ -125,6 +128,21 @@ class FeedBuilder:
             raise Refused(
                 RejectReason.BAD_REQUEST, f"A page covers at most {PAGE_BLOCKS_MAX} blocks."
             )
+
+
+def _select_incoming(indexed: IndexedBlock, bank: int) -> tuple[CreditFindings, ...]:
+    """Return a bank's findings on incoming payments. The log merges adjacent findings on a credit,
+    so merge again: an unmerged pair would reveal another bank's finding between them.
+    """
+    merged: list[CreditFindings] = []
+    for credit in indexed.incoming:
+        if credit.bank != bank:
+            continue
+        if merged and replace(merged[-1], results=credit.results) == credit:
+            merged[-1] = replace(credit, results=merged[-1].results + credit.results)
+        else:
+            merged.append(credit)
+    return tuple(merged)
 
 
 def _select_rows(

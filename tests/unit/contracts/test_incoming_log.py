@@ -13,8 +13,9 @@ from tallystick.network.wire.transactions import Ruling
 from tests.ledger_actions import limit_row
 from tests.vectors.levels.controls import HELD, NO_DEBITS, REVIEW
 from tests.vectors.levels.instructions import AUTHORIZED, CAPTURE, COMMITTED
-from tests.vectors.levels.queues import LARGE, UNFUNDED, QueueScenario
+from tests.vectors.levels.queues import LARGE, MAY_QUEUE, UNFUNDED, QueueScenario
 from tests.vectors.levels.scenario import DAY_MS, Scenario
+from tests.vectors.levels.settlement import make_short_day
 
 ROWS = limit_row("received_amount", 10, action=REPORT), limit_row("received_amount", 500)
 
@@ -112,3 +113,20 @@ def test_report_finding_is_invisible_to_payer_bank() -> None:
         return result.outcomes, result.findings
 
     assert get_payer_bank_view(49) == get_payer_bank_view(50)
+
+
+def test_closed_asset_hides_the_queue_of_a_deals_other_asset() -> None:
+    s = QueueScenario(7)
+    day = make_short_day(s, s.now_ms)
+    legs = [
+        s.leg(s.alice, s.bob, 7, "JPY"),
+        s.leg(s.alice, s.bob, 7),
+        s.leg(s.bob, s.alice, 1, "JPY"),
+    ]
+    terms = 1, legs, s.now_ms + DAY_MS
+    s.expect(s.calendar(s.central, day, s.day(3)), s.transfer(s.bob, s.alice, 7, asset="JPY"))
+    s.expect((s.commit(s.alice, *terms), COMMITTED))
+    urgent = s.split(s.alice, (s.bob, 9, "JPY"), options=MAY_QUEUE, priority=2)
+    s.expect((urgent, UNFUNDED))
+    s.skip_to(day.close_ms)
+    s.expect((s.commit(s.bob, *terms), "BUSINESS_DAY_CLOSED"))

@@ -1,12 +1,14 @@
 """Validators derive the same feed from recent and stored blocks, and never sign what they lack."""
 
 import asyncio
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 from msgspec.structs import replace
 
 from tallystick.network.proofs.feed_pages import check_feed_block
+from tallystick.network.proofs.incoming_findings import CreditFindings, RuleResult
 from tallystick.network.wire.errors import Refused
 from tallystick.node.api.cpu_throttle import CpuThrottle
 from tallystick.node.core.ledger import schema
@@ -40,6 +42,13 @@ def test_recent_blocks_give_same_feed_as_stored_blocks(monkeypatch):
         for block in stored_blocks:
             check_feed_block(block)
     assert not readers[ledger].start_feed_page(ALDER, 2, None).add_cached_blocks()
+
+
+def test_grouping_of_findings_does_not_reveal_another_banks_finding():
+    own = CreditFindings(ALDER, bytes(20), bytes(32), "USD", 5, (RuleResult(100, 3, 0, 5, 1),))
+    twice = replace(own, results=own.results * 2)
+    for logged in ([twice], [own, replace(own, bank=BIRCH), own]):
+        assert feed_builder._select_incoming(SimpleNamespace(incoming=logged), ALDER) == (twice,)
 
 
 def test_cosigner_refuses_range_that_no_page_covers(monkeypatch):

@@ -92,7 +92,7 @@ def test_queue_api_matches_schemas(pages, nodes):
     (gridlock,) = get(
         derive_model(queue_schemas.Gridlocks), "/v1/gridlock", pages.supervisor
     ).assets
-    assert gridlock.shortfall_minor == str(78 * MILLION)
+    assert gridlock.short_minor == str(78 * MILLION)
     calendar = get(derive_model(queue_schemas.BusinessCalendar), "/v1/calendar?asset=USD")
     assert (calendar.date, calendar.phase, len(calendar.days)) == ("2026-01-07", "open", 2)
     for bad_query in ("asset=USD", f"asset=USD&bank={ALDER}&date=2027-01-01", "bank=2&date=monday"):
