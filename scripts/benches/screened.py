@@ -1,12 +1,14 @@
 """Compare the throughput of concurrent payers at two banks, of which only one screens.
 
 Each payer has its own account and SDK wallet, and waits for one payment at a time. Both banks run a
-books service, and take turns. Each rate is the median of its rounds. Nobody is on the list, so a
-payment that does not settle was declined wrongly.
+books service, and take turns. Each rate is the median of its rounds. No payer is on the list, so a
+payment that does not settle was declined wrongly. The run fails if a payment to a listed name
+settles.
 """
 
 import argparse
 import asyncio
+import csv
 import secrets
 import time
 from collections.abc import Sequence
@@ -20,7 +22,7 @@ from rich.table import Table
 from benches import screened_network
 from benches.measurement import describe_machine
 from benches.runner import run_and_report
-from benches.screened_network import BANKS, BenchBank
+from benches.screened_network import BANKS, LIST_FILE, BenchBank
 from localnet.bulk_client import (
     NodeClient,
     TransactionFactory,
@@ -28,12 +30,14 @@ from localnet.bulk_client import (
     load_root_signer,
     submit_until_final,
 )
-from localnet.network import LocalNetwork
-from tallystick import LocalSigner, Settled, Wallet
+from localnet.network import BUSY_S, LocalNetwork, ScriptError
+from tallystick import LocalSigner, Settled, Timeouts, Wallet
 from tallystick.network.wire.ids import AccountId
 
 MODES = ("screened", "unscreened")
 """The modes of `BANKS`, in their order."""
+TIMEOUTS = Timeouts(connect_s=30, answer_s=30, unreachable_s=BUSY_S)
+"""All wallets connect at the same time from one process, which can exceed the default timeouts."""
 
 
 async def open_payers(network: LocalNetwork, bank: str, count: int) -> list[Wallet]:
@@ -57,12 +61,12 @@ async def open_payers(network: LocalNetwork, bank: str, count: int) -> list[Wall
     async with NodeClient.for_node(network, node, "central-bank") as client:
         await submit_until_final(client, issues)
     return [
-        Wallet(network.folder, signer, account, network.token(bank))
+        Wallet(network.folder, signer, account, network.token(bank), timeouts=TIMEOUTS)
         for signer, account in zip(signers, accounts, strict=True)
     ]
 
 
-async def measure_round(payers: Sequence[Wallet], count: int) -> tuple[float, int]:
+async def make_payments(payers: Sequence[Wallet], count: int) -> tuple[float, int]:
     """Make `count` payments, and return the rate and the number that did not settle."""
     numbers = iter(range(count))
     declined = 0
@@ -79,36 +83,61 @@ async def measure_round(payers: Sequence[Wallet], count: int) -> tuple[float, in
     return count / (time.monotonic() - started_s), declined
 
 
-async def compare_banks(network: LocalNetwork, options: argparse.Namespace) -> dict[str, Any]:
-    names = screened_network.write_sanctions_list(network, options.names, options.payers)
-    payers = [await open_payers(network, name, options.payers) for name in BANKS]
-    bank, _ = [await asyncio.to_thread(BenchBank.create, network, name) for name in BANKS]
-    rows = (f"{name},{payer.account.hex()}\n" for name, payer in zip(names, payers[0], strict=True))
+def start_screening(
+    bank: BenchBank, payers: Sequence[Wallet], listed: AccountId, names_count: int
+) -> None:
+    """Name the bank's payers, give `listed` a name from the list, and start the fraud service."""
+    network = bank.gateway.network
+    names = screened_network.write_sanctions_list(network, names_count, len(payers))
+    with (network.folder / LIST_FILE).open() as file:
+        names.append(next(csv.DictReader(file))["name"])
+    accounts = [*(payer.account for payer in payers), listed]
+    rows = (f"{name},{account.hex()}\n" for name, account in zip(names, accounts, strict=True))
     (network.folder / "payees.csv").write_text("name,account\n" + "".join(rows))
     bank.run_command("payees", "import", "payees.csv")
     bank.start_screening()
+    bank.wait_for_fraud_service()
+
+
+async def measure_round(bank: BenchBank, payers: Sequence[Wallet], count: int) -> dict[str, Any]:
+    """Measure one round. Its CPU time includes the work that follows the last payment."""
+    network = bank.gateway.network
+    cpu_before_s, payers_before_s = screened_network.read_cpu_s(network), time.process_time()
+    per_s, declined = await make_payments(payers, count)
+    payers_ms = round(1_000 * (time.process_time() - payers_before_s) / count, 2)
+    await asyncio.to_thread(bank.wait_for_fraud_service)
+    cpu_ms = screened_network.compute_cpu_ms(network, cpu_before_s, count)
+    return {"per_s": per_s, "declined": declined, "cpu_ms": {"payers": payers_ms, **cpu_ms}}
+
+
+def summarize_rounds(rounds: Sequence[dict[str, Any]]) -> dict[str, Any]:
+    """Return the medians without the first round, and the declined payments of all rounds."""
+    warm_up, *measured = rounds
+    return {
+        "per_s": round(median(run["per_s"] for run in measured), 1),
+        "declined": sum(run["declined"] for run in rounds),
+        "cpu_ms": {
+            name: median(run["cpu_ms"][name] for run in measured) for name in warm_up["cpu_ms"]
+        },
+    }
+
+
+async def compare_banks(network: LocalNetwork, options: argparse.Namespace) -> dict[str, Any]:
+    bank, _ = [await asyncio.to_thread(BenchBank.create, network, name) for name in BANKS]
+    listed, *screened = await open_payers(network, BANKS[0], 1 + options.payers)
+    unscreened = await open_payers(network, BANKS[1], options.payers)
+    await asyncio.to_thread(start_screening, bank, screened, listed.account, options.names)
     rounds: dict[str, list[dict[str, Any]]] = {mode: [] for mode in MODES}
     async with AsyncExitStack() as stack:
-        for wallet in (*payers[0], *payers[1]):
+        for wallet in (*screened, *unscreened):
             await stack.enter_async_context(wallet)
-        await asyncio.to_thread(bank.wait_for_fraud_service)
-        for count in (options.payers, *[options.payments] * options.rounds):  # with a warm-up
-            for mode, wallets in zip(MODES, payers, strict=True):
-                cpu_before_s = screened_network.read_cpu_s(network)
-                per_s, declined = await measure_round(wallets, count)
-                await asyncio.to_thread(bank.wait_for_fraud_service)
-                cpu_ms = screened_network.compute_cpu_ms(network, cpu_before_s, count)
-                rounds[mode].append({"per_s": per_s, "declined": declined, "cpu_ms": cpu_ms})
-    return {
-        mode: {
-            "per_s": round(median(run["per_s"] for run in runs[1:])),
-            "declined": sum(run["declined"] for run in runs),
-            "cpu_ms": {
-                name: median(run["cpu_ms"][name] for run in runs[1:]) for name in network.running
-            },
-        }
-        for mode, runs in rounds.items()
-    }
+        # The first round is a warm-up, in which the online model learns from every payment.
+        for _ in range(1 + options.rounds):
+            for mode, payers in zip(MODES, (screened, unscreened), strict=True):
+                rounds[mode].append(await measure_round(bank, payers, options.payments))
+        if isinstance(await screened[0].pay(listed.account, "0.01", "USD"), Settled):
+            raise ScriptError("a payment to a listed name settled, so the bank does not screen")
+    return {mode: summarize_rounds(runs) for mode, runs in rounds.items()}
 
 
 def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
@@ -121,7 +150,7 @@ def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
 
 def build_table(result: dict[str, Any]) -> Table:
     table = Table("", *MODES, title=f"screened ÷ unscreened: {result['ratio']:.2f}")
-    table.add_row("payments/s", *(str(result[mode]["per_s"]) for mode in MODES))
+    table.add_row("payments/s", *(f"{result[mode]['per_s']:,.0f}" for mode in MODES))
     table.add_row("declined", *(str(result[mode]["declined"]) for mode in MODES))
     for row in screened_network.format_cpu_rows([result[mode]["cpu_ms"] for mode in MODES]):
         table.add_row(*row)
