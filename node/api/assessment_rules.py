@@ -7,9 +7,9 @@ every kind of payment. `scored_submitter` obtains the attestations.
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import cache
 from typing import Final, NamedTuple, TypeAlias
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.contracts.aml.active_limits import active_rules
 from tallystick.contracts.aml.measures import Source
 from tallystick.contracts.aml.measures.assessments import FRAUD_SCORE, SCREENING
@@ -52,6 +52,8 @@ from tallystick.node.api.ports import AccountView, Ledger
 
 _OutgoingPayment: TypeAlias = Transfer | Payment | Instruction
 
+TEMPLATES_MAX: Final = 1_024
+"""Maximum number of cached needs. Payments with the same bank, tier and assets share one."""
 _SCORED_KINDS: Final = (NUMBER_BY_KIND[Payment],)
 _ASSESSED_KINDS: Final = (
     NUMBER_BY_KIND[Transfer],
@@ -82,10 +84,18 @@ class AssessmentNeed(NamedTuple):
         return self.is_required or bool(self.screeners)
 
 
+class _RuleKey(NamedTuple):
+    """Everything about a payment that selects its rules."""
+
+    bank: int
+    tier: int
+    assets: tuple[str, ...]
+    is_scored_kind: bool
+    account_controls: bytes | None
+
+
 class LedgerAssessmentRules:
-    """Reads the ledger's rules on assessments. Rule R28's settings are cached until the next
-    block.
-    """
+    """Reads the ledger's rules on assessments, and caches them until the next block."""
 
     def __init__(
         self, reader: Callable[[], Ledger], digest: Callable[[_OutgoingPayment], bytes]
@@ -93,6 +103,7 @@ class LedgerAssessmentRules:
         self._reader, self._digest = reader, digest
         self._cached_height = 0  # genesis requires no scores
         self._cached_score_rules: dict[tuple[str, int], ScoreRule] = {}
+        self._templates: BoundedCache[_RuleKey, AssessmentNeed] = BoundedCache(limit=TEMPLATES_MAX)
 
     def find_needs(
         self, bodies: Sequence[bytes], bank: ParticipantId | None
@@ -108,37 +119,26 @@ class LedgerAssessmentRules:
         has_rows = reader.may_need_assessments
         if not (score_rules or has_rows):
             return needs
-        get_holder = cache(self._get_role_holder)
-        is_binding = decode_level(reader.record(LEVEL_KEY)).binding_orders
         kinds = _ASSESSED_KINDS if has_rows else _SCORED_KINDS
         for raw, payment in _decode_payments(bodies, kinds):
             payer = reader.account(payment.account)
             if payer is None or bank not in (None, payer.participant):
                 continue
-            rules = list(_iter_attested_rules(reader, payment, payer))
-            score_rule = None
-            if isinstance(payment, Payment):
-                score_rule = score_rules.get((payment.asset, payer.tier))
-            waits_ms = [rule.row.wait_ms for rule in rules]
-            wait_ms = max([score_rule.within_ms if score_rule else 0, *waits_ms])
-            if not (wait_ms and _has_payer_keys(payment, payer)):
+            key = _build_rule_key(reader, payment, payer)
+            need = self._templates.get(key) or self._templates.put(key, self._build_template(key))
+            if not (need.wait_ms and _has_payer_keys(payment, payer)):
                 continue
             digest = self._digest(payment)
             if not _can_still_be_ordered(payment, digest, reader):
                 continue
-            is_required = any(rule.row.if_missing >= HOLD for rule in rules)
-            is_required |= bool(score_rule and score_rule.none_waits)
-            services, screeners, network_screener = _select_services(
-                rules, score_rule is not None, payer.participant, get_holder, is_binding
-            )
             # The ledger keeps a service's first attestation, so a retry need not ask again.
             remaining = frozenset(
-                service for service in services if not reader.record(attested_key(service, digest))
+                service
+                for service in need.services
+                if not reader.record(attested_key(service, digest))
             )
-            if remaining or not services:
-                needs[raw] = AssessmentNeed(
-                    digest, wait_ms, is_required, remaining, screeners, network_screener
-                )
+            if remaining or not need.services:
+                needs[raw] = need._replace(digest=digest, services=remaining)
         return needs
 
     def assesses(self) -> bool:
@@ -169,16 +169,38 @@ class LedgerAssessmentRules:
         """Return whether an account has the network's `score` or `screening` role."""
         return account in map(self._get_role_holder, (_SCORER_ROLE_KEY, _SCREENER_ROLE_KEY))
 
+    def _build_template(self, key: _RuleKey) -> AssessmentNeed:
+        """Return the need of any payment with this key, without a digest and with all services."""
+        reader = self._reader()
+        rules = list(_iter_attested_rules(reader, key))
+        score_rule = None
+        if key.is_scored_kind:
+            score_rule = self._get_score_rules(reader).get((key.assets[0], key.tier))
+        waits_ms = [rule.row.wait_ms for rule in rules]
+        wait_ms = max([score_rule.within_ms if score_rule else 0, *waits_ms])
+        if not wait_ms:
+            return AssessmentNeed(b"", 0)
+        is_required = any(rule.row.if_missing >= HOLD for rule in rules)
+        is_required |= bool(score_rule and score_rule.none_waits)
+        is_binding = decode_level(reader.record(LEVEL_KEY)).binding_orders
+        services = _select_services(
+            rules, score_rule is not None, key.bank, self._get_role_holder, is_binding
+        )
+        return AssessmentNeed(b"", wait_ms, is_required, *services)
+
     def _get_role_holder(self, key: bytes) -> bytes | None:
         value = self._reader().record(key)
         holder = NO_ACCOUNT if value is None else ROLE.decode(value).holder
         return None if holder == NO_ACCOUNT else holder
 
     def _get_score_rules(self, reader: Ledger) -> Mapping[tuple[str, int], ScoreRule]:
-        """Return rule R28's settings, for each asset and tier that has the rule."""
+        """Return rule R28's settings, for each asset and tier that has the rule. After a new
+        block, this also discards the cached needs.
+        """
         if reader.height != self._cached_height:
             active = active_rules(reader.record(RULES_KEY), reader.height + 1)
             self._cached_height = reader.height
+            self._templates.clear()
             self._cached_score_rules = {
                 key: rules.score.rule for key, rules in active.items() if rules.score
             }
@@ -240,21 +262,26 @@ def _decode_payments(
     return payments
 
 
-def _iter_attested_rules(
-    reader: Ledger, payment: _OutgoingPayment, payer: AccountView
-) -> Iterator[Rule]:
+def _build_rule_key(reader: Ledger, payment: _OutgoingPayment, payer: AccountView) -> _RuleKey:
+    assets = payment.totals_by_asset() if isinstance(payment, Instruction) else (payment.asset,)
+    controls = None
+    if reader.may_need_assessments:
+        controls = reader.record(controls_key(payment.account, payer.seed))
+    is_scored_kind = isinstance(payment, Payment)
+    return _RuleKey(payer.participant, payer.tier, tuple(assets), is_scored_kind, controls)
+
+
+def _iter_attested_rules(reader: Ledger, key: _RuleKey) -> Iterator[Rule]:
     """Yield each attested row that applies to an asset that the sender pays."""
     if not reader.may_need_assessments:
         return
-    value = reader.record(controls_key(payment.account, payer.seed))
+    value = key.account_controls
     account_limits = {} if value is None else dict(CONTROLS_RECORD.decode_trusted(value).limits)
-    for asset in (
-        payment.totals_by_asset() if isinstance(payment, Instruction) else (payment.asset,)
-    ):
-        records = (reader.record(policy_key(bank, asset)) for bank in (None, payer.participant))
+    for asset in key.assets:
+        records = (reader.record(policy_key(bank, asset)) for bank in (None, key.bank))
         rules = (
             build_policy(*records)
-            .tiers[payer.tier]
+            .tiers[key.tier]
             .with_rows(Source.ACCOUNT, account_limits.get(asset))
             .rules
         )

@@ -22,6 +22,7 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.score_request import Question
+from tallystick.network.wire.transactions import Attest
 from tallystick.network.wire.transactions.codec import TRANSACTION, body_id, body_ids
 from tallystick.node.api.assessment_queue import AssessmentQueue, Attested, QueuedPayment
 from tallystick.node.api.assessment_rules import AssessmentNeed, LedgerAssessmentRules
@@ -70,9 +71,9 @@ class _Progress:
             for payment in payments:
                 queue_s = self._queue_s if payment.need.is_strict else 0
                 groups[queue, max(queue_s, payment.need.wait_ms / 1_000)].append(payment)
-        results = await asyncio.gather(
-            *(queue.assess(payments, queue_s) for (queue, queue_s), payments in groups.items())
-        )
+        waits = [queue.assess(payments, queue_s) for (queue, queue_s), payments in groups.items()]
+        # A single wait, the usual case, needs no task.
+        results = [await waits[0]] if len(waits) == 1 else await asyncio.gather(*waits)
         for attested, unanswered in results:
             for raw, (service, answer) in attested.items():
                 if answer.state == "final":
@@ -147,7 +148,8 @@ class ScoredSubmitter:
             return await self._node.submit(bodies, wait, participant, timeout_s)
         started_s = time.monotonic()
         progress = _Progress(needs, min(timeout_s, QUEUE_S_MAX))
-        await progress.collect_attestations(self._assign_to_urls(needs, payee_credentials))
+        if self._score_client or self._screening_client:
+            await progress.collect_attestations(self._assign_to_urls(needs, payee_credentials))
         await progress.collect_attestations(self._assign_to_services(progress, payee_credentials))
         self._count_results(progress)
         timeout_s = max(
@@ -183,8 +185,6 @@ class ScoredSubmitter:
     ) -> _Assignments:
         """Assign payments to the configured URLs, unless all of their services are connected."""
         assignments: _Assignments = defaultdict(list)
-        if not (self._score_client or self._screening_client):
-            return assignments
         connected = {service for service, queue in self._queues.items() if queue.is_connected}
         for raw, need in needs.items():
             absent = set(need.services - connected)
@@ -229,7 +229,8 @@ class ScoredSubmitter:
                 missing += 1
                 absent |= need.services - attesters
         self._scored.inc(scored)
-        self._missing.inc(missing)
+        if missing:
+            self._missing.inc(missing)
         for service in absent:
             if not self.get_queue(service).is_connected:
                 self._report_failure(service.hex(), "the service is not connected to this node")
@@ -252,7 +253,12 @@ class ScoredSubmitter:
             self._report_failure(service_name, f"the service returned invalid data: {error}")
             return {}
         # These bypass the per-bank submission check, so accept only authorized attestations.
-        for transaction in decoded.values():
+        # One attestation of each account and subject represents the others.
+        representatives = {
+            (item.account, item.subject if isinstance(item, Attest) else None): item
+            for item in decoded.values()
+        }
+        for transaction in representatives.values():
             if failure := self.rules.find_attestation_error(transaction):
                 self._report_failure(service_name, failure)
                 return {}

@@ -146,7 +146,7 @@ async def test_concurrent_payments_are_batched_despite_cancellation() -> None:
             node, str(server.make_url("/")), score_all_rules, lambda: 77, node.registry
         )
         bodies = [bytes([number]) for number in range(fraud_client.BATCH_MAX + 2)]
-        cancelled, *others = (
+        *others, cancelled = (
             asyncio.create_task(submitter.submit([body], Wait.FINAL, 2, 1.0)) for body in bodies
         )
         await asyncio.sleep(0)
@@ -156,7 +156,7 @@ async def test_concurrent_payments_are_batched_despite_cancellation() -> None:
         await submitter.close()
     assert sorted(batch_sizes) == [1, 1, fraud_client.BATCH_MAX]  # without the cancelled one
     assert sorted(batch[0] for batch, bank in node.submissions if bank) == sorted(
-        [*bodies[1:], b"later"]
+        [*bodies[:-1], b"later"]
     )
 
 
