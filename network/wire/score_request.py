@@ -46,6 +46,10 @@ class BatchReply(Struct, frozen=True):
     attestations: list[bytes]
     processed: Annotated[int, Meta(ge=0)]
     """How many payments the service handled, from the first. The node offers the others again."""
+    deferred: tuple[int, ...] = ()
+    """The indexes of handled payments that the service can assess only later, for example once it
+    has loaded a new list. The node offers them again after a pause.
+    """
 
 
 class Exchange(Struct, frozen=True):

@@ -40,7 +40,9 @@ ASSESSMENTS_ROUTE: Final = Route(
     refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_READY),
     served_by_observer=False,
     is_streaming=True,
-    msgpack_request="msgpack {key_proof, reply: {batch, attestations, processed}, poll_ms}",
+    msgpack_request=(
+        "msgpack {key_proof, reply: {batch, attestations, processed, deferred}, poll_ms}"
+    ),
     msgpack_response="msgpack {batch, now_ms, payments, assess, required, wait_ms, payee_credentials}",
 )
 
@@ -61,7 +63,7 @@ async def exchange_assessments(request: web.Request) -> web.Response:
         assessor = require_present(parts.assessor, "the assessments route has no assessor")
         queue = assessor.get_queue(service)
         if (reply := exchange.reply) is not None:
-            queue.complete_batch(reply.batch, reply.attestations, reply.processed)
+            queue.complete_batch(reply.batch, reply.attestations, reply.processed, reply.deferred)
         queue.renew_lease()
         await queue.wait_for_payments(exchange.poll_ms / 1_000)
     if request.transport is None or request.transport.is_closing():

@@ -9,7 +9,7 @@ import asyncio
 import math
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from secrets import randbits
@@ -31,6 +31,8 @@ IDLE_LEASE_S: Final = 4.0
 """How long a service counts as running after its latest poll began or ended."""
 BUSY_LEASE_S: Final = 10.0
 """How long a service counts as running after it took a batch."""
+DEFERRAL_S: Final = 0.1
+"""The pause before a payment that the service has deferred is offered again."""
 
 
 class QueuedPayment(NamedTuple):
@@ -175,10 +177,17 @@ class AssessmentQueue:
             batch,
         )
 
-    def complete_batch(self, batch: int, attestations: Sequence[bytes], processed: int) -> None:
+    def complete_batch(
+        self,
+        batch: int,
+        attestations: Sequence[bytes],
+        processed: int,
+        deferred: Collection[int] = (),
+    ) -> None:
         """Order the attestations of a batch's first `processed` payments, and requeue the others.
 
-        A late attestation is still ordered if its payment was refused, so that the retry finds it.
+        The payments with the indexes in `deferred` are requeued after `DEFERRAL_S`. A late
+        attestation is still ordered if its payment was refused, so that the retry finds it.
         """
         if batch not in self._batches:
             return
@@ -186,18 +195,21 @@ class AssessmentQueue:
         self._observe_wait(self._clock_s() - taken_s)
         if self._running_until_s < math.inf:
             self._running_until_s = self._clock_s() + IDLE_LEASE_S
-        if deferred := [entry for entry in entries[processed:] if entry[1].is_waiting]:
-            self._entries.extendleft(reversed(deferred))
-            self._arrival.set()
+        self._requeue(entries[processed:])
+        answered = entries[:processed]
+        if indexes := set(deferred):
+            later = [entry for index, entry in enumerate(answered) if index in indexes]
+            answered = [entry for index, entry in enumerate(answered) if index not in indexes]
+            asyncio.get_running_loop().call_later(DEFERRAL_S, self._requeue, later)
         digests = {
             payment.need.digest
-            for payment, submission in entries[:processed]
+            for payment, submission in answered
             if submission.is_waiting or payment.need.is_strict
         }
         ordering = asyncio.ensure_future(self._order(attestations[:processed], digests))
         self._orderings.add(ordering)
         ordering.add_done_callback(self._orderings.discard)
-        for payment, submission in entries[:processed]:
+        for payment, submission in answered:
             submission.unanswered.pop(payment.raw, None)
             if ordering not in submission.orderings[-1:]:
                 submission.orderings.append(ordering)
@@ -215,6 +227,12 @@ class AssessmentQueue:
     async def close(self) -> None:
         """Wait for the attestations that are being ordered."""
         await asyncio.gather(*self._orderings)
+
+    def _requeue(self, entries: Sequence[_Entry]) -> None:
+        """Put those of these payments whose clients still wait at the front of the queue."""
+        if waiting := [entry for entry in entries if entry[1].is_waiting]:
+            self._entries.extendleft(reversed(waiting))
+            self._arrival.set()
 
     async def _wait_for_service(
         self, submission: _Submission, until_s: float, wait_s: float

@@ -5,19 +5,17 @@ clock is never read. Requests come from `validator_polling` and from `http`.
 """
 
 import asyncio
-import math
 import time
 from collections.abc import Awaitable, Callable, Collection, Container, Mapping, Sequence
-from contextlib import suppress
 from typing import Final, TypeAlias
 
 import structlog
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.proofs.payment_events import own_legs, signed_legs
-from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.transactions import Instruction, Payment, Transfer
-from tallystick.network.wire.transactions.codec import TRANSACTION
+from tallystick.network.wire.transactions.codec import TRANSACTION, body_ids
 from tallystick.network.wire.transactions.instructions import Leg
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.admission import BodyChecker
@@ -47,15 +45,15 @@ WAIT_SHARE: Final = 0.8
 SLICE_SIZE_MIN: Final = 20
 SLICE_SIZE_MAX: Final = 100
 """Bounds on the number of payments between two deadline checks. They share their database reads."""
-NEW_PAYER_WAIT_S: Final = 2.0
-"""How long a batch waits for the books to index a payer's account, which was just opened."""
-NEW_PAYER_POLL_S: Final = 0.05
 BOOKS_LAG_MS_MAX: Final = 30_000
-"""Books that are further behind count as down, and no batch waits for them."""
+"""Books that are further behind count as down, and no payment is deferred for them."""
+NEW_PAYERS_MAX: Final = 20_000
+"""Maximum number of remembered payers that the books have not indexed yet."""
 PAYERS_MAX: Final = 500_000
 """Maximum number of payers whose bank and tier are cached."""
 
 _Outgoing: TypeAlias = Transfer | Payment | Instruction
+_Verified: TypeAlias = tuple[CheckedBody, _Outgoing]
 CredentialVerifier: TypeAlias = Callable[[str, int], Awaitable[PayeeCredential | None]]
 """Returns the payee credential with this text if it is valid at this time in ms, or else None."""
 
@@ -81,6 +79,8 @@ class ScoreRequestHandler:
         self._checker = BodyChecker(books.genesis)
         self._in_flight = InFlightPayments(scorer.memory, attester.validity_ms)
         self._payers: dict[bytes, Payer] = {}
+        self._new_payers: BoundedCache[bytes, int] = BoundedCache(limit=NEW_PAYERS_MAX)
+        """The node's time at which a payer that the books lack was first seen."""
         self._caps: Mapping[tuple[str, int], int] = {}
         self._accounts_changed = self._time_ms = 0
 
@@ -115,6 +115,7 @@ class ScoreRequestHandler:
         required: Collection[int] = (),
         budget_s: float = 0,
         payee_credentials: Mapping[int, str] | None = None,
+        deferred: set[bytes] | None = None,
     ) -> list[bytes]:
         """Return signed attestations for as many of these payments as the time budget allows.
 
@@ -122,28 +123,22 @@ class ScoreRequestHandler:
         in the books database are skipped. So are payments with an invalid signature, which would
         otherwise affect the scores of the payer's later payments. `required` and
         `payee_credentials` are as in `Question`.
+
+        A caller that can ask again passes `deferred`. It receives the payments that would lack a
+        result only because the books are behind or a new list is loading. They get no attestation.
         """
         budget_s = budget_s or TIME_BUDGET_S
         deadline_s = time.monotonic() + budget_s
-        slice_size = choose_slice_size(budget_s)
-        payments: list[tuple[bytes, _Outgoing]] = [
-            (raw, transaction)
-            for raw, transaction in zip(
-                raw_transactions, map(TRANSACTION.decode, raw_transactions), strict=True
-            )
-            if isinstance(transaction, Transfer | Payment | Instruction)
-            and (assess or isinstance(transaction, Payment))
+        if deferred is not None and assess and self._screener and self._screener.is_catching_up:
+            deferred.update(raw_transactions)
+            return []
+        payments = _decode_payments(raw_transactions, assess)
+        account_info = await self._load_accounts(payments, assess, now_ms, deferred)
+        raws = [
+            raw
+            for raw, payment in payments
+            if payment.account in account_info and not account_info[payment.account].is_foreign
         ]
-        account_info = self._payers
-        accounts = {
-            account for _, payment in payments for account in _collect_accounts(payment, assess)
-        }
-        if unknown := {account_id for account_id in accounts if account_id not in account_info}:
-            account_info |= await self._books.ask(fetch_payers, unknown)
-        if budget_s == math.inf:
-            payers = {bytes(payment.account) for _, payment in payments}
-            await self._wait_for_new_payers(payers, accounts, account_info, now_ms)
-        attestations: list[bytes] = []
         required_raws = {
             raw_transactions[index] for index in required if 0 <= index < len(raw_transactions)
         }
@@ -152,28 +147,17 @@ class ScoreRequestHandler:
             for index, raw in enumerate(raw_transactions)
             if payee_credentials and index in payee_credentials
         }
-        for start in range(0, len(payments), slice_size):
-            verified = [
-                (checked, payment)
-                for raw, payment in payments[start : start + slice_size]
-                if payment.account in account_info
-                and not account_info[payment.account].is_foreign
-                and isinstance(checked := self._checker.check(raw), CheckedBody)
-            ]
+        attestations: list[bytes] = []
+        slice_size = choose_slice_size(budget_s)
+        for start in range(0, len(raws), slice_size):
+            verified = self._verify_payments(raws[start : start + slice_size])
+            screened = None
+            if assess:
+                verified, screened = await self._screen_or_defer(
+                    verified, credential_by_raw, account_info, now_ms, deadline_s, deferred
+                )
             by_digest = {body.digest: payment for body, payment in verified}
             required_digests = {body.digest for body, _ in verified if body.raw in required_raws}
-            credentials = {
-                body.digest: credential_by_raw[body.raw]
-                for body, _ in verified
-                if body.raw in credential_by_raw
-            }
-            screened = (
-                await self._screen_payments(
-                    by_digest, credentials, account_info, now_ms, deadline_s
-                )
-                if assess
-                else None
-            )
             drafts = self._attest_payments(
                 by_digest, account_info, now_ms, screened, required_digests
             )
@@ -182,59 +166,85 @@ class ScoreRequestHandler:
                 break
         return attestations
 
-    async def _wait_for_new_payers(
+    async def _load_accounts(
         self,
-        payers: set[bytes],
-        accounts: set[bytes],
-        account_info: dict[bytes, Payer],
+        payments: Sequence[tuple[bytes, _Outgoing]],
+        with_counterparties: bool,
         now_ms: int,
-    ) -> None:
-        """Add `accounts` to `account_info` until it has all `payers`, or the books take too long.
+        deferred: set[bytes] | None,
+    ) -> Mapping[bytes, Payer]:
+        """Return at least those accounts of these payments that the books have.
 
-        The node has checked that the payers exist. A payer without a record would get no result,
-        and could be declined only because the books are a block behind.
+        The node has checked that each payer exists. A payment whose payer is missing is therefore
+        deferred until the books have reached the time at which that payer was first seen.
         """
-        deadline_s = time.monotonic() + NEW_PAYER_WAIT_S
-        while any(payer not in account_info for payer in payers) and time.monotonic() < deadline_s:
-            indexed_ms = await self._books.ask(lambda snapshot: snapshot.as_of.time_ms)
-            unknown = {account for account in accounts if account not in account_info}
-            account_info |= await self._books.ask(fetch_payers, unknown)
-            if not 0 < now_ms - indexed_ms < BOOKS_LAG_MS_MAX:
-                return
-            await asyncio.sleep(NEW_PAYER_POLL_S)
+        account_info = self._payers
+        unknown = {
+            account
+            for _, payment in payments
+            for account in _collect_accounts(payment, with_counterparties)
+            if account not in account_info
+        }
+        if not unknown:
+            return account_info
+        indexed_ms, indexed_accounts = await self._books.ask(
+            lambda snapshot: (snapshot.as_of.time_ms, fetch_payers(snapshot, unknown))
+        )
+        account_info |= indexed_accounts
+        if deferred is not None and now_ms - indexed_ms < BOOKS_LAG_MS_MAX:
+            deferred.update(
+                raw
+                for raw, payment in payments
+                if payment.account not in account_info
+                and indexed_ms < self._new_payers.get_or_put(payment.account, now_ms)
+            )
+        return account_info
 
-    def _ledger_time_ms(self, now_ms: int) -> int:
-        return max(now_ms, self._time_ms, self._scorer.memory.time_ms)
+    def _verify_payments(self, raws: list[bytes]) -> list[_Verified]:
+        """Return those of these payments that are well formed and correctly signed."""
+        return [
+            (checked, checked.transaction)
+            for checked in self._checker.check_all(raws, body_ids(raws))
+            if isinstance(checked, CheckedBody) and isinstance(checked.transaction, _Outgoing)
+        ]
 
-    async def _screen_payments(
+    async def _screen_or_defer(
         self,
-        payments: Mapping[TxDigest, _Outgoing],
-        credentials: Mapping[TxDigest, str],
+        verified: list[_Verified],
+        credential_by_raw: Mapping[bytes, str],
         account_info: Mapping[bytes, Payer],
         now_ms: int,
         deadline_s: float,
-    ) -> Mapping[bytes, ScreeningResult]:
-        """Screen the payments, including those with a cached attestation that may be outdated."""
-        if self._screener is None:
-            return {}
+        deferred: set[bytes] | None,
+    ) -> tuple[list[_Verified], Mapping[bytes, ScreeningResult]]:
+        """Screen the payments, including those with a cached attestation that may be outdated.
+
+        Return the payments that were not deferred, and the results by digest.
+        """
+        if (screener := self._screener) is None:
+            return verified, {}
         now_ms = self._ledger_time_ms(now_ms)
-        to_screen = []
-        for digest, payment in payments.items():
-            legs = own_legs(payment)
-            bank = account_info[payment.account].bank
-            asset = legs[0].asset
-            counterparties = tuple(_collect_accounts(payment, True) - {payment.account})
-            amount_minor = sum(leg.amount_minor for leg in legs if leg.asset == asset)
-            to_screen.append(
-                PaymentToScreen(
-                    digest, bank, payment.account, payment.id, counterparties, asset, amount_minor
-                )
-            )
-        if deadline_s == math.inf:
-            with suppress(OperationalError):  # `screen` reports a database that fails.
-                await self._screener.load_changed_lists()
+        payments = {body.digest: payment for body, payment in verified}
+        credentials = {
+            body.digest: credential_by_raw[body.raw]
+            for body, _ in verified
+            if body.raw in credential_by_raw
+        }
         names = await self._verify_names(payments, credentials, now_ms)
-        return await self._screener.screen(to_screen, now_ms, deadline_s, names)
+        to_screen = [
+            _describe_payment(digest, payment, account_info[payment.account].bank)
+            for digest, payment in payments.items()
+        ]
+        versions = screener.attempted_versions
+        results = await screener.screen(to_screen, now_ms, deadline_s, names)
+        is_incomplete = len(results) < len(payments)
+        if deferred is not None and is_incomplete and await screener.catch_up(versions):
+            deferred.update(body.raw for body, _ in verified if body.digest not in results)
+            verified = [(body, payment) for body, payment in verified if body.digest in results]
+        return verified, results
+
+    def _ledger_time_ms(self, now_ms: int) -> int:
+        return max(now_ms, self._time_ms, self._scorer.memory.time_ms)
 
     async def _verify_names(
         self,
@@ -356,6 +366,25 @@ class ScoreRequestHandler:
 def choose_slice_size(budget_s: float) -> int:
     """Return how many payments to handle between two deadline checks, at about 1 ms each."""
     return int(max(SLICE_SIZE_MIN, min(SLICE_SIZE_MAX, budget_s * 500)))
+
+
+def _decode_payments(raws: Sequence[bytes], assess: bool) -> list[tuple[bytes, _Outgoing]]:
+    """Return the transactions that get an assessment, or without `assess` a score."""
+    return [
+        (raw, transaction)
+        for raw, transaction in zip(raws, map(TRANSACTION.decode, raws), strict=True)
+        if isinstance(transaction, _Outgoing) and (assess or isinstance(transaction, Payment))
+    ]
+
+
+def _describe_payment(digest: TxDigest, payment: _Outgoing, bank: int) -> PaymentToScreen:
+    legs = own_legs(payment)
+    asset = legs[0].asset
+    counterparties = tuple(_collect_accounts(payment, True) - {payment.account})
+    amount_minor = sum(leg.amount_minor for leg in legs if leg.asset == asset)
+    return PaymentToScreen(
+        digest, bank, payment.account, payment.id, counterparties, asset, amount_minor
+    )
 
 
 def _collect_accounts(payment: _Outgoing, with_counterparties: bool) -> set[bytes]:

@@ -89,12 +89,14 @@ class ValidatorPolling:
         """Assess a batch in slices, until its time is used up.
 
         A slice is always finished. A payment therefore never lacks a result because others came
-        before it: the node offers the rest again.
+        before it: the node offers the rest again. A payment that must wait for the books or for a
+        new list is deferred, so the service stays in contact and other payments proceed.
         """
         budget_s = min(BATCH_BUDGET_S_MAX, WAIT_SHARE * question.wait_ms / 1_000)
         deadline_s = time.monotonic() + budget_s
         slice_size = choose_slice_size(budget_s)
         attestations: list[bytes] = []
+        deferred: set[bytes] = set()
         processed = 0
         while processed < len(question.payments):
             start = processed
@@ -107,6 +109,7 @@ class ValidatorPolling:
                     [index - start for index in question.required],
                     math.inf,
                     {index - start: text for index, text in question.payee_credentials.items()},
+                    deferred,
                 )
                 self._log_error("assessing payments", "")
             except (OperationalError, Refused) as error:
@@ -114,7 +117,8 @@ class ValidatorPolling:
             if time.monotonic() > deadline_s:
                 break
         self._status.answered += len(attestations)
-        return BatchReply(question.batch, attestations, processed)
+        indexes = tuple(index for index, raw in enumerate(question.payments) if raw in deferred)
+        return BatchReply(question.batch, attestations, processed, indexes)
 
     async def _serve(self, validator: Endpoint) -> None:
         reply = None

@@ -23,6 +23,7 @@ from sqlalchemy import (
     Row,
     String,
     Table,
+    bindparam,
     insert,
     select,
     update,
@@ -80,6 +81,13 @@ PAYEE_MARKS: Final = Table(
 )
 """The search tokens of each entry. See `Vault.search_tokens`."""
 Index("payee_marks_of", PAYEE_MARKS.c.payee)
+
+_CURRENT_IDS: Final = (
+    select(PAYEE_MARKS.c.token, PAYEES.c.id)
+    .join_from(PAYEE_MARKS, PAYEES, PAYEE_MARKS.c.payee == PAYEES.c.id)
+    .where(PAYEE_MARKS.c.token.in_(bindparam("tokens", expanding=True)))
+    .where(PAYEES.c.owner == bindparam("bank"), PAYEES.c.ended_ms.is_(None))
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,11 +180,7 @@ def find_entries(
     Identifiers without entries are omitted. With `ended`, replaced and removed entries are
     included.
     """
-    marks_by_token = {
-        token: identifier
-        for identifier in marks
-        for token in vault.search_tokens(identifier, _associated_data(bank))
-    }
+    marks_by_token = _compute_search_tokens(vault, bank, marks)
     if not marks_by_token:
         return {}
     marks_by_entry: dict[bytes, set[str]] = defaultdict(set)
@@ -203,6 +207,25 @@ def find_entries(
             )
             by_mark[identifier].append(entry)
     return by_mark
+
+
+def find_entry_ids(
+    connection: Connection, vault: Vault, bank: int, marks: Collection[str]
+) -> Mapping[str, Collection[bytes]]:
+    """Return the ids of a bank's current entries for each identifier, without decrypting them."""
+    marks_by_token = _compute_search_tokens(vault, bank, marks)
+    ids: dict[str, set[bytes]] = defaultdict(set)
+    for batch in batched(marks_by_token):
+        rows = connection.execute(_CURRENT_IDS, {"tokens": batch, "bank": bank}).all()
+        for token, entry_id in rows:
+            ids[marks_by_token[token]].add(entry_id)
+    return ids
+
+
+def _compute_search_tokens(vault: Vault, bank: int, marks: Collection[str]) -> dict[bytes, str]:
+    """Return the identifiers by their search tokens in a bank's directory."""
+    purpose = _associated_data(bank)
+    return {token: mark for mark in marks for token in vault.search_tokens(mark, purpose)}
 
 
 def find_payee_names(

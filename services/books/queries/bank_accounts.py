@@ -1,6 +1,9 @@
 """Finds the accounts at which banks are paid on behalf of their customers."""
 
-from sqlalchemy import select
+from functools import lru_cache
+from typing import Any
+
+from sqlalchemy import Select, Table, bindparam, select
 
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -13,11 +16,17 @@ def get_settlement_accounts(snapshot: ReadSnapshot) -> dict[int, bytes]:
     Like a root account, such an account serves many customers, and identifies none of them. A shard
     knows only the roles of the banks that it stores.
     """
-    roles = snapshot.tables.controls.bank_roles.c
-    query = select(roles.bank, roles.holder).where(
-        roles.role == SETTLEMENT_ACCOUNT, roles.position <= last_position(snapshot)
-    )
-    holders = {
-        row.bank: row.holder for row in snapshot.connection.execute(query.order_by(roles.position))
-    }
+    query = _select_settlement_roles(snapshot.tables.controls.bank_roles)
+    rows = snapshot.connection.execute(query, {"until": last_position(snapshot)})
+    holders = {row.bank: row.holder for row in rows}
     return {bank: holder for bank, holder in holders.items() if holder is not None}
+
+
+@lru_cache(maxsize=4)
+def _select_settlement_roles(bank_roles: Table) -> Select[*tuple[Any, ...]]:
+    roles = bank_roles.c
+    return (
+        select(roles.bank, roles.holder)
+        .where(roles.role == SETTLEMENT_ACCOUNT, roles.position <= bindparam("until"))
+        .order_by(roles.position)
+    )

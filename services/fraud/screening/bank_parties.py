@@ -6,7 +6,8 @@ directory entries apply to a payment only if its message names their IBAN or acc
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from sqlalchemy import Connection, func, select
@@ -14,7 +15,7 @@ from sqlalchemy import Connection, func, select
 from tallystick.services.books.compliance.screening.hits import ScreenedParty, list_uncleared_hits
 from tallystick.services.books.compliance.screening.requests import load_requests, outgoing_key
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
+from tallystick.services.fraud.screening.account_holders import AccountHolders
 from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.identifiers import account_mark
 from tallystick.services.personal_data.payee_directory import PAYEES, Entry
@@ -23,6 +24,8 @@ from tallystick.services.personal_data.vault import Vault
 
 CUSTOMER: Final = "customer"
 """The role of a directory entry whose account is at the bank itself."""
+KNOWN_CLEAR: Final = "known clear"
+"""The role of a nameless party that stands for a directory entry which needs no matching."""
 
 
 class PaymentToScreen(NamedTuple):
@@ -39,15 +42,29 @@ class PaymentToScreen(NamedTuple):
     amount_minor: int
 
 
-class _Account(NamedTuple):
-    bank: int | None
-    is_shared: bool
+@dataclass(slots=True)
+class EntryReuse:
+    """Spares one read from decrypting the directory entries that are known to match nothing.
+
+    An entry is never edited, so its id identifies its content.
+    """
+
+    clear: Mapping[bytes, bytes]
+    """The ledger account of each such entry, by entry id."""
+    decrypted: dict[bytes, tuple[bytes, ScreenedParty]] = field(default_factory=dict)
+    """Receives the account and party of every other entry that is read, by entry id."""
 
 
 def read_payment_parties(
-    snapshot: ReadSnapshot, vault: Vault, bank: int, payments: Sequence[PaymentToScreen]
+    snapshot: ReadSnapshot,
+    vault: Vault,
+    bank: int,
+    payments: Sequence[PaymentToScreen],
+    holders: AccountHolders | None = None,
+    reuse: EntryReuse | None = None,
 ) -> list[list[ScreenedParty]]:
     """Return every party that the bank associates with each of its payments."""
+    holders = holders or AccountHolders(snapshot)
     connection = snapshot.connection
     keys = [outgoing_key(payment.payer, payment.id) for payment in payments]
     request_parties = {
@@ -56,18 +73,11 @@ def read_payment_parties(
     accounts = {
         account for payment in payments for account in (payment.payer, *payment.counterparties)
     }
-    accounts -= {
-        account for account, info in _read_accounts(snapshot, accounts).items() if info.is_shared
-    }
+    accounts -= {account for account, holder in holders.load(accounts).items() if holder.is_shared}
     marks = {party.mark for group in request_parties.values() for party in group if party.mark}
-    entries_by_mark = payee_directory.find_entries(
-        connection, vault, bank, {*marks, *map(account_mark, accounts)}
-    )
-    entries = {entry.id: entry for group in entries_by_mark.values() for entry in group}
-    parties = dict(zip(entries, _build_parties(snapshot, bank, entries.values()), strict=True))
-    by_mark = defaultdict(
-        list,
-        {mark: [parties[entry.id] for entry in group] for mark, group in entries_by_mark.items()},
+    marks.update(map(account_mark, accounts))
+    by_mark = _find_directory_parties(
+        snapshot, vault, bank, marks, holders, reuse or EntryReuse({})
     )
     # Removing or renaming a directory entry must not lift a hit that nobody has cleared.
     for hit in list_uncleared_hits(connection, vault, bank, accounts):
@@ -89,6 +99,33 @@ def read_payment_parties(
     return results
 
 
+def _find_directory_parties(
+    snapshot: ReadSnapshot,
+    vault: Vault,
+    bank: int,
+    marks: Collection[str],
+    holders: AccountHolders,
+    reuse: EntryReuse,
+) -> defaultdict[str, list[ScreenedParty]]:
+    """Return the parties of the current directory entries for each identifier, newest first."""
+    ids_by_mark = payee_directory.find_entry_ids(snapshot.connection, vault, bank, marks)
+    ids = {entry_id for group in ids_by_mark.values() for entry_id in group}
+    clear = {entry_id: account for entry_id in ids if (account := reuse.clear.get(entry_id))}
+    entries = payee_directory.fetch_entries(snapshot.connection, vault, list(ids - clear.keys()))
+    parties = {}
+    for entry, party in zip(entries, _build_parties(holders, bank, entries), strict=True):
+        parties[entry.id] = party
+        reuse.decrypted[entry.id] = entry.payee.account, party
+    accounts = holders.load(clear.values())
+    for entry_id, account in clear.items():
+        is_shared = account in accounts and accounts[account].is_shared
+        parties[entry_id] = ScreenedParty("", KNOWN_CLEAR, account=None if is_shared else account)
+    by_mark = defaultdict(list)
+    for mark, group in ids_by_mark.items():
+        by_mark[mark] = [parties[id_] for id_ in sorted(group, reverse=True) if id_ in parties]
+    return by_mark
+
+
 def read_directory_page(
     snapshot: ReadSnapshot, vault: Vault, bank: int, after: bytes, limit: int
 ) -> tuple[list[ScreenedParty], bytes | None]:
@@ -105,7 +142,8 @@ def read_directory_parties(
 ) -> list[ScreenedParty]:
     """Return the parties of those of these directory entries that are current."""
     entries = payee_directory.fetch_entries(snapshot.connection, vault, ids)
-    return _build_parties(snapshot, bank, [entry for entry in entries if entry.ended_ms is None])
+    current = [entry for entry in entries if entry.ended_ms is None]
+    return _build_parties(AccountHolders(snapshot), bank, current)
 
 
 def read_recent_entry_ids(
@@ -142,13 +180,13 @@ def count_unnamed_accounts(
 
 
 def _build_parties(
-    snapshot: ReadSnapshot, bank: int, entries: Iterable[Entry]
+    holders: AccountHolders, bank: int, entries: Iterable[Entry]
 ) -> list[ScreenedParty]:
     payees = [entry.payee for entry in entries]
-    accounts = _read_accounts(snapshot, {payee.account for payee in payees})
+    accounts = holders.load(payee.account for payee in payees)
     parties = []
     for payee in payees:
-        holder, is_shared = accounts.get(payee.account, _Account(None, False))
+        holder, _, is_shared = accounts.get(payee.account, (None, "", False))
         marks = (*payee.unique_identifiers, "" if is_shared else account_mark(payee.account))
         parties.append(
             ScreenedParty(
@@ -163,16 +201,3 @@ def _build_parties(
             )
         )
     return parties
-
-
-def _read_accounts(snapshot: ReadSnapshot, account_ids: Iterable[bytes]) -> dict[bytes, _Account]:
-    accounts = snapshot.tables.accounts.c
-    query = select(accounts.account, accounts.participant, accounts.serial)
-    settlement_accounts = set(get_settlement_accounts(snapshot).values())
-    return {
-        row.account: _Account(
-            row.participant, row.serial == 0 or row.account in settlement_accounts
-        )
-        for batch in batched(account_ids)
-        for row in snapshot.connection.execute(query.where(accounts.account.in_(batch)))
-    }

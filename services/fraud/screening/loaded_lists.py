@@ -31,6 +31,8 @@ from tallystick.services.fraud.screening.namesakes import NO_DETAILS, PartyDetai
 
 CACHED_NAMES_MAX: Final = 500_000
 """Maximum number of cached results, which take about 150 bytes each."""
+CLEAR_ENTRIES_MAX: Final = 200_000
+"""Maximum number of directory entries that are remembered as clear, at about 200 bytes each."""
 DETAIL_CHARACTERS_MAX: Final = 1_000
 DIRECTORY_ROLES: Final = ("customer", "payee")
 """The roles of parties whose details the bank itself has entered."""
@@ -55,6 +57,10 @@ class LoadedLists:
             limit=CACHED_NAMES_MAX
         )
         """Keyed by a hash, so that the process does not retain the names of erased people."""
+        self.clear_entries: BoundedCache[bytes, bytes] = BoundedCache(limit=CLEAR_ENTRIES_MAX)
+        """The ledger account of each directory entry that matches nothing, by entry id. Database
+        threads may read it.
+        """
 
     def is_current(self, in_force: Sequence[ListVersion]) -> bool:
         """Return whether these are the bank's lists in force, and none may be outdated. Otherwise
@@ -85,6 +91,8 @@ class LoadedLists:
         if (by_name := self._results.get(key)) is None:
             by_name = self._search_name(party)
         self._results.put(key, by_name, refresh=True)
+        if not (by_name or party.identifiers or party.locations):
+            return ()
         by_identifier = [
             _to_list_match(match)
             for identifier in party.identifiers

@@ -4,19 +4,23 @@ bank's own records lack: that of a payee credential, and that of a member bank.
 `bank_parties` reads the names in the payee directory and in ISO 20022 messages.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection
 
 from tallystick.services.books.compliance.screening import requests as screening_requests
 from tallystick.services.books.compliance.screening.hits import ScreenedParty
 from tallystick.services.books.compliance.screening.requests import ScreeningRequest, outgoing_key
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
-from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
+from tallystick.services.fraud.screening.account_holders import AccountHolder, AccountHolders
+from tallystick.services.fraud.screening.bank_parties import (
+    KNOWN_CLEAR,
+    EntryReuse,
+    PaymentToScreen,
+    read_payment_parties,
+)
 from tallystick.services.personal_data.identifiers import account_mark
-from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
 
 CREDENTIAL_ROLE: Final = "payee credential"
@@ -44,12 +48,6 @@ class PaymentParties(NamedTuple):
     """The credential's name, if it must be kept so that a pending payment can be rescreened."""
 
 
-class _Account(NamedTuple):
-    bank: int
-    bank_name: str
-    is_shared: bool
-
-
 def read_named_parties(
     snapshot: ReadSnapshot,
     vault: Vault,
@@ -57,21 +55,24 @@ def read_named_parties(
     certified_names: Mapping[bytes, CertifiedName],
     require_payer_name: bool,
     require_payee_name: bool,
+    reuse: EntryReuse | None = None,
 ) -> list[PaymentParties]:
     """Return the parties of one bank's payments. `certified_names` are by payment digest.
 
     A credential counts only for a party of its payment, and only if that party's bank signed it.
+    The directory entries that `reuse` knows to be clear count as names, and are not returned.
     """
     bank, results = payments[0].bank, []
-    accounts = _read_accounts(
-        snapshot,
-        {account for payment in payments for account in (payment.payer, *payment.counterparties)},
+    holders = AccountHolders(snapshot)
+    accounts = holders.load(
+        account for payment in payments for account in (payment.payer, *payment.counterparties)
     )
-    known_parties = read_payment_parties(snapshot, vault, bank, payments)
-    for payment, parties in zip(payments, known_parties, strict=True):
+    known_parties = read_payment_parties(snapshot, vault, bank, payments, holders, reuse)
+    for payment, known in zip(payments, known_parties, strict=True):
         # A message names the customers behind the banks' accounts, and the banks themselves.
-        has_message = any(party.account is None for party in parties)
-        named = {party.account for party in parties}
+        has_message = any(party.account is None for party in known)
+        named = {party.account for party in known}
+        parties = [party for party in known if party.role != KNOWN_CLEAR]
         request = None
         certified = certified_names.get(payment.digest)
         holder = accounts.get(certified.account) if certified else None
@@ -125,7 +126,7 @@ def keep_certified_names(
     screening_requests.mark_screened(connection, keys)
 
 
-def _build_certified_party(certified: CertifiedName, holder: _Account) -> ScreenedParty:
+def _build_certified_party(certified: CertifiedName, holder: AccountHolder) -> ScreenedParty:
     if holder.is_shared:
         return ScreenedParty(certified.name, CREDENTIAL_ROLE)
     mark = account_mark(certified.account)
@@ -139,18 +140,3 @@ def _build_request(
         return None
     key = outgoing_key(payment.payer, payment.id)
     return ScreeningRequest(key, payment.bank, payment.payer, None, until_ms, (), (party,))
-
-
-def _read_accounts(snapshot: ReadSnapshot, account_ids: Collection[bytes]) -> dict[bytes, _Account]:
-    accounts, banks = snapshot.tables.accounts, snapshot.tables.banks
-    query = select(
-        accounts.c.account, accounts.c.participant, accounts.c.serial, banks.c.name
-    ).join_from(accounts, banks, banks.c.number == accounts.c.participant)
-    settlement_accounts = set(get_settlement_accounts(snapshot).values())
-    return {
-        row.account: _Account(
-            row.participant, row.name, row.serial == 0 or row.account in settlement_accounts
-        )
-        for batch in batched(account_ids)
-        for row in snapshot.connection.execute(query.where(accounts.c.account.in_(batch)))
-    }

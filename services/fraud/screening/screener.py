@@ -1,13 +1,15 @@
 """Screens payments before they are ordered.
 
-Names, decisions and the versions of the lists are read from the database for every request, so a
-new payee, a cleared hit or an import applies to the next payment. Only matching is cached.
+The ids of the directory entries, the decisions and the versions of the lists are read from the
+database for every request, so a new payee, a cleared hit or an import applies to the next payment.
+Only the results of matching are cached.
 """
 
 import asyncio
 import time
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import structlog
@@ -21,7 +23,7 @@ from tallystick.services.books.compliance.screening.lists import (
     list_versions,
 )
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
+from tallystick.services.fraud.screening.bank_parties import EntryReuse, PaymentToScreen
 from tallystick.services.fraud.screening.hit_alerts import (
     Finding,
     read_finding_state,
@@ -73,7 +75,9 @@ class Screener:
         self._required_names = require_payer_name, require_payee_name
         self._loading = asyncio.Lock()
         self._unrecorded: list[tuple[Finding, int]] = []
-        self._attempted_versions: Sequence[ListVersion] = []
+        self.attempted_versions: Sequence[ListVersion] = []
+        """The lists that were last loaded, or that failed to load."""
+        self._catching_up: asyncio.Task[None] | None = None
         self._recording = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -86,13 +90,33 @@ class Screener:
 
     async def load_changed_lists(self) -> None:
         """Return once the latest import has been loaded, or has failed to load."""
-        versions = await self.books.database.read(list_versions)
-        if versions != self._attempted_versions:
+        read = self.books.database.read
+        if await read(list_versions) != self.attempted_versions:
             async with self._loading:
-                if (
-                    versions := await self.books.database.read(list_versions)
-                ) != self._attempted_versions:
+                if (versions := await read(list_versions)) != self.attempted_versions:
                     await self._load_lists(versions)
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether the lists that `catch_up` has found are still loading."""
+        return self._catching_up is not None and not self._catching_up.done()
+
+    async def catch_up(self, versions: Sequence[ListVersion]) -> bool:
+        """Return whether `versions` are no longer the lists in force, and if so start loading
+        those. Return False if the database fails, which `screen` reports.
+        """
+        try:
+            if await self.books.database.read(list_versions) == versions:
+                return False
+        except OperationalError:
+            return False
+        if not self.is_catching_up:
+            self._catching_up = asyncio.create_task(self._try_to_load_changed_lists())
+        return True
+
+    async def _try_to_load_changed_lists(self) -> None:
+        with suppress(OperationalError):
+            await self.load_changed_lists()
 
     async def _load_lists(self, in_force: Sequence[ListVersion]) -> None:
         self.status.lists = in_force
@@ -122,7 +146,7 @@ class Screener:
             log.info(
                 "sanctions lists loaded", bank=bank, lists=[version.name for version in versions]
             )
-        self._attempted_versions = in_force
+        self.attempted_versions = in_force
         self.set_error("loading lists", "; ".join(errors))
 
     async def screen(
@@ -203,12 +227,13 @@ class Screener:
     ) -> dict[bytes, ScreeningResult]:
         if (lists := self.lists.get(bank)) is None:
             return {}
+        reuse = EntryReuse(lists.clear_entries)
 
         def read_parties_and_lists(
             snapshot: ReadSnapshot,
         ) -> tuple[list[PaymentParties], list[ListVersion]]:
             parties = read_named_parties(
-                snapshot, self.vault, payments, certified_names, *self._required_names
+                snapshot, self.vault, payments, certified_names, *self._required_names, reuse
             )
             return parties, list_versions(snapshot.connection, bank)
 
@@ -231,6 +256,10 @@ class Screener:
                 results[payment.digest] = ScreeningResult(False, lists.digest)
             if time.monotonic() > deadline_s:
                 break
+        else:  # Every entry has been matched, so this only reads the cache.
+            for entry_id, (account, party) in reuse.decrypted.items():
+                if not lists.matches(party):
+                    lists.clear_entries.put(entry_id, account)
         if findings:
             await self._add_hits(results, findings, lists, now_ms)
         return results

@@ -10,7 +10,17 @@ from typing import Final, Literal, NamedTuple
 
 import msgspec
 from msgspec import Struct
-from sqlalchemy import ColumnElement, Connection, case, delete, func, insert, select, update
+from sqlalchemy import (
+    ColumnElement,
+    Connection,
+    bindparam,
+    case,
+    delete,
+    func,
+    insert,
+    select,
+    update,
+)
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -33,6 +43,14 @@ NextStep = Literal["review", "release", "seize"]
 ID_BYTES: Final = 16
 REMITTANCE_TEXT: Final = "remittance text"
 """The role of a message's free text in a screening request, and of a name that was found in it."""
+
+_IS_UNCLEARED: Final = HITS.c.state != "cleared"
+_UNCLEARED_IDS: Final = select(HITS.c.id).where(
+    _IS_UNCLEARED,
+    HITS.c.bank == bindparam("bank"),
+    HITS.c.account.in_(bindparam("accounts", expanding=True)),
+)
+"""Every screened batch runs this query, which usually finds nothing, so it is built only once."""
 
 
 class ScreenedParty(Struct, frozen=True):
@@ -190,11 +208,16 @@ def list_uncleared_hits(
     connection: Connection, vault: Vault, bank: int, accounts: Collection[bytes] | None = None
 ) -> list[Hit]:
     """Return a bank's open and confirmed hits, optionally only those on these ledger accounts."""
-    is_uncleared = HITS.c.state != "cleared"
     if accounts is None:
-        return _read_hits(connection, vault, [is_uncleared], bank)
-    conditions = (is_uncleared & HITS.c.account.in_(batch) for batch in batched(accounts))
-    return _read_hits(connection, vault, conditions, bank)
+        return _read_hits(connection, vault, [_IS_UNCLEARED], bank)
+    ids = [
+        hit_id
+        for batch in batched(accounts)
+        for hit_id in connection.scalars(_UNCLEARED_IDS, {"bank": bank, "accounts": batch})
+    ]
+    if not ids:
+        return []
+    return _read_hits(connection, vault, map(HITS.c.id.in_, batched(ids)), bank)
 
 
 def count_hits(connection: Connection, bank: int) -> dict[str, int]:

@@ -5,11 +5,12 @@ The fraud service (`services.fraud.screening`) parses the lists and defines thei
 
 from collections.abc import Iterable
 from datetime import UTC, datetime
+from functools import lru_cache
 from hashlib import sha256
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
-from sqlalchemy import Connection, delete, func, insert, select, update
+from sqlalchemy import Connection, Select, delete, func, insert, select, update
 
 from tallystick.services.books.compliance.screening.tables import LISTS, PROGRESS
 
@@ -81,12 +82,18 @@ def list_versions(
     connection: Connection, bank: int | None = None, *, ended: bool = False
 ) -> list[ListVersion]:
     """Return the lists in force, of one bank or of all. `ended` adds the earlier versions."""
+    return sorted(ListVersion(*row) for row in connection.execute(_select_versions(bank, ended)))
+
+
+@lru_cache(maxsize=64)
+def _select_versions(bank: int | None, ended: bool) -> Select[*tuple[Any, ...]]:
+    """Build the query only once, because every screened batch runs it."""
     statement = select(*(LISTS.c[name] for name in ListVersion._fields))
     if bank is not None:
         statement = statement.where(LISTS.c.bank == bank)
     if not ended:
         statement = statement.where(LISTS.c.ended_ms.is_(None))
-    return sorted(ListVersion(*row) for row in connection.execute(statement))
+    return statement
 
 
 def list_set_digest(versions: Iterable[ListVersion]) -> bytes:

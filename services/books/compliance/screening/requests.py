@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
-from sqlalchemy import Connection, Select, delete, func, insert, select, update
+from sqlalchemy import Connection, Select, bindparam, delete, func, insert, select, update
 
 from tallystick.services.books.compliance.screening.hits import ScreenedParty
 from tallystick.services.books.compliance.screening.tables import REQUESTS
@@ -20,6 +20,7 @@ KIND: Final = "screening request"
 DELETED_MAX: Final = 5_000
 """Maximum number of expired requests that one transaction deletes."""
 _PARTIES: Final = msgspec.msgpack.Decoder(tuple[ScreenedParty, ...])
+_BY_KEYS: Final = select(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))
 
 
 class ScreeningRequest(NamedTuple):
@@ -84,11 +85,10 @@ def load_requests(
     connection: Connection, vault: Vault, keys: Iterable[bytes]
 ) -> list[ScreeningRequest]:
     """Return the stored requests that have these keys."""
-    statements = (select(REQUESTS).where(REQUESTS.c.key.in_(batch)) for batch in batched(keys))
     return [
         request
-        for statement in statements
-        for request in _read_requests(connection, vault, statement)
+        for batch in batched(keys)
+        for request in _read_requests(connection, vault, _BY_KEYS, keys=batch)
     ]
 
 
@@ -144,10 +144,10 @@ def delete_requests(connection: Connection, keys: Sequence[bytes]) -> None:
 
 
 def _read_requests(
-    connection: Connection, vault: Vault, statement: Select[Any]
+    connection: Connection, vault: Vault, statement: Select[Any], **parameters: object
 ) -> list[ScreeningRequest]:
     """Decrypt requests. A request has no parties if one of its data subjects was erased."""
-    rows = connection.execute(statement).all()
+    rows = connection.execute(statement, parameters).all()
     people = [
         tuple(
             PersonId(row.people[offset : offset + ID_BYTES])

@@ -97,6 +97,30 @@ async def test_unprocessed_payments_are_offered_again(harness, node):
     assert node.ordering.score_count("scored") == 2
 
 
+async def test_deferred_payment_is_offered_again_and_delays_no_other(harness, node, monkeypatch):
+    monkeypatch.setattr(assessment_queue, "DEFERRAL_S", 0.001)
+    deferred, other = make_transfer(harness), make_transfer(harness)
+    tasks = [node.start([deferred]), node.start([other])]
+    while len(node.queue) < 2:
+        await asyncio.sleep(0)
+    batch = (await node.take_batch()).batch
+    node.queue.complete_batch(batch, [make_assessment(harness, other)], 2, [0])
+    assert (await tasks[1])[0].state == "final"
+    question = await node.take_batch()
+    assert (question.payments, tasks[0].done()) == ([deferred], False)
+    node.queue.complete_batch(question.batch, [make_assessment(harness, deferred)], 1)
+    await tasks[0]
+    assert node.ordering.score_count("scored") == 2
+
+
+async def test_payment_that_stays_deferred_causes_overload(harness, node):
+    harness.set_rows(replace(SCREENING, wait_ms=1))
+    task = node.start([make_transfer(harness)], timeout_s=0.05)
+    node.queue.complete_batch((await node.take_batch()).batch, [], 1, [0])
+    assert (await task)[0].reason is RejectReason.OVERLOADED
+    assert node.ordering.submissions == []
+
+
 async def test_busy_service_causes_overload_and_late_result_is_ordered(harness, node):
     harness.set_rows(replace(SCREENING, wait_ms=1, if_missing=0))
     taken, queued, unscreened = (make_transfer(harness, asset) for asset in ("USD", "USD", "EUR"))

@@ -1,6 +1,5 @@
 """A payment is clear only if its parties have names, and one without a result is screened later."""
 
-import asyncio
 import math
 from os import urandom
 from types import SimpleNamespace
@@ -94,40 +93,57 @@ async def test_hit_is_possible_match_until_confirmed(env):
     assert (Assessment.of(value).screening_hit, value & POSSIBLE_MATCH) == (True, 0)
 
 
-async def test_batch_waits_for_new_list_and_returns_unprocessed_rest(env, monkeypatch):
-    monkeypatch.setattr(validator_polling, "BATCH_BUDGET_S_MAX", -1)
-    entries = SanctionsList((VARNIK, replace(VARNIK, id="8", name="QUILL, Marta")))
-    await env.bank.database.write_durably(import_list, ALDER, "test", entries, 1)
+async def assess_batch(env, payments, later_ms: int = 0):
+    """Return the service's reply to a node, and the screening results in it."""
     polling = validator_polling.ValidatorPolling(
-        SimpleNamespace(), env.handler, None, FraudServiceStatus()
+        SimpleNamespace(), env.handler, None, FraudServiceStatus(), lambda: env.town.now_ms
     )
-    payments = [env.town.make_transfer(env.payer, env.other, 1) for _ in range(21)]
-    reply = await polling.assess_batch(
-        Question(env.town.now_ms, payments, True, wait_ms=1, batch=7)
-    )
+    question = Question(env.town.now_ms + later_ms, payments, True, wait_ms=1, batch=7)
+    reply = await polling.assess_batch(question)
     values = [TRANSACTION.decode(raw).value for raw in reply.attestations]
-    assert (reply.batch, reply.processed) == (7, 20)
-    assert [Assessment.of(value).screening_hit for value in values] == [False] * 20
+    return reply, [Assessment.of(value).screening_hit for value in values]
 
 
-async def test_batch_waits_until_books_have_new_payer(env, monkeypatch):
-    monkeypatch.setattr(score_requests, "NEW_PAYER_WAIT_S", 60)
-    lookups, fetch_payers = asyncio.Queue(), score_requests.fetch_payers
-    loop = asyncio.get_running_loop()
+async def test_batch_returns_unprocessed_rest(env, monkeypatch):
+    monkeypatch.setattr(validator_polling, "BATCH_BUDGET_S_MAX", -1)
+    payments = [env.town.make_transfer(env.payer, env.other, 1) for _ in range(21)]
+    reply, hits = await assess_batch(env, payments)
+    assert (reply.batch, reply.processed, reply.deferred, hits) == (7, 20, (), [False] * 20)
 
-    def report_lookup(*arguments):
-        loop.call_soon_threadsafe(lookups.put_nowait, None)
-        return fetch_payers(*arguments)
 
-    monkeypatch.setattr(score_requests, "fetch_payers", report_lookup)
+async def test_payment_is_deferred_while_new_list_loads(env):
+    payments = [env.town.make_transfer(env.payer, env.other, 1)]
+    assert (await assess_batch(env, payments))[1] == [False]
+    entries = SanctionsList((VARNIK, ListEntry("8", "organization", "Corner Bakery")))
+    await env.bank.database.write_durably(import_list, ALDER, "test", entries, 1)
+    async with env.bank.screener._loading:  # a load that takes long
+        for _ in range(2):
+            reply, hits = await assess_batch(env, payments)
+            assert (reply.processed, reply.deferred, hits) == (1, (0,), [])
+    await env.bank.screener._catching_up
+    assert (await assess_batch(env, payments))[1] == [True]
+
+
+async def test_payment_without_payee_name_is_not_deferred(env):
+    reply, hits = await assess_batch(env, [env.town.make_transfer(env.payer, env.stranger, 1)])
+    assert (reply.deferred, hits) == ((), [None])
+
+
+async def test_new_payer_is_deferred_until_indexed_and_delays_no_other(env):
     await env.bank.index_new_blocks()
+    payers = env.town.open(ALDER), env.payer
+    payments = [env.town.make_transfer(payer, env.other, 1) for payer in payers]
+    reply, hits = await assess_batch(env, payments, 10_000)
+    assert (reply.processed, reply.deferred, hits) == (2, (0,), [False])
+    await env.bank.index_new_blocks()
+    reply, hits = await assess_batch(env, payments[:1], 10_000)
+    assert (reply.deferred, hits) == ((), [False])
+
+
+async def test_new_payer_is_not_deferred_if_books_are_down(env):
     payment = env.town.make_transfer(env.town.open(ALDER), env.other, 1)
-    request = env.handler.scores([payment], env.town.now_ms + 1, True, budget_s=math.inf)
-    task = asyncio.create_task(request)
-    await lookups.get()
-    await env.bank.index_new_blocks()
-    (attestation,) = await task
-    assert Assessment.of(TRANSACTION.decode(attestation).value).screening_hit is False
+    reply, hits = await assess_batch(env, [payment], score_requests.BOOKS_LAG_MS_MAX)
+    assert (reply.deferred, hits) == ((), [])
 
 
 async def read_payment_alerts(env) -> list[int]:

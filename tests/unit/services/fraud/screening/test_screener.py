@@ -127,6 +127,30 @@ async def test_list_change_and_new_entry_are_screened_once(bank, parties, monkey
     ]
 
 
+async def test_clear_entry_is_reused_until_entry_or_list_changes(bank, parties, monkeypatch):
+    await bank.name(parties.payee, "Corner Bakery", CREDITOR_IBAN)
+    await bank.name(parties.twin, "Brineholm Bank")
+    await bank.publish_list(VARNIK)
+    for payee in (parties.payee, parties.twin):
+        assert await bank.is_hit(parties.own, payee) is False
+    with monkeypatch.context() as patched:
+        patched.delattr(payee_directory, "_decode_payee")
+        assert await bank.is_hit(parties.own, parties.payee) is False
+    await bank.name(parties.payee, "Oskel Varnik", CREDITOR_IBAN)
+    assert [await bank.is_hit(parties.own, parties.payee) for _ in range(2)] == [True, True]
+    await bank.publish_list(VARNIK, BRINEHOLM)
+    assert await bank.is_hit(parties.own, parties.twin) is True
+
+
+async def test_removed_clear_entry_no_longer_names_payee(bank, parties):
+    await bank.name(parties.payee, "Corner Bakery")
+    await bank.publish_list(VARNIK)
+    assert await bank.is_hit(parties.own, parties.payee) is False
+    (entry_id,) = bank.screener.lists[ALDER].clear_entries
+    await bank.database.write_durably(payee_directory.remove_payee, ALDER, entry_id, "test", 2)
+    assert await bank.is_hit(parties.own, parties.payee) is None
+
+
 async def test_hit_survives_payee_removal_but_not_delisting(bank, parties):
     await bank.name(parties.own, "Oskel Varnik")
     await bank.publish_list(VARNIK)
