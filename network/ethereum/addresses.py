@@ -69,7 +69,8 @@ def resolve_payee(directory: Directory, address: bytes) -> Holder:
     if payee is None:
         message = (
             f"No account has the address {hex_encoding.format_address(address)}. The payee must ask their bank "
-            "to open an account for this key."
+            "to open an account for this key. On a confidential network, pay another bank's "
+            "customer by account id."
         )
         raise revert_error(message)
     if address == payee.address != payee.account:

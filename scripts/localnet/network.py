@@ -202,7 +202,14 @@ class LocalNetwork:
     def node_folder(self, name: str) -> Path:
         if name == BOOKS:
             return self.folder / BOOKS
+        if name.endswith(f"-{BOOKS}"):  # a bank's feed books on a confidential network
+            return self.folder / "bank-books" / name.removesuffix(f"-{BOOKS}")
         return self.folder / ("observers" if name == OBSERVER else "nodes") / name
+
+    def get_books_name(self, bank: str) -> str:
+        """Return the name of the books service that a bank uses."""
+        name = f"{bank}-{BOOKS}"
+        return name if self.node_folder(name).is_dir() else BOOKS
 
     def get_endpoint(self, name: str) -> tuple[str, Path]:
         """Return the URL of a node's API and the path of its TLS certificate."""
@@ -212,7 +219,8 @@ class LocalNetwork:
     def entry(self, name: str) -> dict[str, Any]:
         """Return the network.json entry for a validator, the observer or the books service."""
         document = self.document
-        for entry in [*document["endpoints"], *document["observers"], *document.get("books", ())]:
+        books = *document.get("books", ()), *document.get("book_shards", ())
+        for entry in [*document["endpoints"], *document["observers"], *books]:
             if entry["name"] == name:
                 return dict(entry)
         raise ScriptError(f"{self.folder}/network.json has no node named {name}")

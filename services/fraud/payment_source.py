@@ -147,7 +147,7 @@ def _select_payments(
             columns.amount_minor,
             columns.status,
             columns.cause,
-            _tier_at_payment(snapshot, payer.c.number, payer.c.tier),
+            func.coalesce(_tier_at_payment(snapshot, payer.c.number, payer.c.tier), UNSPECIFIED),
             payer.c.participant,
             columns.digest_end,
             func.coalesce(payee.c.participant, UNSPECIFIED),
@@ -210,8 +210,9 @@ def fetch_payers(snapshot: ReadSnapshot, account_ids: Collection[bytes]) -> dict
     that exists.
     """
     accounts = snapshot.tables.accounts.c
+    tier = func.coalesce(accounts.tier, UNSPECIFIED).label("tier")  # a feed lacks other banks'
     rows = snapshot.connection.execute(
-        select(accounts.account, accounts.participant, accounts.tier).where(
+        select(accounts.account, accounts.participant, tier).where(
             accounts.account.in_(account_ids), accounts.participant.is_not(None)
         )
     )

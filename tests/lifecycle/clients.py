@@ -16,7 +16,7 @@ from web3 import Web3
 
 import javascript
 import tallystick.web3
-from servers.kafka import start_broker
+from servers.kafka import Broker, start_broker
 from servers.server_folder import ServerDirectory
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.books.database.cursor import Place, parse_position
@@ -126,21 +126,27 @@ def fetch_webhook_events(scene: LifecycleHarness, bank: str) -> list[Document]:
 
 def fetch_kafka_events(scene: LifecycleHarness, site: Site) -> list[Document]:
     """Return the relay's events: through a real broker in the services stage, else as encoded."""
+    bank_id = scene.bank_ids.get(site.feed_bank)
     if "TALLYSTICK_SERVICES" not in os.environ:
-        event_filter, headers = EventFilter(None, for_bank=True), common_headers("lifecycle")
+        event_filter, headers = EventFilter(bank_id, for_bank=True), common_headers("lifecycle")
         books = scene.get_or_create(open_site_books, site)
         batch = scene.run(books.ask(read_events_after, event_filter, Place(0, 0), 100_000))
         return [json.loads(encode_event(event, headers).value) for event in batch.events]
+    broker, topic = scene.get_or_create(_start_kafka), f"entries-{site.indexer.port}"
+    lines = 'listen = ""', 'readers = "bank"', f'topic = "{topic}"'
+    if bank_id is not None:
+        lines += (f"participant = {bank_id}",)
+    settings = broker.write_relay_settings(site.books_config.parent, site.books_config, *lines)
+    relay = start_process("relay", "run", "--config", str(settings), "--once")
+    scene.stack.callback(stop_process, relay)
+    assert relay.wait(TIMEOUT_S) == 0
+    return [event.get_data() for event in scene.run(broker.read_events(topic))]
+
+
+def _start_kafka(scene: LifecycleHarness) -> Broker:
     folder = Path(mkdtemp(prefix="tallystick-services-"))
     folder.chmod(0o755)  # the broker runs as another user
     scene.stack.callback(shutil.rmtree, folder, ignore_errors=True)
     server_dir = ServerDirectory(folder / "kafka")
     scene.stack.callback(server_dir.stop)
-    broker = start_broker(server_dir, free_base_port(3))
-    settings = broker.write_relay_settings(
-        folder, site.books_config, 'listen = ""', 'readers = "bank"'
-    )
-    relay = start_process("relay", "run", "--config", str(settings), "--once")
-    scene.stack.callback(stop_process, relay)
-    assert relay.wait(TIMEOUT_S) == 0
-    return [event.get_data() for event in scene.run(broker.read_events())]
+    return start_broker(server_dir, free_base_port(3))

@@ -4,6 +4,7 @@ import re
 import ssl
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
@@ -11,10 +12,11 @@ import pytest
 
 import javascript
 import verifier
-from localnet.network import LocalNetwork
+from localnet.network import BUSY_S, LocalNetwork
 from tallystick.network.wire.genesis import Parameters
 from tallystick.services.books.webhooks import delivery
 from tallystick.testing import running_network
+from tallystick.wallet.transport.endpoints import PATIENCE
 from tests.lifecycle.clients import WebhookReceiver
 from tests.lifecycle.gateway import PacsSender
 from tests.lifecycle.histories import History
@@ -35,13 +37,32 @@ READER_SENDER = "sdk"
 
 
 @contextmanager
-def run_histories(folder: Path, histories: Sequence[History]) -> Iterator[LifecycleHarness]:
-    """Start a network in `folder`, and play every history through every sender that supports it."""
+def run_histories(
+    folder: Path, histories: Sequence[History], operators: int = 0
+) -> Iterator[LifecycleHarness]:
+    """Start a network in `folder`, and play every history through every sender that supports it.
+
+    With `operators`, the network is confidential, and each bank has books on its own feed.
+    """
     with ExitStack() as stack:
         parameters = Parameters(window_ms=1_000)
-        net = stack.enter_context(running_network(folder, 1, "pbft", parameters, latest_level=True))
-        sites = dict.fromkeys((PAYER_BANK, PAYEE_BANK, ISSUER), Site(net, LocalNetwork(folder)))
+        net = stack.enter_context(
+            running_network(folder, 1, "pbft", parameters, latest_level=True, operators=operators)
+        )
+        banks, files = (PAYER_BANK, PAYEE_BANK, ISSUER), LocalNetwork(folder)
+        if operators:
+            extend_timeouts(stack)
+            sites = {bank: Site(net, files, bank) for bank in banks}
+        else:
+            sites = dict.fromkeys(banks, Site(net, files))
         yield play_histories(stack, sites, histories)
+
+
+def extend_timeouts(stack: ExitStack) -> None:
+    """Let wallets wait for a busy machine. With only one node, they cannot turn to another."""
+    for name in ("connect_s", "answer_s"):
+        stack.callback(object.__setattr__, PATIENCE, name, getattr(PATIENCE, name))
+        object.__setattr__(PATIENCE, name, BUSY_S)  # The default argument is a frozen instance.
 
 
 def play_histories(
@@ -60,7 +81,7 @@ def play_histories(
     for site in set(sites.values()):
         settings = re.sub(r"(?m)^webhooks\b.*", "", site.books_config.read_text())
         site.books_config.write_text(f'webhooks = ["{receiver.address}"]\n{settings}')
-        site.net.start_books()
+        site.net.start_books(site.feed_bank)
     scene = LifecycleHarness(sites, stack, receiver)
     names = [name for name in SENDERS if not (name == "javascript" and _npm_unavailable_reason())]
     senders = {name: SENDERS[name](scene) for name in names}
@@ -105,6 +126,14 @@ def check_reader(scene: LifecycleHarness, interface: str, history: str) -> None:
         [payment] if reader.view in ("outcome", "verdict", "answers") else payment.accounts
     ):
         assert reader.read(scene, subject) == reader.reduce(getattr(subject, reader.view))
+
+
+def check_payee_reader(scene: LifecycleHarness, interface: str, history: str) -> None:
+    """Ask a reader of payments with the token and the books of the payee's bank."""
+    _skip_without_npm(interface)
+    payment, reader = scene.payments[READER_SENDER, history], READERS[interface]
+    at_payee = replace(payment, sender=replace(payment.sender, bank=PAYEE_BANK))
+    assert reader.read(scene, at_payee) == reader.reduce(getattr(payment, reader.view))
 
 
 def _skip_without_npm(interface: str) -> None:

@@ -101,7 +101,9 @@ class PacsSender(Sender):
 def _create_template_gateway(scene: LifecycleHarness) -> Path:
     """Return the folder of a gateway that has never run, and whose books have all accounts."""
     site = scene.sites[PAYER_BANK]
-    gateway = LocalGateway(site.files, PAYER_BANK, passes=False)
+    gateway = LocalGateway(
+        site.files, PAYER_BANK, passes=False, books_template=site.books_config.parent
+    )
     gateway.create_config()
     height = scene.reviewer.balance(confirmed=True).height
 

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from typer.testing import CliRunner, Result
 
-from localnet.network import LocalNetwork
+from localnet.network import BOOKS, LocalNetwork
 from tallystick import LocalSigner, Wallet
 from tallystick.__main__ import app
 from tallystick.cli.bootstrap.network_runner import NetworkRunner
@@ -47,10 +47,15 @@ TIMEOUT_S = 90
 class Site:
     """The folder, node and books service that a bank uses. Banks may share a site."""
 
-    def __init__(self, runner: NetworkRunner, files: LocalNetwork) -> None:
+    def __init__(
+        self, runner: NetworkRunner, files: LocalNetwork, feed_bank: str | None = None
+    ) -> None:
+        """With `feed_bank`, the books service follows only that bank's feed."""
         self.net, self.files, self.folder = runner, files, runner.folder
-        self.books_config = self.folder / "books" / "books.toml"
-        self.node, self.indexer = self._make_edge(files.members[0]), self._make_edge("books")
+        self.feed_bank = feed_bank
+        books = files.get_books_name(feed_bank) if feed_bank else BOOKS
+        self.books_config = files.node_folder(books) / "books.toml"
+        self.node, self.indexer = self._make_edge(files.members[0]), self._make_edge(books)
 
     def _make_edge(self, name: str) -> RawHttpsClient:
         url, certificate = self.files.get_endpoint(name)

@@ -13,7 +13,6 @@ import pytest
 from localnet.consortium import Consortium
 from localnet.network import BUSY_S
 from tallystick.cli.bootstrap.network_runner import NetworkRunner, limit_logging_to_errors
-from tallystick.wallet.transport.endpoints import PATIENCE
 from tests.lifecycle import conformance
 from tests.lifecycle.histories import ASSET, HISTORIES, SLOW_HISTORIES, History
 from tests.lifecycle.scene import (
@@ -53,13 +52,6 @@ class BooksRunner(NetworkRunner):
         self._thread.start()
 
 
-def extend_timeouts(stack: ExitStack) -> None:
-    """Let wallets wait for a busy machine. With only one node, they cannot turn to another."""
-    for name in ("connect_s", "answer_s"):
-        stack.callback(object.__setattr__, PATIENCE, name, getattr(PATIENCE, name))
-        object.__setattr__(PATIENCE, name, BUSY_S)  # The default argument is a frozen instance.
-
-
 @pytest.fixture(scope="class")
 def harness(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
@@ -68,7 +60,7 @@ def harness(
     limit_logging_to_errors()
     with ExitStack() as stack:
         stack.callback(consortium.stop)
-        extend_timeouts(stack)
+        conformance.extend_timeouts(stack)
         assets = f"--asset={ASSET}", f"--asset={MARKER_ASSET}"
         timing = "--window=1", f"--validity={run.validity_s}"
         consortium.found(

@@ -38,6 +38,7 @@ from tallystick.network.wire.text_checks import is_valid_code
 from tallystick.wallet.argument_checks import parse_account_id
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approvals import Signer
+from tallystick.wallet.core.bank_changes import ASSET_RECORD
 from tallystick.wallet.errors import (
     BadKeystore,
     Denied,
@@ -361,7 +362,7 @@ class Session:
 
     async def _call_contract(self, params: Sequence[Any]) -> Any:
         """Handle `eth_call`. A current `balanceOf` comes from a node's proof if the token may read
-        that account.
+        that account. So does the current `totalSupply` on a confidential network.
         """
         call = contract_calls.decode_contract_call(self.assets, params[0] if params else None)
         is_latest = len(params) < 2 or params[1] in _LATEST_BLOCK_TAGS
@@ -369,7 +370,17 @@ class Session:
             balance_minor = await self._fetch_balance_minor(call[0], call[1].addresses[0])
             if balance_minor is not None:
                 return encode_data(encode_uint(balance_minor))
-        return await self._books.call_method("eth_call", params, newest=True)
+        try:
+            return await self._books.call_method("eth_call", params, newest=True)
+        except RpcError as error:
+            if error.code != REFUSED or not is_latest or call is None:
+                raise
+            if call[1].function is not Function.TOTAL_SUPPLY:
+                raise
+            record = await self._wallet.record(f"asset/{call[0]}")
+            if record.value is None:  # the node has not reached the block that added the asset
+                raise
+            return encode_data(encode_uint(ASSET_RECORD.decode(record.value).supply_minor))
 
     async def _fetch_balance_minor(self, asset: str, eth_address: bytes) -> int | None:
         """Return the proven balance at an address, at least as recent as every block the wallet has

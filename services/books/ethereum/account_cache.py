@@ -52,7 +52,7 @@ class AccountCache:
         ).one_or_none()
         if row is None:
             return None
-        holder = Holder(row.account, row.address)
+        holder = Holder(row.account, row.address or row.account)  # a feed lacks other banks' keys
         return self._accounts.put(key, CachedAccount(holder, row.number, row.participant))
 
     def get_asset_number(self, snapshot: ReadSnapshot, code: str) -> int:

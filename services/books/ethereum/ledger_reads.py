@@ -13,7 +13,7 @@ from typing import Any, Final
 from sqlalchemy import ColumnElement, Row, Select, and_, false, func, literal_column, or_, select
 
 from tallystick.network.ethereum.addresses import Holder, ambiguous_address_error
-from tallystick.network.ethereum.errors import LIMIT_EXCEEDED, RpcError
+from tallystick.network.ethereum.errors import LIMIT_EXCEEDED, REFUSED, RpcError
 from tallystick.network.ethereum.json_objects import ZERO_ADDRESS
 from tallystick.network.ethereum.ledger_port import LOGS_MAX, Block, EthereumPayment, LogQuery
 from tallystick.network.proofs.receipt_batches import PAYMENT_PROOFS, pack_proofs
@@ -43,6 +43,7 @@ from tallystick.services.books.database.view_models import Usage
 from tallystick.services.books.database.visibility import VISIBLE_DETAILS, PaymentDetail, Viewer
 from tallystick.services.books.ethereum.account_cache import AccountCache, read_latest_balance
 from tallystick.services.books.ethereum.digest_cache import DigestCache
+from tallystick.services.books.index.block_store.block_ranges import is_following_feed
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.index.projection.decoded_transactions import ISSUE, REDEEM
 from tallystick.services.books.queries import get_limit_usage
@@ -424,6 +425,12 @@ class LedgerReads:
         ).balance_minor
 
     def supply_minor(self, asset: str, height: int) -> int:
+        if is_following_feed(self._snapshot.connection):
+            raise RpcError(
+                REFUSED,
+                "These books follow one bank's feed, so they lack other banks' issuances. Read the "
+                f"current supply from the validators: `tallystick record show asset/{asset}`.",
+            )
         payments = self._snapshot.tables.payments.c
         settled = (
             payments.asset == self._accounts.get_asset_number(self._snapshot, asset),

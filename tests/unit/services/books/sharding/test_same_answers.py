@@ -1,4 +1,5 @@
 """A shard answers its banks as full books do, and refuses everyone else by naming their instance.
+So do the books that follow one bank's feed, apart from the losses that the manual lists.
 
 The requests are derived from the route tables, so a new route or page is compared without a change
 here. One that needs a new kind of parameter fails until `_list_path_values` has it.
@@ -9,16 +10,21 @@ import re
 from collections.abc import Iterator
 from contextlib import ExitStack
 from itertools import product
+from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlencode
 
 import pytest
+from msgspec.structs import replace
+from sqlalchemy import select
 
 from tallystick.network.ethereum.erc20 import AssetRegistry
+from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, OUTCOME
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions.codec import decode_canonical, encode
 from tallystick.network.wire.transactions.controls import LimitSet
+from tallystick.node.core.sync import feed_builder
 from tallystick.server.http.route import Route
 from tallystick.services.books.api.events import read_events_after
 from tallystick.services.books.api.shard_routing import SHARD_INDEPENDENT_PATHS
@@ -28,16 +34,25 @@ from tallystick.services.books.database.cursor import Place
 from tallystick.services.books.database.network_check import WrongShard
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
+from tallystick.services.books.statements.historical_proofs.jobs import NOT_ON_FEED_MESSAGE
 from tallystick.services.books.webhooks.events import LedgerEvents
 from tallystick.services.books.webhooks.subscriptions import Webhook
+from tallystick.services.fraud.payment_record import (
+    NO_LIMIT,
+    UNSPECIFIED,
+    ObservedPayment,
+    PaymentResult,
+)
 from tallystick.services.fraud.payment_source import fetch_payers, fetch_payments_after
 from tallystick.services.relay import event_reader
 from tests.books import settlement
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL
+from tests.books.runs import iter_encoded_ranges
 from tests.books.shards import SHARD_BANKS, make_sharded_network_file, shared_mixed_scenario
 from tests.books.visitor import PageClient, PagesHarness
 
 Harnesses = dict[str, PagesHarness]
+Pairs = dict[int, tuple[PagesHarness, PagesHarness]]
 STAFF_SCOPES: Final = "read:own submit compliance"
 SHARD_BY_BANK: Final = {bank: name for name, banks in SHARD_BANKS.items() for bank in banks}
 GUARDED_ROUTES: Final = [
@@ -49,18 +64,46 @@ BANKS: Final = [
 ]
 
 
+def _start_books(
+    stack: ExitStack, folder: Path, banks: tuple[int, ...] = (), feed: bool = False
+) -> PagesHarness:
+    scenario = shared_mixed_scenario()
+    harness = PagesHarness(folder, scenario.town, banks=tuple(map(str, banks)), feed=feed)
+    harness.books.network = make_sharded_network_file(scenario)
+    return stack.enter_context(harness)
+
+
 @pytest.fixture(scope="module")
 def harnesses(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harnesses]:
-    scenario = shared_mixed_scenario()
     with ExitStack() as stack:
-        harness_by_name = {}
-        for name, banks in {"full": (), **SHARD_BANKS}.items():
-            harness = PagesHarness(
-                tmp_path_factory.mktemp(name), scenario.town, banks=tuple(map(str, banks))
-            )
-            harness.books.network = make_sharded_network_file(scenario)
-            harness_by_name[name] = stack.enter_context(harness)
-        yield harness_by_name
+        yield {
+            name: _start_books(stack, tmp_path_factory.mktemp(name), banks)
+            for name, banks in {"full": (), **SHARD_BANKS}.items()
+        }
+
+
+@pytest.fixture(scope="module", params=["shard", pytest.param("feed", marks=pytest.mark.campaign)])
+def pairs(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Pairs]:
+    """Full books and each bank's own, which are a shard or follow its feed."""
+    if request.param == "shard":
+        harnesses = request.getfixturevalue("harnesses")
+        yield {bank: (harnesses["full"], harnesses[name]) for bank, name in SHARD_BY_BANK.items()}
+        return
+    with ExitStack() as stack:
+        # A receipt ends at the certificate of its range, so both must have ranges of one length.
+        range_length = len(
+            BLOCK_RUN.decode(next(iter_encoded_ranges(shared_mixed_scenario().town))).blocks
+        )
+        stack.enter_context(pytest.MonkeyPatch.context()).setattr(
+            feed_builder, "PAGE_BLOCKS", range_length
+        )
+        full = _start_books(stack, tmp_path_factory.mktemp("full"))
+        yield {
+            bank: (full, _start_books(stack, tmp_path_factory.mktemp("feed"), (bank,), feed=True))
+            for bank in SHARD_BY_BANK
+        }
 
 
 def _list_outcomes() -> list[Any]:
@@ -175,6 +218,8 @@ def _fetch_response(
     headers = {"Content-Type": "application/json"}
     reply = harness.edge.call(route.method, url, body, token=token, headers=headers)
     text = re.sub(rb'"request_id": "[^"]*"', b"", reply.body)
+    # Only feed books get incoming findings in this harness, and they cannot prove the past.
+    text = re.sub(rb'"complete_through":\d+', b"", text).replace(NOT_ON_FEED_MESSAGE.encode(), b"")
     return reply.status, re.sub(rb'"netted_minor": ?("\d+"|null)', b"", text)
 
 
@@ -189,10 +234,8 @@ _PER_INSTANCE: Final = ("/v1/access-log", "/v1/clients", "/v1/cases/{number}/exp
         *(pytest.param(*each, marks=pytest.mark.slow) for each in ((BIRCH, 3), (CENTRAL, 7))),
     ],
 )
-def test_every_route_answers_bank_like_full_books(
-    harnesses: Harnesses, bank: int, stride: int
-) -> None:
-    harness_pair = harnesses["full"], harnesses[SHARD_BY_BANK[bank]]
+def test_every_route_answers_bank_like_full_books(pairs: Pairs, bank: int, stride: int) -> None:
+    harness_pair = pairs[bank]
     tokens, succeeded = [harness.token(STAFF_SCOPES, bank) for harness in harness_pair], set()
     for route in (
         candidate
@@ -218,8 +261,8 @@ def test_every_route_answers_bank_like_full_books(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bank", [ALDER, BIRCH])
-def test_every_page_matches_full_books_for_bank(harnesses: Harnesses, bank: int) -> None:
-    harness_pair = harnesses["full"], harnesses[SHARD_BY_BANK[bank]]
+def test_every_page_matches_full_books_for_bank(pairs: Pairs, bank: int) -> None:
+    harness_pair = pairs[bank]
     visitors = [
         PageClient(harness).sign_in(harness.token(STAFF_SCOPES, bank)) for harness in harness_pair
     ]
@@ -238,12 +281,13 @@ def test_every_page_matches_full_books_for_bank(harnesses: Harnesses, bank: int)
         full, shard = (visitor.open(path) for visitor in visitors)
         assert (shard.status, full.status < 500) == (full.status, True), path
         if "Needs full books" not in shard.text:
-            assert shard.text == full.text, path
+            texts = {re.sub(r"Complete through block \d+", "", page.text) for page in (full, shard)}
+            assert len(texts) == 1, path
 
 
 @pytest.mark.slow
-def test_customer_gets_same_responses_from_shard(harnesses: Harnesses) -> None:
-    shop, harness_pair = shared_mixed_scenario().shop, (harnesses["full"], harnesses["east"])
+def test_customer_gets_same_responses_from_shard(pairs: Pairs) -> None:
+    shop, harness_pair = shared_mixed_scenario().shop, pairs[BIRCH]
     tokens = [harness.customer(shop) for harness in harness_pair]
     for route in (
         candidate
@@ -306,27 +350,72 @@ def test_supervisor_gets_full_response_or_refusal(harnesses: Harnesses) -> None:
     )
 
 
+def _hide_foreign_tiers(payment: ObservedPayment, bank: int) -> ObservedPayment:
+    if payment.bank != bank:
+        return replace(payment, tier=UNSPECIFIED, limit_minor=NO_LIMIT)
+    return payment if payment.payee_bank == bank else replace(payment, payee_tier=UNSPECIFIED)
+
+
+def _skip_if_feed_lacks_rejection(pairs: Pairs, bank: int) -> None:
+    if bank == CEDAR and pairs[bank][1].feed:
+        pytest.skip("see test_feed_lacks_only_payments_from_unopened_accounts")
+
+
+def test_feed_lacks_only_payments_from_unopened_accounts(pairs: Pairs) -> None:
+    full, own = (
+        harness.get("/v1/payments?limit=100", harness.token("read:own", CEDAR)).document["payments"]
+        for harness in pairs[CEDAR]
+    )
+    kept = [payment for payment in full if payment["reason"] != "UNKNOWN_ACCOUNT"]
+    assert len(kept) == len(full) - 1
+    assert own == (kept if pairs[CEDAR][1].feed else full)
+
+
+def test_note_on_foreign_payment_is_accepted_but_reference_is_not(pairs: Pairs) -> None:
+    """A payee's bank annotates incoming payments, which the payer's account and id identify."""
+    payment = {"account": shared_mixed_scenario().alice.account.hex(), "id": "7" * 64}
+    calls = (
+        ("POST", "/v1/payments/{account}/{id}/notes".format(**payment), {"text": "Expected"}),
+        ("PUT", "/v1/references", {"references": [payment | {"reference": "R-2"}]}),
+    )
+    for harness in pairs[BIRCH]:
+        token, headers = harness.token("read:own", BIRCH), {"Content-Type": "application/json"}
+        note, reference = (
+            harness.edge.call(method, path, json.dumps(body).encode(), token, headers)
+            for method, path, body in calls
+        )
+        assert (note.status, reference.code) == (200, "FOREIGN_ACCOUNT")
+
+
 @pytest.mark.parametrize("bank", SHARD_BY_BANK)
-def test_event_consumers_read_same_data_from_shard(harnesses: Harnesses, bank: int) -> None:
+def test_event_consumers_read_same_data_from_shard(pairs: Pairs, bank: int) -> None:
+    _skip_if_feed_lacks_rejection(pairs, bank)
+
     def read_consumer_data(snapshot: Any) -> Any:
         viewer, start = Viewer("staff", participant=bank), Place(0, 0)
         relayed = event_reader.read_events_after(
             snapshot, event_reader.EventFilter(bank, True), start, 999
         )
         payments = fetch_payments_after(snapshot, 0, 999).payments
+        assert all(isinstance(payment.tier, int) for payment in payments)
         scored = [payment for payment in payments if bank in (payment.bank, payment.payee_bank)]
+        if pairs[bank][1].feed:  # it lacks other banks' attempts to pay this one
+            scored = [
+                _hide_foreign_tiers(payment, bank)
+                for payment in scored
+                if payment.bank == bank or payment.went == PaymentResult.SETTLED
+            ]
         return read_events_after(snapshot, viewer, None, start, 200).lines, relayed.events, scored
 
-    full, shard = (
-        harness.run(harness.books.ask(read_consumer_data))
-        for harness in (harnesses["full"], harnesses[SHARD_BY_BANK[bank]])
-    )
+    full, shard = (harness.run(harness.books.ask(read_consumer_data)) for harness in pairs[bank])
     assert shard == full
     assert all(full[:2])
 
 
 @pytest.mark.parametrize("bank", BANKS)
-def test_webhook_gets_same_events_and_retries(harnesses: Harnesses, bank: int) -> None:
+def test_webhook_gets_same_events_and_retries(pairs: Pairs, bank: int) -> None:
+    _skip_if_feed_lacks_rejection(pairs, bank)
+
     async def read_deliveries(harness: PagesHarness, viewer: Viewer) -> Any:
         source, webhook = LedgerEvents(harness.books), Webhook(1, "", (), viewer, None, 0)
         events, position = await source.read_events_after(webhook, 200)
@@ -337,7 +426,7 @@ def test_webhook_gets_same_events_and_retries(harnesses: Harnesses, bank: int) -
 
     viewer, harness_pair = (
         Viewer("staff", participant=bank),
-        (harnesses["full"], harnesses[SHARD_BY_BANK[bank]]),
+        pairs[bank],
     )
     full, shard = (harness.run(read_deliveries(harness, viewer)) for harness in harness_pair)
     assert shard == full
@@ -365,8 +454,29 @@ def test_relay_and_fraud_service_do_not_serve_foreign_bank(harnesses: Harnesses)
     ] == [False, True]
 
 
+def _list_foreign_addresses(harness: PagesHarness, bank: int) -> list[Any]:
+    """Return the address and id of each customer account of the other banks."""
+
+    def read_addresses(snapshot: Any) -> list[Any]:
+        accounts = snapshot.tables.accounts.c
+        query = select(accounts.address, accounts.account)
+        return snapshot.connection.execute(
+            query.where(accounts.participant != bank, accounts.serial > 0)
+        ).all()
+
+    return harness.run(harness.books.ask(read_addresses))
+
+
+def _normalize_addresses(responses: list[Any], replacements: Any) -> str:
+    """Replace addresses with account ids, and drop what derives from them."""
+    text = re.sub(r'"logsBloom": "\w+"', "", json.dumps(responses)).lower()
+    for address, account in replacements:
+        text = text.replace(address.hex(), account.hex())
+    return text
+
+
 @pytest.mark.parametrize("bank", BANKS)
-def test_web3_responses_match_full_books(harnesses: Harnesses, bank: int) -> None:
+def test_web3_responses_match_full_books(pairs: Pairs, bank: int) -> None:
     scenario = shared_mixed_scenario()
     contract = next(
         address
@@ -402,11 +512,18 @@ def test_web3_responses_match_full_books(harnesses: Harnesses, bank: int) -> Non
 
     viewer, harness_pair = (
         Viewer("staff", participant=bank),
-        (harnesses["full"], harnesses[SHARD_BY_BANK[bank]]),
+        pairs[bank],
     )
     assert fetch_proofs(harness_pair[1], viewer) == fetch_proofs(harness_pair[0], viewer)
     full = call_rpc(harness_pair[0], viewer)
-    assert call_rpc(harness_pair[1], viewer) == full
+    own = call_rpc(harness_pair[1], viewer)
+    if harness_pair[1].feed:
+        assert "lack other banks' issuances" in own[0]["error"]["message"]
+        assert _normalize_addresses(own[1:], ()) == _normalize_addresses(
+            full[1:], _list_foreign_addresses(harness_pair[0], bank)
+        )
+    else:
+        assert own == full
     assert all("result" in response for response in full)
     foreign_viewer = Viewer("staff", participant=CEDAR if bank in (ALDER, BIRCH) else ALDER)
     assert (

@@ -1,0 +1,95 @@
+"""A bank restores a backup of its feed books after validators have pruned the later blocks."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from localnet.network import BUSY_S, LocalNetwork, wait_until
+from tallystick.network.wire.genesis import Parameters
+from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
+from tallystick.testing import RunningNetwork, running_network
+from tests.e2e.test_people import run_cli
+from tests.lifecycle.scene import Site
+from tests.unit.cli.whole_command import mount_all_commands
+
+pytestmark = [pytest.mark.campaign, pytest.mark.timeout(900)]
+
+PARAMETERS = Parameters(max_validity_ms=15_000, window_ms=1_000, checkpoint_ms=2_000)
+CONFIG = "--config bank-books/bank-b/books.toml"
+
+
+def prune_past(network: RunningNetwork, height: int, *operators: str) -> None:
+    for name in operators:
+        config = network.folder / "nodes" / name / "node.toml"
+        network.stop_node(name)
+        config.write_text(config.read_text().replace("# archive =", "keep_days = 0\narchive ="))
+        network.start_node(name)
+    files = LocalNetwork(network.folder)
+    wait_until(
+        lambda: all(files.status(name, BUSY_S)["first"] > height for name in operators),
+        f"{operators} did not prune block {height}",
+        2 * BUSY_S,
+    )
+
+
+def test_restored_books_catch_up_only_from_enough_unpruned_validators(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mount_all_commands()
+    with running_network(tmp_path / "net", parameters=PARAMETERS, operators=4) as network:
+        monkeypatch.chdir(network.folder)
+        books = Site(network, LocalNetwork(network.folder), "bank-b").indexer
+        scopes = "--scope read:own --scope compliance"
+        token = run_cli(
+            f"tallystick network token . --subject officer --participant bank-b {scopes}"
+        ).strip()
+        account = network.account("bank-b")
+
+        def get(path: str) -> dict:
+            reply = books.call("GET", path, token=token)
+            assert reply.status == 200, reply.body
+            return reply.document
+
+        def list_amounts() -> list[str]:
+            lines = get(f"/v1/accounts/{account.hex()}/history?order=oldest")["lines"]
+            return [line["moved_minor"] for line in lines]
+
+        network.start_books("bank-b")
+        network.fund(network.account("bank-a"), "100.00")
+        with network.blocking_wallet("bank-a") as payer:
+            network._known(payer.pay(account, "1.25", "USD"))
+            body = json.dumps({"account": account.hex(), "reason": "Unusual payer"}).encode()
+            case = books.call(
+                "POST", "/v1/cases", body, token, {"Content-Type": "application/json"}
+            )
+            assert case.status == 200, case.body
+            backup = json.loads(run_cli(f"tallystick books backup {CONFIG} --to backups --json"))
+            payment = network._known(payer.pay(account, "2.50", "USD"))
+
+        def restore_backup() -> None:
+            network.stop_books("bank-b")
+            run_cli(f"tallystick books restore {backup['backup']} {CONFIG} --yes")
+            network.start_books("bank-b")
+
+        prune_past(network, payment.height, "operator-d", "operator-a")  # the first two asked
+        restore_backup()
+        wait_until(lambda: list_amounts() == ["125", "250"], "the books did not catch up", BUSY_S)
+        assert "Unusual payer" in json.dumps(get("/v1/cases/1"))
+        with network.blocking_wallet("bank-b") as payee:
+            assert payee.history(receipts=True)[0].receipt.outcome == payment.receipt.outcome
+
+        prune_past(network, payment.height, "operator-c")
+        restore_backup()
+        wait_until(lambda: read_alerts(network), "no alert was raised", BUSY_S)
+        assert "needs the signatures of 2 validators" in read_alerts(network)
+        assert "ledger prune --restore" in read_alerts(network)
+        assert list_amounts() == ["125"]
+
+
+def read_alerts(network: RunningNetwork) -> str:
+    """Return the messages of the open `HistoryGone` alerts."""
+    query = network._books["bank-b"].database.read(
+        list_open_alerts_of_kind, BooksAlertKind.HISTORY_GONE
+    )
+    return " ".join(network._wait(query).values())
