@@ -3,6 +3,7 @@
 import json
 import random
 import subprocess
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -101,13 +102,16 @@ class BenchBank:
         """Run a command as the bank, once its books service has indexed what the command needs."""
         gateway = self.gateway
         command = tallystick_command(*args, "--as", gateway.bank)
-        for _ in range(5):
+        deadline_s = time.monotonic() + BUSY_S
+        while True:
             result = subprocess.run(
                 command, cwd=gateway.network.folder, capture_output=True, text=True, check=False
             )
             if result.returncode == 0:
                 return
-        raise ScriptError(f"tallystick {' '.join(args)}: {result.stdout}{result.stderr}")
+            if time.monotonic() > deadline_s:
+                raise ScriptError(f"tallystick {' '.join(args)}: {result.stdout}{result.stderr}")
+            time.sleep(2)  # The block follower has a low priority, so it needs an idle core.
 
     def start_screening(self) -> None:
         """Run `compliance init` with the list, and start the fraud service."""
