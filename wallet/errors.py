@@ -308,7 +308,7 @@ HINTS = {
     RejectReason.WRONG_CHAIN: "The genesis file belongs to another network. Use the one that came with network.json.",
     RejectReason.OVERLOADED: "Wait for the time given in Retry-After, then resend the same signed transaction.",
     RejectReason.QUOTA_SPENT: "Resend the same signed transaction at a lower rate, or request a larger quota.",
-    RejectReason.NOT_READY: "The node is starting or stopping. Try another node.",
+    RejectReason.NOT_READY: "The server is starting, stopping or catching up. Try again, or try another.",
     RejectReason.NOT_CONFIRMED: "Try again: the validators are electing a leader, or too few are online. Omit --confirmed "
     "to read the latest proven state.",
     RejectReason.BAD_SIGNATURE: "Check that the key, the account and the genesis file belong together.",

@@ -12,6 +12,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.block_store.block_ranges import is_following_feed
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.statements.historical_proofs.jobs import (
     ProofJob,
@@ -36,6 +37,7 @@ class ProofStatus:
     last: int
     are_there: bool
     job: ProofJob | None
+    can_replay: bool
 
 
 async def show_proofs_page(page_request: PageRequest) -> web.StreamResponse:
@@ -62,6 +64,7 @@ def _load_proof_status(
         last_height,
         are_available,
         find_proof_job(snapshot.connection, account, first_height, last_height),
+        can_replay=not is_following_feed(snapshot.connection),
     )
 
 

@@ -21,11 +21,13 @@ from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.view_models import Line
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.account_proofs import ACCOUNT_PROOFS
+from tallystick.services.books.index.block_store.block_ranges import is_following_feed
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.queries.account_history import history
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.queries.periods import get_block_time_ms, parse_named_period
+from tallystick.services.books.statements.historical_proofs.jobs import NOT_ON_FEED_MESSAGE
 from tallystick.services.books.statements.periods import resolve_statement_period
 
 PAYMENTS_MAX: Final = 10_000
@@ -159,7 +161,7 @@ def _select_account_proofs(
     later = [proof for proof in stored_proofs if proof.height > last_height]
     later = later or [proof for proof in stored_proofs if proof.height == last_height]
     if not earlier or not later:
-        raise Refused(RejectReason.NOT_FOUND, _missing_proofs_message(stored_proofs))
+        raise Refused(RejectReason.NOT_FOUND, _missing_proofs_message(snapshot, stored_proofs))
     selected = [earlier[-1]]
     candidates = [proof for proof in stored_proofs if earlier[-1].height < proof.height]
     while selected[-1].height < last_height:
@@ -188,7 +190,9 @@ def _select_account_proofs(
     return [PROVEN_RECORD.decode_trusted(zlib.decompress(data or b"")) for data in rows]
 
 
-def _missing_proofs_message(stored_proofs: Sequence[object]) -> str:
+def _missing_proofs_message(snapshot: ReadSnapshot, stored_proofs: Sequence[object]) -> str:
+    if is_following_feed(snapshot.connection):
+        return f"This period has no proofs: {NOT_ON_FEED_MESSAGE}."
     if not stored_proofs:
         return (
             "No proofs are stored for this account yet. To generate them, call PUT …/proofs with "

@@ -9,7 +9,7 @@ import pytest
 from tallystick.network.proofs.statement_file import statement_from_bytes
 from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.services.books.statements.historical_proofs.replay import generate_proofs
-from tests.books.ledgers import EverydayScenario, build_everyday_scenario
+from tests.books.ledgers import ALDER, EverydayScenario, build_everyday_scenario
 from tests.books.visitor import PageClient, PagesHarness
 
 
@@ -51,3 +51,14 @@ def test_proofs_need_ended_period_and_bank_token(
     assert "2026-01 has not ended yet" in bank.open(f"{path}/proofs?period=2026-01").text
     app = PageClient(pages).sign_in(pages.customer(day.alice))
     assert app.open(f"{path}/proofs?period=2026-01-05").status == 403
+
+
+def test_feed_books_do_not_offer_proofs_of_the_past(day: EverydayScenario, tmp_path) -> None:
+    path = f"/accounts/{day.alice.account.hex()}/statement"
+    with PagesHarness(tmp_path, day.town, banks=(str(ALDER),), feed=True) as pages:
+        token = pages.bank(day.alice)
+        page = PageClient(pages).sign_in(token).open(f"{path}/proofs?period=2026-01-05")
+        reply = pages.get(f"/v1{path}/proven?period=2026-01-05", token)
+    assert "cannot generate proofs" in page.text
+    assert "Generate proofs" not in page.text
+    assert b"cannot replay the ledger" in reply.body
