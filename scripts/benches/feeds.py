@@ -80,13 +80,15 @@ def query_books(folder: Path, sql: str) -> list[Any]:
     try:
         with closing(sqlite3.connect(f"file:{folder}/books.sqlite?mode=ro", uri=True)) as database:
             return [row[0] for row in database.execute(sql)]
-    except sqlite3.OperationalError:
+    except sqlite3.OperationalError as error:
+        if not str(error).startswith(("unable to open", "no such table")):
+            raise
         return []
 
 
 def read_lag_ms(folder: Path) -> float:
     """Return the age of the newest indexed block."""
-    times_ms = query_books(folder, "SELECT time_ms FROM v1_blocks ORDER BY height DESC LIMIT 1")
+    times_ms = query_books(folder, "SELECT time_ms FROM blocks_1 ORDER BY height DESC LIMIT 1")
     return float(unix_ms() - max(times_ms, default=0))
 
 
