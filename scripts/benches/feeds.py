@@ -94,7 +94,7 @@ def read_lag_ms(folder: Path) -> float:
 
 def count_rows(folder: Path) -> int:
     tables = query_books(folder, "SELECT name FROM sqlite_master WHERE type = 'table'")
-    return sum(query_books(folder, f"SELECT count(*) FROM {table}")[0] for table in tables)  # noqa: S608
+    return sum(query_books(folder, f'SELECT count(*) FROM "{table}"')[0] for table in tables)  # noqa: S608
 
 
 def wait_for_books(folder: Path) -> None:
