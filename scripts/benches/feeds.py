@@ -34,7 +34,6 @@ from tallystick.cli.bootstrap.network_init import BANK_BOOKS, NetworkPlan, creat
 from tallystick.common.clock import unix_ms
 
 VALIDATORS = 4
-BATCH = 10
 WARM_UP_S = 2
 SCHEDULE = (False, True, True, False) * 2
 """Whether the banks poll their feeds in each interval."""
@@ -46,7 +45,7 @@ def start_load(loader: LoadProcess, options: argparse.Namespace) -> None:
     """Start one interval's payments, and return after the warm-up."""
     seconds = WARM_UP_S + options.seconds + 1
     loader.ask("stock", count=options.rate * (seconds + 1))
-    loader.ask("steady", seconds=seconds, rate=options.rate, batch=BATCH, dead="")
+    loader.ask("steady", seconds=seconds, rate=options.rate, batch=options.batch, dead="")
     time.sleep(WARM_UP_S)
 
 
@@ -194,9 +193,14 @@ def main(arguments: list[str]) -> int:
     )
     parser.add_argument("--banks", type=int, default=20, help="number of banks")
     parser.add_argument("--rate", type=int, default=1_000, help="payments per second")
+    parser.add_argument("--batch", type=int, default=10, help="payments per request")
     parser.add_argument("--seconds", type=int, default=8, help="length of each interval")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args(arguments)
-    if options.banks < len(BANKS_WITH_BOOKS) or options.rate < BATCH or options.seconds < 1:
-        parser.error(f"use at least 2 banks, {BATCH} payments per second and 1 second")
+    if (
+        options.banks < len(BANKS_WITH_BOOKS)
+        or not 0 < options.batch <= options.rate
+        or options.seconds < 1
+    ):
+        parser.error("use at least 2 banks and 1 second, and a --batch from 1 to --rate")
     return run_and_report(measure, build_table, options)
