@@ -194,7 +194,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--banks", type=int, default=20, help="number of banks")
     parser.add_argument("--rate", type=int, default=1_000, help="payments per second")
     parser.add_argument("--batch", type=int, default=10, help="payments per request")
-    parser.add_argument("--seconds", type=int, default=4, help="length of each interval")
+    parser.add_argument("--seconds", type=int, default=8, help="length of each interval")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args(arguments)
     if (

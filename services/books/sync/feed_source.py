@@ -33,7 +33,7 @@ from tallystick.services.books.sync.feed_reader import FeedFault, FeedReader, Fe
 from tallystick.services.books.sync.node_history import NodeHistory
 from tallystick.services.books.sync.node_selection import NodeSelector
 
-POLL_INTERVAL_S: Final = 0.3
+POLL_INTERVAL_S: Final = 0.2
 """Every bank polls, and each page costs f+1 validators a request and a signature."""
 
 
