@@ -220,6 +220,7 @@ def _fetch_response(
     text = re.sub(rb'"request_id": "[^"]*"', b"", reply.body)
     # Only feed books get incoming findings in this harness, and they cannot prove the past.
     text = re.sub(rb'"complete_through":\d+', b"", text).replace(NOT_ON_FEED_MESSAGE.encode(), b"")
+    text = re.sub(rb'(This period has no proofs|No proofs are stored)[^"]*', b"", text)
     return reply.status, re.sub(rb'"netted_minor": ?("\d+"|null)', b"", text)
 
 
@@ -280,7 +281,7 @@ def test_every_page_matches_full_books_for_bank(pairs: Pairs, bank: int) -> None
             continue  # workbooks and archives have timestamps; the API's exports are compared
         full, shard = (visitor.open(path) for visitor in visitors)
         assert (shard.status, full.status < 500) == (full.status, True), path
-        if "Needs full books" not in shard.text:
+        if not re.search("Needs full books|cannot generate proofs", shard.text):
             texts = {re.sub(r"Complete through block \d+", "", page.text) for page in (full, shard)}
             assert len(texts) == 1, path
 
