@@ -419,7 +419,7 @@ def no_proposal_waits_for_the_disk(patch: pytest.MonkeyPatch) -> None:
 
     def propose_early(state: Any, message: Any, to: NodeId | None = None) -> None:
         is_proposal = isinstance(message, Proposal)
-        state.out.append(
+        state.effects.append(
             engine_api.SendMessage(MESSAGE.encode(message), to, after_sync=not is_proposal)
         )
 

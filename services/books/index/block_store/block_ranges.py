@@ -8,7 +8,7 @@ blocks before storing them.
 
 from collections.abc import Mapping, Sequence
 
-from sqlalchemy import Connection, insert, select
+from sqlalchemy import Connection, func, insert, select
 
 from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
@@ -79,7 +79,8 @@ def store_conflicting_range(connection: Connection, block_range: BlockRun) -> No
 
 def is_following_feed(connection: Connection) -> bool:
     """Return whether the newest stored blocks came from a bank's feed."""
-    data = connection.scalar(select(RECORDS.c.data).order_by(RECORDS.c.last.desc()).limit(1))
+    newest = select(func.max(RECORDS.c.last)).correlate(None).scalar_subquery()
+    data = connection.scalar(select(RECORDS.c.data).where(RECORDS.c.last == newest))
     return data is not None and is_feed_page(data)
 
 
