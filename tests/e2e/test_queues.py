@@ -108,7 +108,8 @@ def test_liquidity_guide_commands_work(
     period = "--from 2031-01-01 --until '7 Jan 2031' --holidays holidays.csv --dry-run --json"
     days = json.loads(run_cli(f"{set_calendar} 6pm {period}"))["days"]
     assert [entry["date"][-2:] for entry in days] == ["02", "03", "07"]
-    assert "or pass --replace" in run_cli(f"{set_calendar} 6pm --from 2031-01-01 --yes", 2)
+    two_days = "--from 2031-01-01 --until 2031-01-02"  # one would fit once today has opened
+    assert "or pass --replace" in run_cli(f"{set_calendar} 6pm {two_days} --yes", 2)
     first_date, second_date = (date.fromisoformat(day["date"]) for day in days[:2])
     for renewal in (f"--from {first_date} --until {first_date} --replace", f"--from {second_date}"):
         run_cli(f"{set_calendar} 6pm {renewal} --yes")
