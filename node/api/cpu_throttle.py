@@ -50,7 +50,7 @@ class CpuThrottle:
                 self._available_at_s = ended_s + PAUSE_FACTOR * (ended_s - started_s)
 
     @asynccontextmanager
-    async def acquire_for(self, bank: int) -> AsyncIterator[None]:
+    async def acquire_bank_turn(self, bank: int) -> AsyncIterator[None]:
         """Like `acquire`, but all of a bank's requests share one place in the queue."""
         async with self._bank_locks.setdefault(bank, asyncio.Lock()), self.acquire():
             yield

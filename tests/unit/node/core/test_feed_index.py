@@ -64,7 +64,7 @@ async def test_one_banks_requests_take_only_one_turn_each_round():
     throttle, turns = CpuThrottle(), []
 
     async def take_turn(bank):
-        async with throttle.acquire_for(bank):
+        async with throttle.acquire_bank_turn(bank):
             turns.append(bank)
 
     await asyncio.gather(*map(take_turn, [ALDER, ALDER, ALDER, BIRCH]))
