@@ -91,7 +91,8 @@ class Issuer:
         `OperationalError` if `url` is not a valid HTTPS URL.
         """
         self.url = url
-        self._authority, self._certificate = authority, certificate
+        self._authority = authority
+        self._certificate = certificate
         self.endpoints: ProviderEndpoints | None = None
         """The most recently discovered endpoints, or None before the first discovery."""
         self.clock_ahead_s = 0.0
@@ -116,13 +117,10 @@ class Issuer:
         if self._certificate is not None and isinstance(aliases, dict):
             document |= aliases
         urls = {
-            name: _read_endpoint_url(document, field, url)
-            for name, field in (
-                ("keys", "jwks_uri"),
-                ("token", "token_endpoint"),
-                ("sign_in", "authorization_endpoint"),
-                ("sign_out", "end_session_endpoint"),
-            )
+            "keys": _read_endpoint_url(document, "jwks_uri", url),
+            "token": _read_endpoint_url(document, "token_endpoint", url),
+            "sign_in": _read_endpoint_url(document, "authorization_endpoint", url),
+            "sign_out": _read_endpoint_url(document, "end_session_endpoint", url),
         }
         if not urls["keys"]:
             raise OperationalError(f"the discovery document at {url} has no jwks_uri")
@@ -150,7 +148,8 @@ class Issuer:
                 f"cannot request a token from {self.url}: its discovery document has no "
                 "token_endpoint"
             )
-        headers, client_fields = {}, {}
+        headers = {}
+        client_fields = {}
         if client.secret and not endpoints.secret_in_form:
             credentials = f"{quote_plus(client.id)}:{quote_plus(client.secret)}".encode()
             headers["Authorization"] = f"Basic {b64encode(credentials).decode()}"
@@ -159,19 +158,17 @@ class Issuer:
             if client.secret:
                 client_fields["client_secret"] = client.secret
         body = urlencode({**form, **client_fields}).encode()
-        response = _parse_json_object(
-            await self._send_request(endpoints.token, body, headers), endpoints.token
-        )
+        response_body = await self._send_request(endpoints.token, body, headers)
+        response = _parse_json_object(response_body, endpoints.token)
         token = response.get("access_token")
-        lifetime_s = response.get("expires_in", 0)
+        expires_in = response.get("expires_in", 0)
         id_token = response.get("id_token", "")
         if not isinstance(token, str) or not isinstance(id_token, str):
             raise OperationalError(
                 f"the response from identity provider {self.url} contains no token"
             )
-        return TokenResponse(
-            token, float(lifetime_s) if isinstance(lifetime_s, int) else 0.0, id_token
-        )
+        lifetime_s = float(expires_in) if isinstance(expires_in, int) else 0.0
+        return TokenResponse(token, lifetime_s, id_token)
 
     async def _send_request(
         self, url: str, body: bytes | None = None, headers: Mapping[str, str] | None = None

@@ -55,9 +55,10 @@ def parse_birth_date(text: str) -> str:
         year, month, day = map(int, parts.group(1, 3, 4))
     elif parts := _YEAR_LAST.fullmatch(text):
         day, month, year = map(int, parts.group(1, 3, 4))
-        if parts[2] != "." and day != month and max(day, month) <= _MONTHS:
+        may_be_month_first = parts[2] != "."  # dates with dots always start with the day
+        if may_be_month_first and day != month and max(day, month) <= _MONTHS:
             raise ValueError("could have the day or the month first; write it as YYYY-MM-DD")
-        if parts[2] != "." and month > _MONTHS:
+        if may_be_month_first and month > _MONTHS:
             day, month = month, day
     elif parts := _DAY_BEFORE_NAME.fullmatch(text) or _DAY_AFTER_NAME.fullmatch(text):
         year, day = int(parts["year"]), int(parts["day"])

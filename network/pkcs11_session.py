@@ -64,15 +64,18 @@ class TokenUri:
             OperationalError: The URI is incomplete or contains the PIN.
         """
         path, _, query = key.uri.removeprefix(PKCS11).partition("?")
-        pairs = (part.partition("=")[::2] for part in path.split(";") if part)
-        attributes = {name: unquote(value) for name, value in pairs} | dict(parse_qsl(query))
+        path_parts = [part.partition("=") for part in path.split(";") if part]
+        attributes = {name: unquote(value) for name, _, value in path_parts}
+        attributes.update(parse_qsl(query))
         pin_source = attributes.get("pin-source", "")
         if "pin-value" in attributes and not pin_source:
             raise OperationalError(
                 "a PKCS#11 URI must not contain the PIN, because other users can read command "
                 "lines; replace pin-value with pin-source=file:PATH or pin-source=env:NAME"
             )
-        required = ("token", "object", "module-path", *(() if ask_pin else ("pin-source",)))
+        required = ["token", "object", "module-path"]
+        if not ask_pin:
+            required.append("pin-source")
         if missing := [name for name in required if not attributes.get(name)]:
             raise OperationalError(
                 f"PKCS#11 URI '{key}' has no {', no '.join(missing)}; expected "
@@ -80,8 +83,14 @@ class TokenUri:
                 "in quotes if it is typed in a shell"
             )
         pin = ask_pin() if ask_pin and not pin_source else None
-        token, label, module = (attributes[name] for name in required[:3])
-        return cls(token, label, module, pin_source, key.folder, pin)
+        return cls(
+            token=attributes["token"],
+            label=attributes["object"],
+            module=attributes["module-path"],
+            pin_source=pin_source,
+            folder=key.folder,
+            pin=pin,
+        )
 
     @property
     def pin_file(self) -> Path | None:
@@ -201,9 +210,9 @@ class TokenSession:
         import pkcs11
 
         pin = self.uri.read_pin()
-        wrong_pin = OperationalError(f"cannot use {self.uri}: the PIN is wrong")
+        wrong_pin_error = OperationalError(f"cannot use {self.uri}: the PIN is wrong")
         if pin == self._rejected_pin:  # a few more attempts would lock the token
-            raise wrong_pin
+            raise wrong_pin_error
         token = module.get_token(token_label=self.uri.token)
         # The old session is not closed: that would log out, and its handle may have been reused.
         try:
@@ -213,7 +222,7 @@ class TokenSession:
             self._session = token.open(rw=self._writable)  # a login belongs to the process
         except (pkcs11.exceptions.PinIncorrect, pkcs11.exceptions.PinLenRange):
             self._rejected_pin = pin
-            raise wrong_pin from None
+            raise wrong_pin_error from None
         self._key = self._find_key(self._session)
 
 

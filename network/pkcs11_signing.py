@@ -77,18 +77,18 @@ class TokenSigningKey:
 
         if self._overdue_call is not None and self._overdue_call.is_alive():
             raise TokenTimeout(f"cannot use {self.uri}: the token has not answered an earlier call")
-        result: Future[T] = Future()
+        future: Future[T] = Future()
 
         def call_token() -> None:
             try:
-                result.set_result(self._session.call(operation))
+                future.set_result(self._session.call(operation))
             except Exception as error:  # noqa: BLE001  # raised in the waiting thread
-                result.set_exception(error)
+                future.set_exception(error)
 
         thread = threading.Thread(target=call_token, name="pkcs11", daemon=True)
         thread.start()
         try:
-            return result.result(timeout_s)
+            return future.result(timeout_s)
         except TimeoutError:
             self._overdue_call = thread
             raise TokenTimeout(
@@ -100,15 +100,16 @@ class TokenSigningKey:
     def _find_private_key(self, session: Any) -> Any:
         from pkcs11 import Attribute, KeyType, ObjectClass
 
-        curve, label = self._curve, self.uri.label
-        public = session.get_key(object_class=ObjectClass.PUBLIC_KEY, label=label)
+        curve = self._curve
+        label = self.uri.label
+        public_key = session.get_key(object_class=ObjectClass.PUBLIC_KEY, label=label)
         if (
-            public.key_type != KeyType[curve.key_type]
-            or public[Attribute.EC_PARAMS] not in curve.parameters
+            public_key.key_type != KeyType[curve.key_type]
+            or public_key[Attribute.EC_PARAMS] not in curve.parameters
         ):
             raise OperationalError(f"cannot use {self.uri}: its curve must be {curve.name}")
         # Most tokens wrap the point in a DER octet string, and some do not.
-        point = bytes(public[Attribute.EC_POINT])[-curve.point_bytes :]
+        point = bytes(public_key[Attribute.EC_POINT])[-curve.point_bytes :]
         if self.public_key not in (b"", point):
             raise OperationalError(f"cannot use {self.uri}: it was replaced by a different key")
         self.public_key = point

@@ -76,7 +76,8 @@ class Outbox:
                 return
         self._sequence += 1
         self._size += len(frame)
-        (self._reliable if is_reliable else self._best_effort).append((self._sequence, frame))
+        queue = self._reliable if is_reliable else self._best_effort
+        queue.append((self._sequence, frame))
 
     def take_batch(self) -> list[bytes]:
         """Remove and return the frames for the next message. The list is empty if nothing is
@@ -84,19 +85,19 @@ class Outbox:
         """
         if len(self._reliable) + len(self._best_effort) == 1:  # the usual case: a single vote
             self._size = 0
-            return [(self._reliable or self._best_effort).pop()[1]]
+            _, frame = (self._reliable or self._best_effort).pop()
+            return [frame]
         frames: list[bytes] = []
         size = 0
         has_backlog = self._size > MESSAGE_BYTES
         while queue := self._select_queue(has_backlog):
-            frame = queue[0][1]
-            if frames and (
-                size + len(frame) > MESSAGE_BYTES or not fits_in_message(len(frames), size, frame)
-            ):
+            _, frame = queue[0]
+            exceeds_size = size + len(frame) > MESSAGE_BYTES
+            if frames and (exceeds_size or not fits_in_message(len(frames), size, frame)):
                 break
             queue.popleft()
             frames.append(frame)
-            size += 4 + len(frame)
+            size += 4 + len(frame)  # including the length prefix
             self._size -= len(frame)
         return frames
 

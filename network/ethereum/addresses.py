@@ -68,16 +68,17 @@ def resolve_payee(directory: Directory, address: bytes) -> Holder:
     payee = resolve_address(directory, address)
     if payee is None:
         message = (
-            f"No account has the address {hex_encoding.format_address(address)}. The payee must ask their bank "
-            "to open an account for this key. On a confidential network, pay another bank's "
-            "customer by account id."
+            f"No account has the address {hex_encoding.format_address(address)}. The payee must "
+            "ask their bank to open an account for this key. On a confidential network, pay "
+            "another bank's customer by account id."
         )
         raise revert_error(message)
-    if address == payee.address != payee.account:
-        spendable = directory.list_spendable_accounts(address)
+    is_key_address = address == payee.address and address != payee.account
+    if is_key_address:
+        spendable_accounts = directory.list_spendable_accounts(address)
         # the key was replaced on this account and now controls others
-        if spendable and payee not in spendable:
-            raise ambiguous_address_error(address, [payee, *spendable])
+        if spendable_accounts and payee not in spendable_accounts:
+            raise ambiguous_address_error(address, [payee, *spendable_accounts])
     return payee
 
 
@@ -87,18 +88,18 @@ def resolve_payer(directory: Directory, address: bytes) -> Holder:
     If the key controls several accounts, the one whose permanent address matches is used. Raises
     `RpcError` if the key controls no account or the choice is ambiguous.
     """
-    spendable = directory.list_spendable_accounts(address)
-    if len(spendable) == 1:
-        return spendable[0]
-    own_accounts = [holder for holder in spendable if holder.address == address]
+    spendable_accounts = directory.list_spendable_accounts(address)
+    if len(spendable_accounts) == 1:
+        return spendable_accounts[0]
+    own_accounts = [holder for holder in spendable_accounts if holder.address == address]
     if own_accounts:
         return own_accounts[0]
-    if spendable:
-        raise ambiguous_address_error(address, spendable)
+    if spendable_accounts:
+        raise ambiguous_address_error(address, spendable_accounts)
     raise RpcError(
         REFUSED,
-        f"The key of {hex_encoding.format_address(address)} is not the sole signer of any account. Ask your "
-        "bank to open an account for it.",
+        f"The key of {hex_encoding.format_address(address)} is not the sole signer of any "
+        "account. Ask your bank to open an account for it.",
     )
 
 

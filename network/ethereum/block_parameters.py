@@ -32,7 +32,7 @@ def resolve_height(reader: LedgerReader, param: object) -> int:
         if "blockHash" in param:
             return _resolve_block_hash(reader, parse_data(param["blockHash"], "blockHash", 32))
         return resolve_height(reader, param.get("blockNumber"))
-    if isinstance(param, str) and len(param) == 66:
+    if isinstance(param, str) and len(param) == 66:  # "0x" and a 32-byte hash
         return _resolve_block_hash(reader, parse_data(param, "the block", 32))
     height = parse_quantity(param, "The block")
     if height > reader.height:
@@ -55,14 +55,14 @@ def parse_log_filter(reader: LedgerReader, assets: AssetRegistry, param: object)
         raise invalid_params_error(
             "The filter must be an object with fromBlock, toBlock, address and topics."
         )
-    if unknown := sorted(set(map(str, param)) - _FILTER_FIELDS):
-        raise invalid_params_error(f"Unknown filter field {unknown[0]!r}.")
+    if unknown_fields := sorted(set(map(str, param)) - _FILTER_FIELDS):
+        raise invalid_params_error(f"Unknown filter field {unknown_fields[0]!r}.")
     if param.get("blockHash") is not None:
-        first = last = resolve_height(reader, {"blockHash": param["blockHash"]})
+        first_height = last_height = resolve_height(reader, {"blockHash": param["blockHash"]})
     else:
-        first = _resolve_range_bound(reader, param.get("fromBlock"))
-        last = min(_resolve_range_bound(reader, param.get("toBlock")), reader.height)
-    return LogQuery(first, last, *_parse_filter_selectors(assets.codes, param))
+        first_height = _resolve_range_bound(reader, param.get("fromBlock"))
+        last_height = min(_resolve_range_bound(reader, param.get("toBlock")), reader.height)
+    return LogQuery(first_height, last_height, *_parse_filter_selectors(assets.codes, param))
 
 
 def _resolve_range_bound(reader: LedgerReader, param: object) -> int:
@@ -84,15 +84,14 @@ def _parse_filter_selectors(
     topics = param.get("topics") or []
     if not isinstance(topics, list | tuple) or len(topics) > 4:
         raise invalid_params_error("topics must be a list of at most four entries.")
-    event_topics, payers, payees, extra_topics = (
-        _parse_alternatives(topic, "topic", 32) for topic in (*topics, None, None, None, None)[:4]
-    )
+    padded_topics = list(topics) + [None] * (4 - len(topics))
+    alternatives = [_parse_alternatives(topic, "topic", 32) for topic in padded_topics]
+    event_topics, payers, payees, extra_topics = alternatives
     asset_codes = None
     if addresses is not None:
         asset_codes = frozenset(codes[address] for address in addresses if address in codes)
-    if (
-        event_topics is not None and TRANSFER_TOPIC not in event_topics
-    ) or extra_topics is not None:
+    excludes_transfers = event_topics is not None and TRANSFER_TOPIC not in event_topics
+    if excludes_transfers or extra_topics is not None:
         asset_codes = frozenset()  # Transfer is the only event, and it has two indexed arguments
     return asset_codes, _topics_to_addresses(payers), _topics_to_addresses(payees)
 

@@ -56,23 +56,22 @@ def decode_transfer_order(assets: AssetRegistry, transaction: Mapping[str, Any])
     """Decode an Ethereum transaction as an ERC-20 transfer, or raise `RpcError` if it is not
     one.
     """
-    decoded = decode_contract_call(assets, transaction)
-    if decoded is None:
+    contract_call = decode_contract_call(assets, transaction)
+    if contract_call is None:
         raise revert_error(
             "The `to` address is not an asset's contract. Only calls to asset contracts can "
             "be sent."
         )
-    code, call = decoded
+    asset_code, call = contract_call
+    if call.function in (Function.APPROVE, Function.TRANSFER_FROM):
+        raise revert_error(NO_ALLOWANCES)
     if call.function is not Function.TRANSFER:
-        is_allowance_call = call.function in (Function.APPROVE, Function.TRANSFER_FROM)
         raise revert_error(
-            NO_ALLOWANCES
-            if is_allowance_call
-            else f"`{call.function.value[0]}` is read-only. Use eth_call instead of sending a "
+            f"`{call.function.abi_name}` is read-only. Use eth_call instead of sending a "
             "transaction."
         )
     payer = None if transaction.get("from") is None else parse_data(transaction["from"], "from", 20)
-    return Order(payer, call.addresses[0], code, call.value)
+    return Order(payer, call.addresses[0], asset_code, call.value)
 
 
 def check_order(reader: LedgerReader, order: Order) -> tuple[Holder | None, Holder]:
@@ -100,26 +99,26 @@ def execute_call(
 
     Returns empty bytes if the call is not addressed to an asset's contract.
     """
-    decoded = decode_contract_call(assets, transaction)
-    if decoded is None:
+    contract_call = decode_contract_call(assets, transaction)
+    if contract_call is None:
         return b""
-    code, call = decoded
+    asset_code, call = contract_call
     match call.function:
         case Function.TOTAL_SUPPLY:
-            return erc20.encode_uint(reader.supply_minor(code, height))
+            return erc20.encode_uint(reader.supply_minor(asset_code, height))
         case Function.BALANCE_OF:
             holder = resolve_address(reader, call.addresses[0])
-            return erc20.encode_uint(
-                0 if holder is None else reader.balance_minor(holder, code, height)
+            balance_minor = (
+                0 if holder is None else reader.balance_minor(holder, asset_code, height)
             )
+            return erc20.encode_uint(balance_minor)
         case Function.ALLOWANCE:
             return erc20.encode_uint(0)
         case Function.NAME | Function.SYMBOL | Function.DECIMALS:
-            return encode_metadata_result(assets, code, call)
+            return encode_metadata_result(assets, asset_code, call)
         case _:
-            check_order(
-                reader, decode_transfer_order(assets, cast("Mapping[str, Any]", transaction))
-            )
+            order = decode_transfer_order(assets, cast("Mapping[str, Any]", transaction))
+            check_order(reader, order)
             return erc20.encode_uint(True)
 
 

@@ -76,6 +76,12 @@ class Function(Enum):
     )
 
     @property
+    def abi_name(self) -> str:
+        """The function's name in the ABI, such as `balanceOf`."""
+        name: str = self.value[0]
+        return name
+
+    @property
     def arguments(self) -> tuple[tuple[str, str], ...]:
         arguments: tuple[tuple[str, str], ...] = self.value[1]
         return arguments
@@ -84,7 +90,7 @@ class Function(Enum):
     def selector(self) -> bytes:
         """The 4-byte function selector."""
         types = ",".join(kind for _, kind in self.arguments)
-        return keccak(f"{self.value[0]}({types})".encode())[:4]
+        return keccak(f"{self.abi_name}({types})".encode())[:4]
 
 
 _BY_SELECTOR: Final = {function.selector: function for function in Function}
@@ -93,28 +99,35 @@ TRANSFER_TOPIC: Final = keccak(b"Transfer(address,address,uint256)")
 _ERROR_SELECTOR: Final = keccak(b"Error(string)")[:4]
 
 
+def _build_function_abi(function: Function) -> dict[str, Any]:
+    _, _, return_type, is_read_only = function.value
+    return {
+        "type": "function",
+        "name": function.abi_name,
+        "inputs": [{"name": name, "type": kind} for name, kind in function.arguments],
+        "outputs": [{"name": "", "type": return_type}],
+        "stateMutability": "view" if is_read_only else "nonpayable",
+    }
+
+
 def build_abi() -> list[dict[str, Any]]:
     """Return the ERC-20 ABI without the unsupported allowance functions, for `w3.eth.contract`."""
-    supported = [function for function in Function if function not in _ALLOWANCE_FUNCTIONS]
     functions = [
-        {
-            "type": "function",
-            "name": function.value[0],
-            "inputs": [{"name": name, "type": kind} for name, kind in function.arguments],
-            "outputs": [{"name": "", "type": function.value[2]}],
-            "stateMutability": "view" if function.value[3] else "nonpayable",
-        }
-        for function in supported
+        _build_function_abi(function)
+        for function in Function
+        if function not in _ALLOWANCE_FUNCTIONS
     ]
-    inputs = [
-        {"name": name, "type": kind, "indexed": indexed}
-        for name, kind, indexed in (
-            ("from", "address", True),
-            ("to", "address", True),
-            ("value", "uint256", False),
-        )
-    ]
-    return [*functions, {"type": "event", "name": "Transfer", "anonymous": False, "inputs": inputs}]
+    transfer_event = {
+        "type": "event",
+        "name": "Transfer",
+        "anonymous": False,
+        "inputs": [
+            {"name": "from", "type": "address", "indexed": True},
+            {"name": "to", "type": "address", "indexed": True},
+            {"name": "value", "type": "uint256", "indexed": False},
+        ],
+    }
+    return [*functions, transfer_event]
 
 
 _ALLOWANCE_FUNCTIONS: Final = (Function.ALLOWANCE, Function.APPROVE, Function.TRANSFER_FROM)
@@ -129,26 +142,27 @@ class Call:
     value: int = 0
 
 
-def decode_call(content: bytes) -> Call:
+def decode_call(call_data: bytes) -> Call:
     """Decode ABI call data, or raise `RpcError` if it is not a valid ERC-20 call."""
-    function = _BY_SELECTOR.get(content[:4])
+    function = _BY_SELECTOR.get(call_data[:4])
     if function is None:
         raise revert_error("Unknown function. Asset contracts support only ERC-20 functions.")
     words = [
-        content[offset : offset + _WORD_BYTES] for offset in range(4, len(content), _WORD_BYTES)
+        call_data[offset : offset + _WORD_BYTES] for offset in range(4, len(call_data), _WORD_BYTES)
     ]
-    kinds = [kind for _, kind in function.arguments]
-    if len(content) < 4 + _WORD_BYTES * len(kinds):
+    argument_types = [abi_type for _, abi_type in function.arguments]
+    if len(call_data) < 4 + _WORD_BYTES * len(argument_types):
         raise invalid_params_error(
-            f"{function.value[0]} requires {len(kinds)} arguments of 32 bytes each."
+            f"{function.abi_name} requires {len(argument_types)} arguments of 32 bytes each."
         )
-    addresses, value = [], 0
-    for kind, word in zip(kinds, words, strict=False):
-        if kind != "address":
+    addresses = []
+    value = 0
+    for abi_type, word in zip(argument_types, words, strict=False):
+        if abi_type != "address":
             value = int.from_bytes(word)
-        elif any(word[:12]):
+        elif any(word[:12]):  # an address is left-padded with 12 zero bytes
             raise invalid_params_error(
-                f"An address argument of {function.value[0]} is longer than 20 bytes."
+                f"An address argument of {function.abi_name} is longer than 20 bytes."
             )
         else:
             addresses.append(word[12:])

@@ -70,24 +70,28 @@ def fetch_filter_changes(
     """
     if after >= reader.height:
         return FilterChanges(after, [])
+    first_height = after + 1
     if query.kind != "logs":
-        last = min(reader.height, after + BLOCKS_MAX)
-        fetched = [reader.block(height) for height in range(after + 1, last + 1)]
-        blocks = [block for block in fetched if block is not None]
+        last_height = min(reader.height, after + BLOCKS_MAX)
+        fetched_blocks = [reader.block(height) for height in range(first_height, last_height + 1)]
+        blocks = [block for block in fetched_blocks if block is not None]
         if query.kind == "newHeads":
-            return FilterChanges(last, [header_to_json(block) for block in blocks])
-        return FilterChanges(last, [encode_data(block.link) for block in blocks])
+            return FilterChanges(last_height, [header_to_json(block) for block in blocks])
+        return FilterChanges(last_height, [encode_data(block.link) for block in blocks])
     log_query = parse_log_filter(reader, assets, query.filter)
-    last = reader.last_scannable_height(after + 1, reader.height)
+    last_height = reader.last_scannable_height(first_height, reader.height)
+    # Halve the range until its logs fit in one response.
     while True:
         try:
-            payments = reader.transfers(replace(log_query, first=after + 1, last=last))
+            payments = reader.transfers(replace(log_query, first=first_height, last=last_height))
         except RpcError as error:
-            if error.code != LIMIT_EXCEEDED or last == after + 1:
+            if error.code != LIMIT_EXCEEDED or last_height == first_height:
                 raise
-            last = (after + 1 + last) // 2
+            last_height = (first_height + last_height) // 2
         else:
-            return FilterChanges(last, [log_to_json(payment, assets) for payment in payments])
+            return FilterChanges(
+                last_height, [log_to_json(payment, assets) for payment in payments]
+            )
 
 
 def filter_start_height(reader: LedgerReader, assets: AssetRegistry, query: FilterQuery) -> int:

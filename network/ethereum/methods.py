@@ -208,10 +208,10 @@ class MethodDispatcher:
         if block is None:
             return None
         payments = reader.list_payments_in_block(height)
-        if _get_param(params, 1) is True:
-            return block_to_json(
-                block, [transaction_to_json(payment, self._assets) for payment in payments]
-            )
+        include_full_transactions = _get_param(params, 1) is True
+        if include_full_transactions:
+            transactions = [transaction_to_json(payment, self._assets) for payment in payments]
+            return block_to_json(block, transactions)
         return block_to_json(block, [encode_data(payment.digest) for payment in payments])
 
     def _get_block_receipts(self, reader: LedgerReader, params: Params) -> object:
@@ -303,26 +303,27 @@ def _get_payer(reader: LedgerReader, params: Params) -> object:
         holder = resolve_payer(reader, parse_data(_get_param(params, 0), "The address", 20))
     else:
         account = parse_data(account_param, "The account", 20)
-        match = reader.find_address_holder(account)
-        if match is None:
+        account_holder = reader.find_address_holder(account)
+        if account_holder is None:
             raise RpcError(REFUSED, f"Account {account.hex()} does not exist.")
-        holder = match
+        holder = account_holder
     return {"account": encode_data(holder.account), "address": format_address(holder.address)}
 
 
 def _get_fee_history(reader: LedgerReader, params: Params) -> object:
     """Handle `eth_feeHistory`. All fees are zero."""
     block_count = parse_quantity(_get_param(params, 0), "blockCount")
-    newest = resolve_height(reader, _get_param(params, 1))
-    block_count = min(block_count, newest + 1, FEE_HISTORY_BLOCKS_MAX)
+    newest_height = resolve_height(reader, _get_param(params, 1))
+    block_count = min(block_count, newest_height + 1, FEE_HISTORY_BLOCKS_MAX)
     percentiles = _get_param(params, 2) or []
     history: dict[str, object] = {
-        "oldestBlock": encode_quantity(newest + 1 - block_count),
+        "oldestBlock": encode_quantity(newest_height + 1 - block_count),
         "baseFeePerGas": [encode_quantity(0)] * (block_count + 1),
         "gasUsedRatio": [0.0] * block_count,
     }
     if isinstance(percentiles, list | tuple) and percentiles:
-        history["reward"] = [[encode_quantity(0)] * min(len(percentiles), 100)] * block_count
+        block_rewards = [encode_quantity(0)] * min(len(percentiles), 100)
+        history["reward"] = [block_rewards] * block_count
     return history
 
 

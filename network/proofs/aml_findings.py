@@ -118,12 +118,12 @@ def label_findings(findings: Sequence[Finding2]) -> list[str]:
     the period and, for findings that still coincide, a count in the receipt's order (`R101#2`).
     """
     labels = []
-    seen = Counter[str]()
+    label_counts = Counter[str]()
     for finding in findings:
         label = f"R{finding.rule:02}"
         if finding.rule >= FIRST_CONTROL_RULE and finding.window_s:
             hours = finding.window_s // 3_600
             label += f"/{hours}h" if finding.window_s <= DAY_S else f"/{hours // 24}d"
-        seen[label] += 1
-        labels.append(label if seen[label] == 1 else f"{label}#{seen[label]}")
+        label_counts[label] += 1
+        labels.append(label if label_counts[label] == 1 else f"{label}#{label_counts[label]}")
     return labels

@@ -197,13 +197,14 @@ def apply_bank_change(
     if change.action not in STATUS_ACTIONS:
         return entry
     entry = entry or BankEntry(change.bank, founder_name)
-    flags = {
+    flags_by_action = {
         BankAction.SUSPEND: entry.flags | BankFlag.SUSPENDED,
         BankAction.REINSTATE: entry.flags & BankFlag.LEAVING,
         BankAction.START_LEAVING: entry.flags | BankFlag.LEAVING,
         BankAction.CANCEL_LEAVING: entry.flags & BankFlag.SUSPENDED,
         BankAction.COMPLETE_LEAVING: BankFlag.LEFT,
-    }[BankAction(change.action)]
+    }
+    flags = flags_by_action[BankAction(change.action)]
     return replace(entry, flags=int(flags), height=height)
 
 
@@ -211,7 +212,8 @@ def apply_recovery_change(
     record: RecoveryRecord, change: ChangeBank, time_ms: int
 ) -> RecoveryRecord:
     """Return a bank's recovery record after any settled change of that bank."""
-    endorser, proposal = record.get_endorser(time_ms), record.proposal
+    endorser = record.get_endorser(time_ms)
+    proposal = record.proposal
     match change.action:
         case BankAction.PROPOSE_KEYS:
             proposal = KeyProposal(change.keys, change.threshold, time_ms + RECOVERY_DELAY_MS)
@@ -231,5 +233,13 @@ def apply_recovery_change(
         case BankAction.SUSPEND:  # a thief may have appointed the next endorser
             return replace(record, endorser=endorser, next_endorser=None)
         case BankAction.COMPLETE_RECOVERY:
-            return RecoveryRecord(1, None, False, endorser, None, time_ms, record.governed_ms)
+            return RecoveryRecord(
+                format=1,
+                proposal=None,
+                has_objected=False,
+                endorser=endorser,
+                next_endorser=None,
+                recovered_ms=time_ms,
+                governed_ms=record.governed_ms,
+            )
     return record

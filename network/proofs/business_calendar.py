@@ -118,6 +118,7 @@ def apply_calendar_days(
     open_days = tuple(
         day for day in calendar.days[closed_count : closed_count + 1] if day.open_ms <= time_ms
     )
+    # Keep the last closed day and the day that is open now.
     retained_days = calendar.days[max(0, closed_count - 1) : closed_count] + open_days
     upcoming_days = tuple(day for day in days if day.close_ms > time_ms)
     if days and not upcoming_days:
@@ -125,17 +126,12 @@ def apply_calendar_days(
     new_days = tuple(day for day in upcoming_days if day not in open_days)
     if any(is_day_too_long(day, time_ms) for day in new_days):
         return None
-    if (
-        retained_days
-        and new_days
-        and (
-            new_days[0].date <= retained_days[-1].date
-            or new_days[0].open_ms < retained_days[-1].close_ms
-        )
-    ):
-        return None
-    continues = calendar.day_at(time_ms) is not None or not new_days
-    from_ms = calendar.from_ms if continues else new_days[0].open_ms
+    if retained_days and new_days:
+        previous_day, next_day = retained_days[-1], new_days[0]
+        if next_day.date <= previous_day.date or next_day.open_ms < previous_day.close_ms:
+            return None
+    keeps_start = calendar.day_at(time_ms) is not None or not new_days
+    from_ms = calendar.from_ms if keeps_start else new_days[0].open_ms
     return replace(calendar, from_ms=from_ms, days=retained_days + new_days)
 
 
@@ -171,17 +167,21 @@ def apply_day_extension(
     index = next((index for index, day in enumerate(days) if day.date == extension.date), None)
     if index is None or days[index].close_ms <= time_ms:
         return None
-    instants = extension.customer_cutoff_ms, extension.interbank_cutoff_ms, extension.close_ms
-    extended = BusinessDay(extension.date, days[index].open_ms, *instants)
-    if any(new < old for new, old in zip(astuple(extended), astuple(days[index]), strict=True)):
-        return None
-    days[index] = extended
-    if index + 1 < len(days):
-        days[index + 1] = replace(
-            days[index + 1], open_ms=max(days[index + 1].open_ms, extended.close_ms)
-        )
-    return (
-        None
-        if find_calendar_error(days[index : index + 2])
-        else replace(calendar, days=tuple(days))
+    old_day = days[index]
+    new_day = BusinessDay(
+        extension.date,
+        old_day.open_ms,
+        extension.customer_cutoff_ms,
+        extension.interbank_cutoff_ms,
+        extension.close_ms,
     )
+    # An extension must not move any of the day's times earlier.
+    if any(new < old for new, old in zip(astuple(new_day), astuple(old_day), strict=True)):
+        return None
+    days[index] = new_day
+    if index + 1 < len(days):
+        next_day = days[index + 1]
+        days[index + 1] = replace(next_day, open_ms=max(next_day.open_ms, new_day.close_ms))
+    if find_calendar_error(days[index : index + 2]):
+        return None
+    return replace(calendar, days=tuple(days))

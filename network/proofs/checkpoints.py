@@ -145,9 +145,11 @@ def check_checkpoint(
     if len(signers) < members.quorum:
         raise Refused(RejectReason.BAD_CERTIFICATE, "fewer signers than a quorum")
     keys = members.checkpoint_keys
-    missing = [member for member in signers if member not in keys]
-    if missing:
-        raise Refused(RejectReason.BAD_CERTIFICATE, f"validator {missing[0]} has no checkpoint key")
+    keyless_signers = [member for member in signers if member not in keys]
+    if keyless_signers:
+        raise Refused(
+            RejectReason.BAD_CERTIFICATE, f"validator {keyless_signers[0]} has no checkpoint key"
+        )
     signer_keys = [keys[member] for member in signers]
     if not bls.verify_aggregate(signer_keys, statement.message(chain, lane), checkpoint.signature):
         raise Refused(RejectReason.BAD_CERTIFICATE, "the aggregated signature is not genuine")

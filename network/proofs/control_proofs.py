@@ -92,26 +92,27 @@ def extract_controls(
     """Like `verify_controls_proof`, for a caller that authenticates the records itself."""
     blocks = {(record.block.header, record.block.result) for record in proof.records}
     _require(len(blocks) == 1, "the records' blocks differ")
+    # A controls key ends with the account's 16-byte seed.
     prefix, seed = proof.controls.key[:-16], proof.controls.key[-16:]
-    _require(
-        (proof.account.key, prefix) == (ACCOUNT_KEY_PREFIX + account, CONTROLS + account)
-        and (
-            isinstance(proof, SignedControls)
-            or proof.account.blind == blind_of(seed, proof.written_height)
-        ),
-        "the controls record does not belong to the account",
+    keys_match = proof.account.key == ACCOUNT_KEY_PREFIX + account and prefix == CONTROLS + account
+    belongs_to_account = keys_match and (
+        isinstance(proof, SignedControls)
+        or proof.account.blind == blind_of(seed, proof.written_height)
     )
+    _require(belongs_to_account, "the controls record does not belong to the account")
     account_controls = _decode_controls(proof.controls)
     customer_record = proof.customer
     expected_key = (
         customer_key(bank, account_controls.customer) if account_controls.customer else None
     )
+    mismatch_message = "the customer record does not belong to the account"
+    if customer_record is None:
+        _require(expected_key is None, mismatch_message)
+        return account_controls, None
     _require(
-        (None if customer_record is None else customer_record.key) == expected_key
-        and (customer_record is None or customer_record.value is not None),
-        "the customer record does not belong to the account",
+        customer_record.key == expected_key and customer_record.value is not None, mismatch_message
     )
-    return account_controls, None if customer_record is None else _decode_controls(customer_record)
+    return account_controls, _decode_controls(customer_record)
 
 
 def _decode_controls(record: ProvenRecord) -> ControlsRecord:

@@ -154,16 +154,14 @@ def _check_unused_fields(evidence: Evidence, message: SignedMessage) -> None:
         message.certificate_view,
         message.certificate_height,
     )
-    is_malformed = (
-        (not is_block_kind and (evidence.height != 0 or message.parent_link != _ZERO_HASH))
-        or (evidence.kind != Kind.VIEW_CHANGE and any(certificate_fields))
-        or (
-            message.certificate_phase == 0
-            and evidence.kind == Kind.VIEW_CHANGE
-            and _has_certificate(message)
-        )
-    )
-    if is_malformed:
+    is_view_change = evidence.kind == Kind.VIEW_CHANGE
+    has_block_fields = evidence.height != 0 or message.parent_link != _ZERO_HASH
+    has_stray_block_fields = has_block_fields and not is_block_kind
+    if is_view_change:
+        has_stray_certificate = message.certificate_phase == 0 and _has_certificate(message)
+    else:
+        has_stray_certificate = any(certificate_fields)
+    if has_stray_block_fields or has_stray_certificate:
         raise Refused(
             RejectReason.BAD_PROOF,
             "invalid equivocation evidence: a signed statement sets a field that does not "
@@ -188,29 +186,29 @@ def encode_statement(
 
     `context` is (chain, lane, epoch, view).
     """
-    link = Link(message.link)
-    parent = Link(message.parent_link)
+    block_hash = Link(message.link)
+    parent_hash = Link(message.parent_link)
     match kind:
         case Kind.PROPOSAL:
-            return vote_signing.build_proposal_message(*context, height, link, parent)
+            return vote_signing.build_proposal_message(*context, height, block_hash, parent_hash)
         case Kind.PREPARE:
             return vote_signing.vote_message(
-                *context, height, vote_signing.Phase.PREPARE, link, parent
+                *context, height, vote_signing.Phase.PREPARE, block_hash, parent_hash
             )
         case Kind.COMMIT:
             return vote_signing.vote_message(
-                *context, height, vote_signing.Phase.COMMIT, link, parent
+                *context, height, vote_signing.Phase.COMMIT, block_hash, parent_hash
             )
         case Kind.VIEW_CHANGE:
-            certificate_position = (
+            return vote_signing.build_view_change_message(
+                *context,
+                message.certificate_phase,
                 View(message.certificate_view),
                 Height(message.certificate_height),
-            )
-            return vote_signing.build_view_change_message(
-                *context, message.certificate_phase, *certificate_position, link
+                block_hash,
             )
         case Kind.NEW_VIEW:
-            return vote_signing.build_new_view_message(*context, link)
+            return vote_signing.build_new_view_message(*context, block_hash)
 
 
 def verify_evidence(

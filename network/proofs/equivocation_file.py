@@ -79,12 +79,12 @@ def evidence_from_document(document: object) -> EvidenceFile:
     """Parse evidence from its canonical JSON object, or raise `Refused`."""
     if not isinstance(document, dict) or document.get("format") != FORMAT:
         raise Refused(RejectReason.MALFORMED, f"the document's format is not {FORMAT}")
-    fields = {name: value for name, value in document.items() if name != "format"}
+    fields = {key: value for key, value in document.items() if key != "format"}
     kind_numbers = {kind.name: kind.value for kind in Kind}
-    name = fields.get("kind")
-    if not isinstance(name, str) or name not in kind_numbers:
+    kind_name = fields.get("kind")
+    if not isinstance(kind_name, str) or kind_name not in kind_numbers:
         raise Refused(RejectReason.MALFORMED, "kind: unknown name")
-    fields["kind"] = kind_numbers[name]
+    fields["kind"] = kind_numbers[kind_name]
     epochs = fields.pop("epochs", [])
     if "epochs" in document and epochs == []:
         raise Refused(RejectReason.NON_CANONICAL, "the field `epochs` must be omitted when empty")

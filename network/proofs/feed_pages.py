@@ -167,7 +167,8 @@ def check_feed_block(block: FeedBlock) -> None:
 
     The caller verifies the header, and the signatures that cover the entries and sizes.
     """
-    height, indexes = block.header.height, block.indexes
+    height = block.header.height
+    indexes = block.indexes
     transaction_count, outcome_count = block.sizes
     require_proof(
         len(block.rows) == len(indexes)
@@ -190,9 +191,11 @@ def check_feed_block(block: FeedBlock) -> None:
             outcome.body_id == body_id(row.transaction),
             f"outcome {outcome.index} of block {height} is about another transaction",
         )
-        expected_hash = outcome.findings_hash if entry & 1 and type(outcome) is Outcome2 else b""
+        hosts_sender = entry & 1
+        expected_hash = outcome.findings_hash if hosts_sender and type(outcome) is Outcome2 else b""
+        actual_hash = findings_hash if row.findings else b""
         require_proof(
-            (row.findings and findings_hash) == expected_hash,
+            actual_hash == expected_hash,
             f"the findings of outcome {outcome.index} of block {height} are missing or altered",
         )
 

@@ -170,13 +170,11 @@ class ScoreRule(Struct, frozen=True, gc=False):
 
         Returns None if scoring is turned off (`SCORES_OFF`) or the value is invalid.
         """
-        flags, points = divmod(limit, 100_000)
-        within_ms, hold_unscored, hold_high = flags // 100, flags // 10 % 10, flags % 10
-        if (
-            points > SCORE_MAX
-            or max(hold_unscored, hold_high) > 1
-            or within_ms > SCORE_WITHIN_MS_MAX
-        ):
+        upper_digits, points = divmod(limit, 100_000)
+        within_ms, flag_digits = divmod(upper_digits, 100)
+        hold_unscored, hold_high = divmod(flag_digits, 10)
+        has_invalid_flag = hold_unscored > 1 or hold_high > 1
+        if points > SCORE_MAX or has_invalid_flag or within_ms > SCORE_WITHIN_MS_MAX:
             return None
         return cls(points, bool(hold_high), bool(hold_unscored), within_ms)
 
@@ -340,16 +338,27 @@ def apply_limit_changes(
     They are sorted as in the state record. Versions that can never be in force again are dropped.
     """
     limits = tuple(limits)
-    current = latest_limits(limits)
+    current_limits = latest_limits(limits)
     new_limits = []
     for update in change.limits:
-        previous = current.get((update.rule, update.asset, update.tier))
-        version = 1 if previous is None else previous.version + 1
+        previous_limit = current_limits.get((update.rule, update.asset, update.tier))
+        version = 1 if previous_limit is None else previous_limit.version + 1
         from_height = max(update.from_height, height + 1)
-        fields = update.rule, version, from_height, update.asset, update.tier, update.limit_minor
-        new_limits.append(Limit(*fields, change.account, change.id))
+        new_limits.append(
+            Limit(
+                rule=update.rule,
+                version=version,
+                from_height=from_height,
+                asset=update.asset,
+                tier=update.tier,
+                limit_minor=update.limit_minor,
+                account=change.account,
+                id=change.id,
+            )
+        )
     newest_first = sorted((*limits, *new_limits), key=_limit_sort_key, reverse=True)
-    return tuple(_drop_superseded_limits(newest_first, height + 1))[::-1]
+    retained_limits = list(_drop_superseded_limits(newest_first, height + 1))
+    return tuple(reversed(retained_limits))
 
 
 def _limit_sort_key(limit: Limit) -> tuple[int, str, int, int]:

@@ -23,15 +23,16 @@ def build_inclusion_steps(receipt: Receipt) -> tuple[Step, Step]:
     """Return the steps that check the inclusion of the transaction and of its outcome in the
     block.
     """
-    outcome, root = receipt.outcome, receipt.block.result.receipts_root
+    outcome = receipt.outcome
+    root = receipt.block.result.receipts_root
 
     def check_executed() -> str:
         leaf = leaf_hash(OUTCOME.encode(outcome))
         return _check_inclusion("outcome", leaf, outcome.index, receipt.outcome_path, root)
 
-    check_ordered = partial(
-        _check_ordered, body_id(receipt.transaction), receipt, resolves_pending_payment(outcome)
-    )
+    transaction_leaf = body_id(receipt.transaction)
+    was_pending = resolves_pending_payment(outcome)
+    check_ordered = partial(_check_ordered, transaction_leaf, receipt, was_pending)
     return ("ordered", check_ordered), ("executed", check_executed)
 
 

@@ -77,15 +77,15 @@ def check_instruction_outcome(instruction: Instruction, outcome: Outcome, time_m
     """
     if outcome.cause not in tuple(Cause):
         return
-    name, tables = _classify_instruction(instruction)
+    form_name, outcome_tables = _classify_instruction(instruction)
     event = (outcome.status, outcome.cause)
     reason = BY_NUMBER.get(outcome.reason)
     if event in ((Status.REJECTED, Cause.TRANSACTION), (Status.EXPIRED, Cause.TRANSACTION)):
         is_possible = reason is None or reason.code not in _ONLY_IF_PENDING
     else:
-        allowed_codes = [table[event] for table in tables if event in table]
+        allowed_codes = [table[event] for table in outcome_tables if event in table]
         is_possible = any(reason is None or reason.code in codes for codes in allowed_codes)
-    require_proof(is_possible, f"{name} cannot have this status, cause and reason")
+    require_proof(is_possible, f"{form_name} cannot have this status, cause and reason")
     if outcome.cause == Cause.LAPSED:
         require_proof(
             instruction.settle_by_ms < time_ms, "the instruction expired before its deadline"

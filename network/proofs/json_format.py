@@ -134,8 +134,8 @@ def receipt_to_bytes(receipt: Receipt) -> bytes:
     Raises:
         Refused: The receipt contains a value that the format cannot represent.
     """
-    compact = msgspec.json.encode(receipt_to_document(receipt))
-    return msgspec.json.format(compact, indent=2) + b"\n"
+    compact_json = msgspec.json.encode(receipt_to_document(receipt))
+    return msgspec.json.format(compact_json, indent=2) + b"\n"
 
 
 def receipt_from_bytes(data: bytes) -> Receipt:
@@ -172,8 +172,8 @@ def absence_to_bytes(absence: NonInclusionProof) -> bytes:
     Raises:
         Refused: The proof contains a value that the format cannot represent.
     """
-    compact = msgspec.json.encode(absence_to_document(absence))
-    return msgspec.json.format(compact, indent=2) + b"\n"
+    compact_json = msgspec.json.encode(absence_to_document(absence))
+    return msgspec.json.format(compact_json, indent=2) + b"\n"
 
 
 def absence_from_bytes(data: bytes) -> NonInclusionProof:
@@ -358,6 +358,7 @@ Converters: TypeAlias = tuple[Callable[[Any], Any], Callable[[Any], Any]]
 
 @cache
 def _build_struct_converters(type_: type) -> Converters:
+    """Return the functions that convert a struct to a JSON object, and that to a field list."""
     info = inspect.type_info(type_)
     if not isinstance(info, inspect.StructType):
         raise TypeError(f"{type_} is not a struct")
@@ -368,10 +369,11 @@ def _build_struct_converters(type_: type) -> Converters:
         if field.name not in placeholders
     }
     # Only leading fields can be placeholders here.
-    prefix = [*([] if info.tag is None else [info.tag]), *placeholders.values()]
+    tag_prefix = [] if info.tag is None else [info.tag]
+    prefix = [*tag_prefix, *placeholders.values()]
 
     def to_json(value: Any) -> Document:
-        return {name: converters[0](getattr(value, name)) for name, converters in fields.items()}
+        return {name: serialize(getattr(value, name)) for name, (serialize, _) in fields.items()}
 
     def from_json(document: Any) -> list[Any]:
         json_fields = _require_object(document, type_.__name__)
@@ -381,7 +383,7 @@ def _build_struct_converters(type_: type) -> Converters:
                 RejectReason.MALFORMED,
                 f"{type_.__name__}: missing or unknown fields: {mismatched_fields}",
             )
-        return prefix + [converters[1](json_fields[name]) for name, converters in fields.items()]
+        return prefix + [parse(json_fields[name]) for name, (_, parse) in fields.items()]
 
     return to_json, from_json
 
@@ -411,6 +413,7 @@ def _build_decimal_converters(info: inspect.Type, field_path: str) -> Converters
 
 
 def _build_type_converters(info: inspect.Type, field_path: str) -> Converters:
+    """Return a pair of functions that convert a value of this type to JSON and back."""
     match info:
         case inspect.BytesType():
             return bytes.hex, lambda text: _parse_hex(text, field_path)

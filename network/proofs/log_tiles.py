@@ -66,21 +66,22 @@ class Tile:
         partial = "" if self.full else f".p/{self.width}"
         return f"tile/{level}/{format_index_path(self.index)}{partial}"
 
-    def build_content(self, log: Log, links: Sequence[bytes]) -> bytes:
+    def build_content(self, log: Log, block_hashes: Sequence[bytes]) -> bytes:
         """Return the content of this tile's file, taken from the Merkle log of block hashes.
 
-        The log must cover the tile. `links` holds all of the log's block hashes.
+        The log must cover the tile. `block_hashes` holds all of the log's block hashes.
         """
         start = self.index * WIDTH
         if self.level is not None:
-            return log.nodes(8 * self.level, start, self.width)
-        bundle = links[start : start + self.width]
+            depth = 8 * self.level  # a tile spans eight levels of the tree
+            return log.nodes(depth, start, self.width)
+        bundle = block_hashes[start : start + self.width]
         invariant(
             len(bundle) == self.width,
             "block hashes are missing for an entry bundle",
             index=self.index,
         )
-        return b"".join(len(link).to_bytes(2, "big") + link for link in bundle)
+        return b"".join(len(block_hash).to_bytes(2, "big") + block_hash for block_hash in bundle)
 
 
 def format_index_path(index: int) -> str:
@@ -96,16 +97,21 @@ def iter_tiles(size: int, since: int = 0) -> Iterator[Tile]:
 
     Tiles that were already complete when the log had `since` leaves are skipped.
     """
-    level, count, published_count = 0, size, since
-    while count:
-        full_tiles, partial_width = divmod(count, WIDTH)
+    level = 0
+    node_count = size
+    published_count = since
+    while node_count:
+        full_tiles, partial_width = divmod(node_count, WIDTH)
+        # Level None is the entry bundle that accompanies each tile of level 0.
         levels: tuple[int | None, ...] = (0, None) if level == 0 else (level,)
         for tile_level in levels:
             for index in range(published_count // WIDTH, full_tiles):
                 yield Tile(tile_level, index, WIDTH)
             if partial_width:
                 yield Tile(tile_level, full_tiles, partial_width)
-        level, count, published_count = level + 1, full_tiles, published_count // WIDTH
+        level += 1
+        node_count = full_tiles
+        published_count //= WIDTH
 
 
 class TileLog(MerkleProver):
@@ -134,14 +140,15 @@ class TileLog(MerkleProver):
         """
         invariant(0 <= height < self.size, "the height is beyond the end of the log", height=height)
         index, offset = divmod(height, WIDTH)
-        tile = Tile(None, index, min(WIDTH, self.size - index * WIDTH))
+        tile = Tile(level=None, index=index, width=min(WIDTH, self.size - index * WIDTH))
         bundle = self._get_tile_content(tile)
         entry = bundle[offset * ENTRY_BYTES : (offset + 1) * ENTRY_BYTES]
-        if entry[:2] != LINK_BYTES.to_bytes(2, "big"):
+        length_prefix, block_hash = entry[:2], entry[2:]
+        if length_prefix != LINK_BYTES.to_bytes(2, "big"):
             raise Refused(
                 RejectReason.BAD_PROOF, f"{tile.path} contains an entry that is not a block hash"
             )
-        return entry[2:]
+        return block_hash
 
     def _locate_tile(self, level: int, index: int) -> Tile:
         count = self.size >> 8 * level

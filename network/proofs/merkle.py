@@ -146,7 +146,8 @@ class MerkleProver:
             size2=size2,
         )
         proof = []
-        start, end, is_old_root = 0, size2, True
+        start, end = 0, size2
+        is_old_root = True
         while size1 != end:
             middle = start + _split_point(end - start)
             if size1 <= middle:
@@ -154,7 +155,8 @@ class MerkleProver:
                 end = middle
             else:
                 proof.append(self._range_root(start, middle))
-                start, is_old_root = middle, False
+                start = middle
+                is_old_root = False
         if not is_old_root:
             proof.append(self._range_root(start, end))
         return tuple(reversed(proof))
@@ -190,9 +192,8 @@ class Log(MerkleProver):
         subtrees, as returned by `Log.peaks`.
         """
         initial_peaks = Peaks(begin, peaks)
-        self._levels = [
-            bytearray(initial_peaks.at(depth)) for depth in range(max(1, begin.bit_length()))
-        ]
+        level_count = max(1, begin.bit_length())
+        self._levels = [bytearray(initial_peaks.at(depth)) for depth in range(level_count)]
         self._root: bytes | None = None
         self.begin = self.size = begin
         for leaf in leaf_hashes:
@@ -252,9 +253,9 @@ class Log(MerkleProver):
             depth=depth,
             end=start + count,
         )
-        first = start - _first_retained_index(self.begin, depth)
-        invariant(first >= 0, "the requested subtrees have been pruned", depth=depth, start=start)
-        return bytes(self._levels[depth][32 * first : 32 * (first + count)])
+        offset = start - _first_retained_index(self.begin, depth)
+        invariant(offset >= 0, "the requested subtrees have been pruned", depth=depth, start=start)
+        return bytes(self._levels[depth][32 * offset : 32 * (offset + count)])
 
     def root(self, size: int | None = None) -> bytes:
         """Return the root over the first `size` leaves, or over all leaves by default."""
@@ -309,6 +310,7 @@ class Peaks:
             "the number of subtree roots does not match the tree size",
             size=size,
         )
+        # Each set bit of the size corresponds to one complete subtree.
         depths = [depth for depth in range(size.bit_length()) if size >> depth & 1]
         self._roots_by_depth = {
             depth: peak_hashes[32 * index : 32 * index + 32]
@@ -399,18 +401,19 @@ def verify_inclusion(
     """Return whether `path` proves leaf hash `leaf` at `index` under `root` (RFC 9162, 2.1.3.2)."""
     if not (0 <= index < size <= SIZE_MAX and _are_hashes(leaf, root, *path)):
         return False
-    node, last, hash_ = index, size - 1, leaf
+    node, last_node = index, size - 1
+    computed_root = leaf
     for sibling in path:
-        if last == 0:
+        if last_node == 0:
             return False
-        if node & 1 or node == last:
-            hash_ = node_hash(sibling, hash_)
+        if node & 1 or node == last_node:
+            computed_root = node_hash(sibling, computed_root)
             while not node & 1 and node:
-                node, last = node >> 1, last >> 1
+                node, last_node = node >> 1, last_node >> 1
         else:
-            hash_ = node_hash(hash_, sibling)
-        node, last = node >> 1, last >> 1
-    return last == 0 and hash_ == root
+            computed_root = node_hash(computed_root, sibling)
+        node, last_node = node >> 1, last_node >> 1
+    return last_node == 0 and computed_root == root
 
 
 def compute_root_from_path(leaf: bytes, index: int, path: Sequence[bytes]) -> bytes | None:
@@ -423,19 +426,21 @@ def compute_root_from_path(leaf: bytes, index: int, path: Sequence[bytes]) -> by
     """
     if not (0 <= index <= SIZE_MAX and _are_hashes(leaf, *path)):
         return None
-    node, hash_ = index, leaf
-    for remaining in range(len(path), 0, -1):
-        sibling = path[-remaining]
-        if not node & 1 and node.bit_count() < remaining:
-            hash_ = node_hash(hash_, sibling)
+    node = index
+    computed_root = leaf
+    for siblings_left in range(len(path), 0, -1):
+        sibling = path[-siblings_left]
+        if not node & 1 and node.bit_count() < siblings_left:
+            computed_root = node_hash(computed_root, sibling)
         elif node:
             # On the right edge, only left siblings remain, and an even node moves up without one.
-            node >>= (node & -node).bit_length() - 1
-            hash_ = node_hash(sibling, hash_)
+            trailing_zeros = (node & -node).bit_length() - 1
+            node >>= trailing_zeros
+            computed_root = node_hash(sibling, computed_root)
         else:
             return None
         node >>= 1
-    return hash_ if node == 0 else None
+    return computed_root if node == 0 else None
 
 
 def verify_consistency(
@@ -451,25 +456,26 @@ def verify_consistency(
         return root1 == root2 and not proof
     if not _are_hashes(root1, root2, *proof):
         return False
-    hashes = [root1, *proof] if size1 & (size1 - 1) == 0 else list(proof)
+    is_power_of_two = size1 & (size1 - 1) == 0
+    hashes = [root1, *proof] if is_power_of_two else list(proof)
     if not hashes:
         return False
-    node, last = size1 - 1, size2 - 1
+    node, last_node = size1 - 1, size2 - 1
     while node & 1:
-        node, last = node >> 1, last >> 1
+        node, last_node = node >> 1, last_node >> 1
     computed_root1 = computed_root2 = hashes[0]
     for sibling in hashes[1:]:
-        if last == 0:
+        if last_node == 0:
             return False
-        if node & 1 or node == last:
+        if node & 1 or node == last_node:
             computed_root1 = node_hash(sibling, computed_root1)
             computed_root2 = node_hash(sibling, computed_root2)
             while not node & 1 and node:
-                node, last = node >> 1, last >> 1
+                node, last_node = node >> 1, last_node >> 1
         else:
             computed_root2 = node_hash(computed_root2, sibling)
-        node, last = node >> 1, last >> 1
-    return last == 0 and computed_root1 == root1 and computed_root2 == root2
+        node, last_node = node >> 1, last_node >> 1
+    return last_node == 0 and computed_root1 == root1 and computed_root2 == root2
 
 
 def _are_hashes(*values: bytes) -> bool:

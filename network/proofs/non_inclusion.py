@@ -199,49 +199,54 @@ def check_absence(verifier: Verifier, absence: NonInclusionProof) -> Verdict:
     codec: Codec[Any] = SIGNED_ABSENCE if isinstance(absence, SignedNonInclusionProof) else ABSENCE
     checks = run_checks([("form", lambda: check_well_formed(codec, absence))])
     if not checks[-1].ok:
-        return Verdict(False, EXIT_NOT_VERIFIED, checks)
-    verdict = verifier.block(absence.proof.block)
-    checks = verdict.checks
-    if verdict.ok:
+        return Verdict(ok=False, exit_code=EXIT_NOT_VERIFIED, checks=checks)
+    block_result = verifier.block(absence.proof.block)
+    checks = block_result.checks
+    if block_result.ok:
         checks += _check_non_inclusion(verifier, absence)
     if not checks[-1].ok:
-        return Verdict(False, EXIT_NOT_VERIFIED, checks)
-    assurance, height, time_ms = verdict.assurance, verdict.height, verdict.time_ms
-    return Verdict(True, verdict.exit_code, checks, assurance, height, time_ms)
+        return Verdict(ok=False, exit_code=EXIT_NOT_VERIFIED, checks=checks)
+    return Verdict(
+        ok=True,
+        exit_code=block_result.exit_code,
+        checks=checks,
+        assurance=block_result.assurance,
+        height=block_result.height,
+        time_ms=block_result.time_ms,
+    )
 
 
 def _check_non_inclusion(verifier: Verifier, absence: NonInclusionProof) -> tuple[Check, ...]:
     try:
         transaction = decode_proof_transaction(absence.transaction)
     except Refused as refusal:
-        return (Check("transaction", False, refusal.detail),)
+        return (Check("transaction", ok=False, sentence=refusal.detail),)
     steps: list[Step] = [
         ("transaction", lambda: _check_transaction(verifier, absence, transaction)),
         ("identity", lambda: _check_digest(verifier, absence, transaction)),
     ]
     if isinstance(absence, SignedNonInclusionProof):
-        return run_checks(
-            [*steps, ("signers", lambda: _check_signers(verifier, absence, transaction))]
-        )
+        steps.append(("signers", lambda: _check_signers(verifier, absence, transaction)))
+        return run_checks(steps)
     proof = absence.proof
-    root, window_ms = proof.block.result.state_root, verifier.genesis.parameters.window_ms
+    root = proof.block.result.state_root
+    window_ms = verifier.genesis.parameters.window_ms
     start_ms = window_start(transaction.valid_until_ms, window_ms)
     sort_key = lowest_authorized_entry(transaction.account, transaction.id, absence.digest)
-    return run_checks(
-        [
-            *steps,
-            ("closed", lambda: _check_window_closed(proof, root, start_ms)),
-            ("window", lambda: _check_window_record(proof, root, start_ms)),
-            ("absent", lambda: _check_digest_absent(proof, sort_key)),
-        ]
-    )
+    steps += [
+        ("closed", lambda: _check_window_closed(proof, root, start_ms)),
+        ("window", lambda: _check_window_record(proof, root, start_ms)),
+        ("absent", lambda: _check_digest_absent(proof, sort_key)),
+    ]
+    return run_checks(steps)
 
 
 def _check_transaction(
     verifier: Verifier, absence: NonInclusionProof, transaction: Transaction
 ) -> str:
+    expected_version = 2 if isinstance(absence, SignedNonInclusionProof) else 1
     require_proof(
-        absence.version == (2 if isinstance(absence, SignedNonInclusionProof) else 1),
+        absence.version == expected_version,
         f"non-inclusion proof version {absence.version} is not supported",
     )
     require_proof(transaction.chain == verifier.chain, "the transaction is for another network")
@@ -287,10 +292,10 @@ def _check_signers(
         "the block is not later than the transaction's deadline",
     )
     statement = describe_absence(transaction, absence.digest)
-    signed = check_quorum_statement(
+    signers_summary = check_quorum_statement(
         verifier, proof.block, proof.epoch_step, proof.signatures, statement
     )
-    return f"{signed} that the transaction was never ordered"
+    return f"{signers_summary} that the transaction was never ordered"
 
 
 def _check_window_closed(proof: AbsenceProof, root: bytes, start_ms: int) -> str:
@@ -319,15 +324,17 @@ def _check_window_record(proof: AbsenceProof, root: bytes, start_ms: int) -> str
 
 
 def _check_digest_absent(proof: AbsenceProof, sort_key: bytes) -> str:
-    window, before, after = proof.window, proof.before, proof.after
+    """Check that `sort_key` falls between two adjacent entries of the sorted expiry window."""
+    window = proof.window
+    before, after = proof.before, proof.after
     if window is None:
         require_proof(
             before is None and after is None, "the proof lists entries for an empty expiry window"
         )
         return "the expiry window is empty and closed"
-    first = 0 if before is None else before.index + 1
-    last = window.count if after is None else after.index
-    require_proof(first == last, "the two neighbouring entries are not adjacent")
+    gap_start = 0 if before is None else before.index + 1
+    gap_end = window.count if after is None else after.index
+    require_proof(gap_start == gap_end, "the two neighbouring entries are not adjacent")
     for neighbour in (before, after):
         if neighbour is not None:
             leaf = leaf_hash(neighbour.entry)
@@ -344,7 +351,7 @@ def _check_digest_absent(proof: AbsenceProof, sort_key: bytes) -> str:
         "the digest does not sort between the two neighbouring entries",
     )
     return (
-        f"the digest is absent: it would sort between entries {first - 1} and {last} of "
+        f"the digest is absent: it would sort between entries {gap_start - 1} and {gap_end} of "
         f"{window.count}"
     )
 

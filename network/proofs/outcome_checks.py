@@ -70,7 +70,8 @@ def check_outcome(transaction: Transaction | None, receipt: Receipt) -> str:
 
     `transaction` is None if its type is from a later release.
     """
-    outcome, header = receipt.outcome, receipt.block.header
+    outcome = receipt.outcome
+    header = receipt.block.header
     _check_version(receipt)
     require_proof(
         (outcome.lane, outcome.height) == (header.lane, header.height),
@@ -83,8 +84,10 @@ def check_outcome(transaction: Transaction | None, receipt: Receipt) -> str:
             outcome.account == transaction.account, "the outcome is about another account"
         )
         require_proof(outcome.id == transaction.id, "the outcome is about another id")
-        is_current = isinstance(outcome, Outcome2) or outcome.kind in KIND_NAMES
-        require_proof(is_current, "this kind of transaction cannot have a version 1 outcome")
+        version_supports_kind = isinstance(outcome, Outcome2) or outcome.kind in KIND_NAMES
+        require_proof(
+            version_supports_kind, "this kind of transaction cannot have a version 1 outcome"
+        )
         _check_pending_status(transaction, receipt)
     _check_status(receipt)
     if transaction is not None:
@@ -92,9 +95,9 @@ def check_outcome(transaction: Transaction | None, receipt: Receipt) -> str:
         if isinstance(outcome, Outcome2):
             _check_moved_amount(transaction, outcome)
         opens_account = isinstance(transaction, OpenAccount) and outcome.status == Status.SETTLED
+        account_id_length = 20 if opens_account else 0
         require_proof(
-            len(outcome.opened) == (20 if opens_account else 0),
-            "the outcome opens what it cannot open",
+            len(outcome.opened) == account_id_length, "the outcome opens what it cannot open"
         )
     return _describe_outcome(outcome)
 
@@ -116,7 +119,8 @@ def _check_pending_status(transaction: Transaction, receipt: Receipt) -> None:
 
     A payment must not settle after its deadline.
     """
-    outcome, time_ms = receipt.outcome, receipt.block.header.time_ms
+    outcome = receipt.outcome
+    time_ms = receipt.block.header.time_ms
     is_interim = outcome.status in INTERIM_STATUSES
     payment_types = (Payment, Instruction) if isinstance(outcome, Outcome2) else Transfer
     can_be_pending = isinstance(transaction, payment_types)
@@ -159,11 +163,10 @@ def _check_status(receipt: Receipt) -> None:
         require_proof(
             reason in INTERIM_REASONS[Status(outcome.status)], "no payment waits for this reason"
         )
-        findings_match_status = (
-            strictest_decision == _HOLD
-            if outcome.status == Status.HELD
-            else strictest_decision < _HOLD
-        )
+        if outcome.status == Status.HELD:
+            findings_match_status = strictest_decision == _HOLD
+        else:
+            findings_match_status = strictest_decision < _HOLD
         require_proof(
             findings is None or findings_match_status,
             "the findings do not say that the payment waits for this",
@@ -182,9 +185,8 @@ def _check_instruction_outcome(transaction: Transaction, receipt: Receipt) -> No
         return
     check_instruction_outcome(transaction, outcome, receipt.block.header.time_ms)
     if reserves_funds:
-        is_allowed = all(
-            finding.outcome < _HOLD for finding in _get_verified_findings(receipt) or ()
-        )
+        findings = _get_verified_findings(receipt) or ()
+        is_allowed = all(finding.outcome < _HOLD for finding in findings)
         require_proof(is_allowed, "the funds are reserved although a finding forbids it")
 
 
@@ -217,25 +219,27 @@ def _check_moved_amount(transaction: Transaction, outcome: Outcome2) -> None:
     An instruction lists every leg, with 0 for those that its counterparty pays. Any other outcome
     moves nothing.
     """
-    moved_amounts, is_valid = outcome.moved_minor, not outcome.moved_minor
-    if outcome.status == Status.SETTLED and isinstance(transaction, Instruction):
+    moved_amounts = outcome.moved_minor
+    is_settled = outcome.status == Status.SETTLED
+    if is_settled and isinstance(transaction, Instruction):
         is_within_limit = (
             len(moved_amounts) == 1 and 0 < moved_amounts[0] <= transaction.legs[0].amount_minor
         )
-        is_valid = (
-            is_within_limit
-            if transaction.is_authorization
-            else moved_amounts == transaction.own_amounts
-        )
-    elif outcome.status == Status.SETTLED and isinstance(transaction, Seize | Redeem):
+        if transaction.is_authorization:
+            is_valid = is_within_limit
+        else:
+            is_valid = moved_amounts == transaction.own_amounts
+    elif is_settled and isinstance(transaction, Seize | Redeem):
         is_valid = moved_amounts == (transaction.amount_minor,)
-    elif outcome.status == Status.SETTLED and isinstance(transaction, MovesMoney):
+    elif is_settled and isinstance(transaction, MovesMoney):
         signed_minor = transaction.amount_minor
         allows_partial = outcome.cause == Cause.POSTED or outcome.cause not in _CAUSES
         is_valid_partial = (
             allows_partial and len(moved_amounts) == 1 and 0 < moved_amounts[0] < signed_minor
         )
         is_valid = moved_amounts == (signed_minor,) or is_valid_partial
+    else:
+        is_valid = not moved_amounts
     require_proof(is_valid, "the outcome moves another amount than was signed")
 
 

@@ -178,7 +178,8 @@ def decode_legs_by_side(
     if counterparty is None:
         return legs, ()
     own_legs = tuple(leg for leg in legs if leg.payer != counterparty)
-    return own_legs, tuple(leg for leg in legs if leg.payer == counterparty)
+    counterparty_legs = tuple(leg for leg in legs if leg.payer == counterparty)
+    return own_legs, counterparty_legs
 
 
 def decode_payment(
@@ -247,19 +248,18 @@ def compare_payment_fields(
         if payment is None:
             yield name, "the transaction is not a payment", ""
             continue
-        actual = _format_actual_field(payment, name)
+        actual_text = _format_actual_field(payment, name)
         try:
             expected_text = _format_expected_field(
                 name, getattr(expected, name), payment.asset, exponents
             )
         except Refused as error:
-            yield name, f"the expected value is invalid: {error.detail}", actual
+            yield name, f"the expected value is invalid: {error.detail}", actual_text
             continue
-        yield (
-            name,
-            "" if actual == expected_text else f"expected {expected_text}, but found {actual}",
-            actual,
-        )
+        if actual_text == expected_text:
+            yield name, "", actual_text
+        else:
+            yield name, f"expected {expected_text}, but found {actual_text}", actual_text
 
 
 def _format_actual_field(payment: Payment, name: str) -> str:

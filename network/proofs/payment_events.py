@@ -113,9 +113,9 @@ def decode_payment_event(transaction: Transaction, outcome: Outcome) -> PaymentE
     was_queued = _is_queue_outcome(transaction, outcome)
     reserve_sign = 0
     if not was_queued and waiting_for is not None:
-        reserve_sign = 1
+        reserve_sign = 1  # the outcome reserves funds
     elif not was_queued and outcome.cause != Cause.TRANSACTION:
-        reserve_sign = -1
+        reserve_sign = -1  # the outcome ends an earlier reservation
     legs = tuple(
         LegEffect(
             leg.number,

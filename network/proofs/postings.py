@@ -33,7 +33,8 @@ def derive_postings(transaction: Transaction, outcome: Outcome) -> list[Posting]
     event = decode_payment_event(transaction, outcome)
     is_interim = event.waiting_for is not None
     resolves_pending = outcome.cause != Cause.TRANSACTION
-    if not event.legs or not (outcome.status == Status.SETTLED or is_interim or resolves_pending):
+    has_effect = outcome.status == Status.SETTLED or is_interim or resolves_pending
+    if not event.legs or not has_effect:
         return []
     payee_postings = [
         Posting(leg.payee, leg.asset, leg.moved_minor)
@@ -43,24 +44,24 @@ def derive_postings(transaction: Transaction, outcome: Outcome) -> list[Posting]
     if event.kind is PaymentKind.ISSUANCE:
         return payee_postings
     moved_amounts = Counter[str]()
-    reserved = Counter[str]()
+    reserved_changes = Counter[str]()
     for leg in event.legs:
         moved_amounts[leg.asset] += leg.moved_minor
-        reserved[leg.asset] += leg.reserved_change_minor
+        reserved_changes[leg.asset] += leg.reserved_change_minor
     # A seizure or a redemption is outside the hourly totals, so it begins and ends at once.
     is_payment = event.kind is PaymentKind.PAYMENT
     payer_postings = [
         Posting(
             event.legs[0].payer,
             asset,
-            in_minor=max(0, -moved_minor - reserved[asset]),
-            out_minor=max(0, moved_minor + reserved[asset]),
+            in_minor=max(0, -moved_minor - reserved_changes[asset]),
+            out_minor=max(0, moved_minor + reserved_changes[asset]),
             sent_minor=moved_minor if is_payment and not resolves_pending else 0,
-            reserved_minor=reserved[asset],
+            reserved_minor=reserved_changes[asset],
         )
         for asset, moved_minor in moved_amounts.items()
     ]
-    began = int(is_interim or not is_payment)
-    ended = int(resolves_pending or not is_payment)
-    payer_postings[0] = payer_postings[0]._replace(began=began, ended=ended)
+    began_count = int(is_interim or not is_payment)
+    ended_count = int(resolves_pending or not is_payment)
+    payer_postings[0] = payer_postings[0]._replace(began=began_count, ended=ended_count)
     return payer_postings + payee_postings

@@ -94,11 +94,12 @@ def parse_vkey(text: str) -> NoteKey:
     parts = text.split("+", 2)
     if len(parts) != 3 or not is_valid_key_name(parts[0]):
         raise Refused(RejectReason.MALFORMED, "a verifier key must have the form name+id+base64")
-    raw = _decode_base64(parts[2])
+    name, key_id_hex, key_base64 = parts
+    raw = _decode_base64(key_base64)
     if len(raw) != 33 or raw[0] not in (ED25519, COSIGNATURE_V1):
         raise Refused(RejectReason.MALFORMED, "the verifier key is not an Ed25519 key")
-    key = NoteKey(parts[0], raw[1:], raw[0])
-    if key.id.hex() != parts[1]:
+    key = NoteKey(name, key=raw[1:], type=raw[0])
+    if key.id.hex() != key_id_hex:
         raise Refused(
             RejectReason.MALFORMED, "the verifier key's id does not match its name and key"
         )

@@ -99,9 +99,8 @@ def find_signing_limit_error(
     """
     totals = debit_totals(transaction)
     usages = decode_usages(value)
-    if usages and is_marker(
-        transaction
-    ):  # it moves nothing, and a gateway rejects payments with it
+    # A marker moves nothing, and a gateway rejects payments with it.
+    if usages and is_marker(transaction):
         return None
     if not totals:
         return "only payments and redemptions can be signed with one key"
@@ -111,8 +110,8 @@ def find_signing_limit_error(
             return f"the account has no signing limit for {asset}"
         if amount_minor > usage.limit.per_payment_minor:
             return f"the amount exceeds the account's signing limit per payment in {asset}"
-        if time_ms is not None and (
-            usage.used_minor(time_ms) + amount_minor > usage.limit.per_day_minor
-        ):
+        if time_ms is None:
+            continue
+        if usage.used_minor(time_ms) + amount_minor > usage.limit.per_day_minor:
             return f"the amount exceeds what is left of the 24-hour signing limit in {asset}"
     return None

@@ -98,17 +98,17 @@ class Layer:
         get_node = self._make_node_lookup()
         nodes, count_deltas = _apply_bucket_writes(writes, self.size, get_node)
         size = self.size + sum(count_deltas.values())
+        # A node's number is a marker bit followed by four bits per level.
         max_depth = max(nodes, default=_ROOT).bit_length() >> 2
-        hashes: list[dict[int, bytes]] = [{} for _ in range(max_depth + 1)]
+        hashes_by_depth: list[dict[int, bytes]] = [{} for _ in range(max_depth + 1)]
         for node, bucket in list(nodes.items()):
             depth = node.bit_length() >> 2
             if _ENTRIES_OFFSET < len(bucket) <= _BUCKET_BYTES_MAX:
-                hashes[depth][node] = sha256(bucket).digest()
+                hashes_by_depth[depth][node] = sha256(bucket).digest()
             else:  # the bucket is empty or must be split
-                hashes[depth][node] = _build_subtree(bucket[_ENTRIES_OFFSET:], node, nodes)
-        return Layer(
-            self, _propagate_hashes(hashes, count_deltas, nodes, get_node) or self.root, size, nodes
-        )
+                hashes_by_depth[depth][node] = _build_subtree(bucket[_ENTRIES_OFFSET:], node, nodes)
+        root = _propagate_hashes(hashes_by_depth, count_deltas, nodes, get_node) or self.root
+        return Layer(self, root, size, nodes)
 
     def commit(self) -> None:
         """Make this version of the Merkle tree the committed one, by merging it with its committed
@@ -128,13 +128,16 @@ class Layer:
                 "cannot commit these state changes: their layer does not sit directly on top "
                 "of the committed state; layers must be committed in order, once each"
             )
-        committed, changed = parent.nodes, self.nodes
-        committed.update(changed)
-        if not all(changed.values()):
-            for node, value in changed.items():
+        committed_nodes = parent.nodes
+        changed_nodes = self.nodes
+        committed_nodes.update(changed_nodes)
+        if not all(changed_nodes.values()):  # an empty value marks a deleted node
+            for node, value in changed_nodes.items():
                 if not value:
-                    del committed[node]
-        self.nodes, parent.nodes, self.parent = committed, None, None
+                    del committed_nodes[node]
+        self.nodes = committed_nodes
+        parent.nodes = None
+        self.parent = None
 
     def path(self, key_hash: bytes) -> tuple[bytes, list[tuple[int, bytes]]]:
         """Return the data for a key's Merkle proof: its leaf bucket and the inner nodes above that
@@ -150,7 +153,8 @@ class Layer:
             nibble = get_nibble(key_hash, len(steps))
             offset = _CHILDREN_OFFSET + 32 * nibble
             siblings = bytes(value[_CHILDREN_OFFSET:offset] + value[offset + 32 :])
-            steps.append((int.from_bytes(value[_COUNT_SLICE], "big"), siblings))
+            key_count = int.from_bytes(value[_COUNT_SLICE], "big")
+            steps.append((key_count, siblings))
             node = 16 * node + nibble
             value = get_node(node) or b""
         return value[_ENTRIES_OFFSET:], steps
@@ -303,13 +307,14 @@ def _load_bottom_up(parts: list[bytearray]) -> Layer:
     while parts:
         entries = _sort_entries(parts.pop())
         if entries:
-            node = 0x100 | len(parts)
+            node = 0x100 | len(parts)  # the marker bit, then the first byte of this part's keys
             hashes[node] = _build_subtree(entries, node, nodes)
             count_deltas[node] = len(entries) // _ENTRY_BYTES
     size = sum(count_deltas.values())
-    root = _propagate_hashes([{}, {}, hashes], count_deltas, nodes, nodes.get)
+    hashes_by_depth: list[dict[int, bytes]] = [{}, {}, hashes]
+    root = _propagate_hashes(hashes_by_depth, count_deltas, nodes, nodes.get)
     nonempty_nodes = {node: value for node, value in nodes.items() if value}
-    return Layer(None, root or EMPTY_ROOT, size, nonempty_nodes)
+    return Layer(parent=None, root=root or EMPTY_ROOT, size=size, nodes=nonempty_nodes)
 
 
 def _find_bucket(path: int, depth: int, get_node: _NodeLookup) -> tuple[int, bytes]:
@@ -318,15 +323,18 @@ def _find_bucket(path: int, depth: int, get_node: _NodeLookup) -> tuple[int, byt
 
     `path` is the key hash as a tree path. The search starts at the estimated `depth`.
     """
+    # Each level uses four bits of the path. Descend while the node is an inner node.
     value = get_node(path >> (256 - 4 * depth))
     while value and len(value) == _INNER_BYTES:
         depth += 1
         value = get_node(path >> (256 - 4 * depth))
+    # If there is no node at this depth, climb to the nearest one.
     while not value and depth:
-        parent_value = get_node(path >> (260 - 4 * depth))
+        parent_value = get_node(path >> (256 - 4 * (depth - 1)))
         if parent_value and len(parent_value) == _INNER_BYTES:
             break  # the key belongs in an empty bucket here
-        depth, value = depth - 1, parent_value
+        depth -= 1
+        value = parent_value
     return depth, value or b""
 
 
@@ -341,14 +349,15 @@ def _apply_bucket_writes(
     buckets: Nodes = {}
     count_deltas: dict[int, int] = {}
     typical_depth = _estimate_bucket_depth(size)
-    marker_bit, shift, from_bytes = 1 << (4 * typical_depth), 64 - 4 * typical_depth, int.from_bytes
+    marker_bit = 1 << (4 * typical_depth)
+    shift = 64 - 4 * typical_depth
+    from_bytes = int.from_bytes  # bound locally for speed
     for key_hash, leaf in writes.items():
-        node = marker_bit | from_bytes(key_hash[:8], "big") >> shift
+        node = marker_bit | (from_bytes(key_hash[:8], "big") >> shift)
         bucket = buckets.get(node) or get_node(node) or b""
         offset = bucket.find(key_hash)
-        if (
-            offset % _ENTRY_BYTES != _ENTRIES_OFFSET
-        ):  # the key is new, or its bucket is not at the usual depth
+        if offset % _ENTRY_BYTES != _ENTRIES_OFFSET:
+            # The key is new, or its bucket is not at the usual depth.
             path = _MARKER_BIT | from_bytes(key_hash, "big")
             depth, bucket = _find_bucket(path, typical_depth, get_node)
             node = path >> (256 - 4 * depth)
@@ -359,9 +368,8 @@ def _apply_bucket_writes(
                 buckets[node] = bucket[:offset] + bucket[offset + _ENTRY_BYTES :]
                 count_deltas[node] = count_deltas.get(node, 0) - 1
         elif offset < 0:
-            offset = _ENTRIES_OFFSET + _ENTRY_BYTES * _bisect_entries(
-                bucket[_ENTRIES_OFFSET:], key_hash
-            )
+            insert_index = _bisect_entries(bucket[_ENTRIES_OFFSET:], key_hash)
+            offset = _ENTRIES_OFFSET + _ENTRY_BYTES * insert_index
             buckets[node] = bucket[:offset] + key_hash + leaf + bucket[offset:]
             count_deltas[node] = count_deltas.get(node, 0) + 1
         elif not bucket.startswith(leaf, offset + 32):
@@ -412,17 +420,19 @@ def _build_subtree(entries: bytes, node: int, nodes: Nodes) -> bytes:
         bucket = BUCKET_PREFIX + entries
         nodes[node] = bucket if entries else b""
         return sha256(bucket).digest()
-    ends = [
+    split_offsets = [
         _ENTRY_BYTES * _bisect_entries(entries, _prefix_bytes(16 * node + nibble))
         for nibble in range(1, 16)
     ]
-    starts = [0, *ends]
-    children = [
+    starts = [0, *split_offsets]
+    ends = [*split_offsets, len(entries)]
+    child_hashes = [
         _build_subtree(entries[start:end], 16 * node + nibble, nodes)
-        for nibble, (start, end) in enumerate(zip(starts, [*ends, len(entries)], strict=True))
+        for nibble, (start, end) in enumerate(zip(starts, ends, strict=True))
     ]
-    count = len(entries) // _ENTRY_BYTES
-    value = nodes[node] = INNER_PREFIX + count.to_bytes(8, "big") + b"".join(children)
+    key_count = len(entries) // _ENTRY_BYTES
+    value = INNER_PREFIX + key_count.to_bytes(8, "big") + b"".join(child_hashes)
+    nodes[node] = value
     return sha256(value).digest()
 
 
@@ -446,23 +456,23 @@ def _propagate_hashes(
     """
     for depth in range(len(hashes) - 1, 0, -1):
         parents: dict[int, bytearray] = {}
-        for node, hash_ in hashes[depth].items():
+        for node, child_hash in hashes[depth].items():
             parent = node >> 4
             value = parents.get(parent)
             if value is None:
                 value = parents[parent] = bytearray(get_node(parent) or _EMPTY_INNER)
             offset = _CHILDREN_OFFSET + 32 * (node & 15)
-            value[offset : offset + 32] = hash_
+            value[offset : offset + 32] = child_hash
             if node in count_deltas:
                 count_deltas[parent] = count_deltas.get(parent, 0) + count_deltas[node]
         parent_hashes = hashes[depth - 1]
         for parent, value in parents.items():
             if parent in count_deltas:
-                count = int.from_bytes(value[_COUNT_SLICE], "big") + count_deltas[parent]
-                if count <= BUCKET_KEYS_MAX:
+                key_count = int.from_bytes(value[_COUNT_SLICE], "big") + count_deltas[parent]
+                if key_count <= BUCKET_KEYS_MAX:
                     parent_hashes[parent] = _merge_child_buckets(parent, nodes, get_node)
                     continue
-                value[_COUNT_SLICE] = count.to_bytes(8, "big")
+                value[_COUNT_SLICE] = key_count.to_bytes(8, "big")
             nodes[parent] = value  # type: ignore[assignment]  # only read from now on
             parent_hashes[parent] = sha256(value).digest()
     return hashes[0].get(_ROOT)

@@ -99,10 +99,11 @@ def verify_state_proof(root: bytes, key_hash: bytes, leaf: bytes | None, proof: 
     rejects an inner node with so few keys that it should be a bucket.
     """
     depth = len(proof.steps)
-    size = len(proof.bucket)
-    if len(key_hash) != 32 or depth > 64 or size % 64 or size > 64 * BUCKET_KEYS_MAX:
+    bucket_size = len(proof.bucket)
+    # A bucket consists of 64-byte entries: a key hash, then a leaf hash.
+    if len(key_hash) != 32 or depth > 64 or bucket_size % 64 or bucket_size > 64 * BUCKET_KEYS_MAX:
         return False
-    keys = [proof.bucket[offset : offset + 32] for offset in range(0, size, 64)]
+    keys = [proof.bucket[offset : offset + 32] for offset in range(0, bucket_size, 64)]
     if any(left >= right for left, right in pairwise(keys)):
         return False
     prefix = key_hash.hex()[:depth]

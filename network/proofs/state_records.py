@@ -142,7 +142,10 @@ def parse_record_name(name: str) -> bytes:
             "role/NAME, rules or members",
         )
     account = match["account"]
-    return name.encode() if account is None else match["of"].encode() + bytes.fromhex(account)
+    if account is None:
+        return name.encode()
+    prefix = match["of"]
+    return prefix.encode() + bytes.fromhex(account)
 
 
 def _parse_bank_record_name(name: str) -> bytes | None:
@@ -173,12 +176,12 @@ def format_record_key(key: bytes) -> str:
         if key.startswith(account_prefix):
             return f"{account_prefix.decode()}{key.removeprefix(account_prefix).hex()}"
     if (bank := _parse_key_bank(key)) is not None:
-        prefix, _, rest = key.partition(b"/")
-        suffix = (
-            rest[4:].hex()
-            if key.startswith(_HEX_SUFFIX_PREFIXES)
-            else rest[4:].decode("ascii", "replace")
-        )
+        prefix, _, bank_and_suffix = key.partition(b"/")
+        raw_suffix = bank_and_suffix[4:]
+        if key.startswith(_HEX_SUFFIX_PREFIXES):
+            suffix = raw_suffix.hex()
+        else:
+            suffix = raw_suffix.decode("ascii", "replace")
         name = f"{prefix.decode()}/{bank}/{suffix}".removesuffix("/")
         return name if _parse_bank_record_name(name) == key else key.hex()
     name = key.decode("ascii", "replace")
@@ -224,19 +227,20 @@ def check_record(verifier: Verifier, record: ProvenRecord) -> Verdict:
 
 def _check_signed_record(verifier: Verifier, record: SignedRecord) -> Verdict:
     def check_signers() -> str:
-        signed = check_quorum_statement(
+        signers_summary = check_quorum_statement(
             verifier, record.block, record.epoch_step, record.signatures, describe_record(record)
         )
         contents = "no such record" if record.value is None else "exactly this record"
-        return (
-            f"{signed} that the state after height {record.block.header.height} contains {contents}"
-        )
+        height = record.block.header.height
+        return f"{signers_summary} that the state after height {height} contains {contents}"
 
     checks = run_checks([("form", lambda: check_well_formed(PROVEN_RECORD, record))])
     if not checks[-1].ok:
-        return Verdict(False, EXIT_NOT_VERIFIED, checks)
-    verdict = verifier.block(record.block)
-    checks = verdict.checks + (run_checks([("signers", check_signers)]) if verdict.ok else ())
+        return Verdict(ok=False, exit_code=EXIT_NOT_VERIFIED, checks=checks)
+    block_result = verifier.block(record.block)
+    checks = block_result.checks
+    if block_result.ok:
+        checks += run_checks([("signers", check_signers)])
     if not checks[-1].ok:
-        return Verdict(False, EXIT_NOT_VERIFIED, checks)
-    return replace(verdict, checks=checks)
+        return Verdict(ok=False, exit_code=EXIT_NOT_VERIFIED, checks=checks)
+    return replace(block_result, checks=checks)

@@ -203,19 +203,24 @@ def build_statement(
     if any(isinstance(record, SignedRecord) for record in records):
         signed_records = tuple(map(_build_statement_record_2, records))
         return ProvenStatement2(
-            FORMAT, 2, AccountId(account), epochs, signed_records, tuple(blocks)
+            format=FORMAT,
+            version=2,
+            account=AccountId(account),
+            epochs=epochs,
+            records=signed_records,
+            blocks=tuple(blocks),
         )
     statement_records = [
         StatementRecord(record.value, record.blind, record.state, replace(record.block, epochs=()))
         for record in records
     ]
     return ProvenStatement(
-        "tallystick/statement",
-        1,
-        AccountId(account),
-        epochs,
-        tuple(statement_records),
-        tuple(blocks),
+        format="tallystick/statement",
+        version=1,
+        account=AccountId(account),
+        epochs=epochs,
+        records=tuple(statement_records),
+        blocks=tuple(blocks),
     )
 
 
@@ -250,8 +255,8 @@ def statement_from_bytes(data: bytes) -> ProvenStatement:
     Raises:
         Refused: The file is invalid. The reason is OVERSIZED, MALFORMED or NON_CANONICAL.
     """
-    type_ = ProvenStatement2 if json_codec.is_version_2(data) else ProvenStatement
-    return json_codec.from_json(data, type_, STATEMENT_BYTES_MAX)
+    statement_type = ProvenStatement2 if json_codec.is_version_2(data) else ProvenStatement
+    return json_codec.from_json(data, statement_type, STATEMENT_BYTES_MAX)
 
 
 def compute_asset_totals(statement: ProvenStatement) -> tuple[AssetTotals, ...]:
@@ -263,9 +268,8 @@ def compute_asset_totals(statement: ProvenStatement) -> tuple[AssetTotals, ...]:
     Returns:
         The totals in minor units, sorted by asset code.
     """
-    first, last = (decode_account_contents(statement.records[index].value) for index in (0, -1))
-    opening = dict(first.balances)
-    closing = dict(last.balances)
+    opening_balances = dict(decode_account_contents(statement.records[0].value).balances)
+    closing_balances = dict(decode_account_contents(statement.records[-1].value).balances)
     incoming: Counter[str] = Counter()
     outgoing: Counter[str] = Counter()
     reserved: Counter[str] = Counter()
@@ -277,24 +281,24 @@ def compute_asset_totals(statement: ProvenStatement) -> tuple[AssetTotals, ...]:
                 # What returns from a reservation is not income, and the rest of it was paid.
                 returned_minor = posting.in_minor if posting.reserved_minor else 0
                 incoming[posting.asset] += posting.in_minor - returned_minor
-                outgoing[posting.asset] += (
-                    posting.out_minor - returned_minor - posting.reserved_minor
-                )
+                paid_minor = posting.out_minor - returned_minor - posting.reserved_minor
+                outgoing[posting.asset] += paid_minor
                 reserved[posting.asset] += posting.reserved_minor
                 returned[posting.asset] += returned_minor
+    # Unary plus keeps a counter's positive totals, and unary minus its negative ones.
+    active_codes = set(+incoming) | set(+outgoing) | set(-reserved)
+    asset_codes = opening_balances.keys() | closing_balances.keys() | active_codes
     return tuple(
         AssetTotals(
-            code,
-            opening.get(code, 0),
-            incoming[code],
-            outgoing[code],
-            closing.get(code, 0),
-            reserved[code],
-            returned[code],
+            asset=code,
+            opening_minor=opening_balances.get(code, 0),
+            in_minor=incoming[code],
+            out_minor=outgoing[code],
+            closing_minor=closing_balances.get(code, 0),
+            reserved_change_minor=reserved[code],
+            returned_minor=returned[code],
         )
-        for code in sorted(
-            opening.keys() | closing.keys() | set(+incoming) | set(+outgoing) | set(-reserved)
-        )
+        for code in sorted(asset_codes)
     )
 
 

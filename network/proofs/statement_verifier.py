@@ -26,6 +26,7 @@ from tallystick.network.proofs.receipts import (
     OUTCOME,
     BlockProof,
     Cause,
+    Outcome,
     Status,
     build_bundle_item,
     build_receipt,
@@ -40,6 +41,7 @@ from tallystick.network.proofs.statement_file import (
     AccountContents,
     ProvenStatement,
     ProvenStatement2,
+    StatementEntry,
     StatementRecord,
     StatementRecord2,
     compute_account_postings,
@@ -110,10 +112,15 @@ def check_statement(verifier: Verifier, statement: ProvenStatement) -> Verdict:
         ]
     )
     if not checks[-1].ok:
-        return Verdict(False, EXIT_NOT_VERIFIED, checks)
-    last = checker.headers[-1]
+        return Verdict(ok=False, exit_code=EXIT_NOT_VERIFIED, checks=checks)
+    last_header = checker.headers[-1]
     return Verdict(
-        True, EXIT_VERIFIED, checks, checker.assurance, height=last.height, time_ms=last.time_ms
+        ok=True,
+        exit_code=EXIT_VERIFIED,
+        checks=checks,
+        assurance=checker.assurance,
+        height=last_header.height,
+        time_ms=last_header.time_ms,
     )
 
 
@@ -152,31 +159,36 @@ class _StatementChecker:
             "the number of validator set changes does not match the blocks' epochs",
         )
         for record in statement.records:
-            verdict = self._verify_record(record)
-            _require_verified(verdict, f"the record at height {record.block.header.height}")
+            result = self._verify_record(record)
+            _require_verified(result, f"the record at height {record.block.header.height}")
             self.headers.append(record.block.header)
             self._contents.append(decode_account_contents(record.value))
-            self.assurance = verdict.assurance
+            self.assurance = result.assurance
         require_proof(statement.records[-1].value is not None, "the account does not exist")
         return f"{len(self.headers)} account records are included in certified states"
 
     def _verify_record(self, record: StatementRecord) -> Verdict:
+        """Verify an account record by its signatures, or by its Merkle proof if it is unsigned."""
         key = ACCOUNT_KEY_PREFIX + self._statement.account
-        fields = (
-            key,
-            record.value,
-            record.blind,
-            record.state,
-            self._build_standalone_proof(record.block),
-        )
+        block = self._build_standalone_proof(record.block)
         if not (isinstance(record, StatementRecord2) and (record.signatures or record.epoch_step)):
-            return self._verifier.record(*fields)
+            return self._verifier.record(key, record.value, record.blind, record.state, block)
         require_proof(
             (record.blind, record.state) == (NO_BLIND, NO_STATE_PROOF),
             "a signed record must not contain a Merkle proof",
         )
-        signed = SignedRecord(RECORD_FORMAT, 2, *fields, record.epoch_step, record.signatures)
-        return check_record(self._verifier, signed)
+        signed_record = SignedRecord(
+            format=RECORD_FORMAT,
+            version=2,
+            key=key,
+            value=record.value,
+            blind=record.blind,
+            state=record.state,
+            block=block,
+            epoch_step=record.epoch_step,
+            signatures=record.signatures,
+        )
+        return check_record(self._verifier, signed_record)
 
     def check_period(self) -> str:
         """Check that the statement's account snapshots are in block order and at most 24 hours
@@ -187,19 +199,21 @@ class _StatementChecker:
             interval_ms = later.time_ms - earlier.time_ms
             require_proof(
                 0 <= interval_ms <= RECORD_INTERVAL_MS_MAX,
-                f"the records at heights {earlier.height} and {later.height} are more than 24 hours apart",
+                f"the records at heights {earlier.height} and {later.height} are more than "
+                "24 hours apart",
             )
-        first, last = self.headers[0], self.headers[-1]
+        first_header, last_header = self.headers[0], self.headers[-1]
         return (
-            f"consecutive records are at most 24 hours apart, from {first.time_ms} to "
-            f"{last.time_ms} ms"
+            f"consecutive records are at most 24 hours apart, from {first_header.time_ms} to "
+            f"{last_header.time_ms} ms"
         )
 
     def check_payments(self) -> str:
         """Check that each payment is authentic, settled or held, in order, and involves the
         account.
         """
-        statement, previous_position = self._statement, (self.headers[0].height + 1, -1)
+        statement = self._statement
+        previous_position = (self.headers[0].height + 1, -1)  # just before the first possible one
         for statement_block in statement.blocks:
             block = self._build_standalone_proof(statement_block.block)
             header = statement_block.block.header
@@ -210,27 +224,7 @@ class _StatementChecker:
                 require_proof(
                     previous_position < position, f"{label} is out of order or appears twice"
                 )
-                paths = entry.transaction_path, entry.outcome_path
-                receipt = build_receipt(
-                    entry.transaction, block, build_bundle_item(entry.outcome, *paths, findings=b"")
-                )
-                verdict = self._verifier.receipt(receipt)
-                _require_verified(verdict, label)
-                require_proof(
-                    verdict.status is Status.SETTLED
-                    or outcome.status in INTERIM_STATUSES
-                    or resolves_pending_payment(outcome),
-                    f"{label} did not settle and was never held",
-                )
-                is_instruction = outcome.kind == NUMBER_BY_KIND[Instruction]
-                require_proof(
-                    outcome.cause in (_INSTRUCTION_CAUSES if is_instruction else _KNOWN_CAUSES),
-                    f"{label} has an outcome that requires a newer release to verify",
-                )
-                require_proof(
-                    unknown_kind_number(entry.transaction) is None,
-                    f"{label} is of a kind that requires a newer release to verify",
-                )
+                self._verify_entry(entry, outcome, block, label)
                 postings = compute_account_postings(statement.account, entry.transaction, outcome)
                 require_proof(bool(postings), f"{label} does not affect this account")
                 hour = header.time_ms // HOUR_MS
@@ -238,25 +232,52 @@ class _StatementChecker:
                     TimedMovement(header.height, hour, posting) for posting in postings
                 ]
                 previous_position = position
+        last_height, _ = previous_position
         require_proof(
-            previous_position[0] <= self.headers[-1].height,
-            "a payment is later than the last record",
+            last_height <= self.headers[-1].height, "a payment is later than the last record"
         )
         count = sum(len(statement_block.entries) for statement_block in statement.blocks)
         return f"{count} payments are authentic, and settled or were held"
+
+    def _verify_entry(
+        self, entry: StatementEntry, outcome: Outcome, block: BlockProof, label: str
+    ) -> None:
+        """Check that a payment is authentic, settled or held, and known to this release."""
+        item = build_bundle_item(
+            entry.outcome, entry.transaction_path, entry.outcome_path, findings=b""
+        )
+        result = self._verifier.receipt(build_receipt(entry.transaction, block, item))
+        _require_verified(result, label)
+        was_held = outcome.status in INTERIM_STATUSES or resolves_pending_payment(outcome)
+        require_proof(
+            result.status is Status.SETTLED or was_held,
+            f"{label} did not settle and was never held",
+        )
+        is_instruction = outcome.kind == NUMBER_BY_KIND[Instruction]
+        known_causes = _INSTRUCTION_CAUSES if is_instruction else _KNOWN_CAUSES
+        require_proof(
+            outcome.cause in known_causes,
+            f"{label} has an outcome that requires a newer release to verify",
+        )
+        require_proof(
+            unknown_kind_number(entry.transaction) is None,
+            f"{label} is of a kind that requires a newer release to verify",
+        )
 
     def check_balances(self) -> str:
         """Check that the listed payments explain the change in balance between account snapshots.
 
         In each interval, opening balance + credits - debits must equal the closing balance.
         """
-        for earlier, later, movements in self._iter_intervals():
-            balances = Counter(dict(self._contents[earlier].balances))
-            height = self.headers[later].height
+        for start_index, end_index, movements in self._iter_intervals():
+            balances = Counter(dict(self._contents[start_index].balances))
+            height = self.headers[end_index].height
             for movement in movements:
-                balances[movement.moved.asset] += movement.moved.in_minor - movement.moved.out_minor
+                posting = movement.moved
+                balances[posting.asset] += posting.in_minor - posting.out_minor
+            recorded_balances = dict(self._contents[end_index].balances)
             require_proof(
-                _drop_zeros(balances) == _drop_zeros(dict(self._contents[later].balances)),
+                _drop_zeros(balances) == _drop_zeros(recorded_balances),
                 f"the payments do not add up to the balances at height {height}: some are missing",
             )
         return "the payments account for every change in balance between the records"
@@ -267,19 +288,19 @@ class _StatementChecker:
 
         Each interval between two account snapshots is checked separately.
         """
-        for earlier, later, movements in self._iter_intervals():
-            start_hour = self.headers[earlier].time_ms // HOUR_MS
-            computed_totals = Counter(_get_hourly_totals(self._contents[earlier], start_hour))
+        for start_index, end_index, movements in self._iter_intervals():
+            start_hour = self.headers[start_index].time_ms // HOUR_MS
+            computed_totals = Counter(_get_hourly_totals(self._contents[start_index], start_hour))
             for movement in movements:
                 computed_totals[movement.moved.asset, movement.hour] += movement.moved.sent_minor
-            recorded_totals = _get_hourly_totals(self._contents[later], start_hour)
+            recorded_totals = _get_hourly_totals(self._contents[end_index], start_hour)
             require_proof(
                 max(recorded_totals.values(), default=0) < bounds.AMOUNT_MINOR_MAX,
                 "an hourly total has reached the largest amount, so completeness cannot be proven",
             )
             require_proof(
                 _drop_zeros(computed_totals) == _drop_zeros(recorded_totals),
-                f"the hourly totals before height {self.headers[later].height} do not match: "
+                f"the hourly totals before height {self.headers[end_index].height} do not match: "
                 "payments are missing whose amounts cancel each other",
             )
         return "the hourly outgoing totals match the records"
@@ -290,19 +311,19 @@ class _StatementChecker:
         In each interval between two account snapshots, the listed payments must match the account's
         counters of held and resolved payments.
         """
-        for earlier, later, movements in self._iter_intervals():
-            first, last = self._contents[earlier], self._contents[later]
-            listed_counts = [
-                sum(movement.moved.began for movement in movements),
-                sum(movement.moved.ended for movement in movements),
-            ]
+        for start_index, end_index, movements in self._iter_intervals():
+            start_state, end_state = self._contents[start_index], self._contents[end_index]
+            began_count = sum(movement.moved.began for movement in movements)
+            ended_count = sum(movement.moved.ended for movement in movements)
             require_proof(
-                listed_counts == [last.began - first.began, last.ended - first.ended],
-                f"held payments are missing before height {self.headers[later].height}; they "
+                began_count == end_state.began - start_state.began
+                and ended_count == end_state.ended - start_state.ended,
+                f"held payments are missing before height {self.headers[end_index].height}; they "
                 "include reserved and queued payments, seizures and redemptions",
             )
-        last = self._contents[-1]
-        return f"no held payment is missing; {last.began - last.ended} are still held at the end"
+        final_state = self._contents[-1]
+        held_count = final_state.began - final_state.ended
+        return f"no held payment is missing; {held_count} are still held at the end"
 
     def describe_conclusion(self) -> str:
         """Return a summary of what the statement does and does not prove."""
@@ -325,16 +346,12 @@ class _StatementChecker:
         """Yield each interval of the statement: the indexes of two account snapshots and the
         payments between them.
         """
-        for later in range(1, len(self.headers)):
-            start, end = (
-                bisect_right(
-                    self._movements,
-                    self.headers[index].height,
-                    key=lambda movement: movement.height,
-                )
-                for index in (later - 1, later)
-            )
-            yield later - 1, later, self._movements[start:end]
+        boundaries = [
+            bisect_right(self._movements, header.height, key=lambda movement: movement.height)
+            for header in self.headers
+        ]
+        for index, (start, end) in enumerate(pairwise(boundaries)):
+            yield index, index + 1, self._movements[start:end]
 
 
 def _require_verified(verdict: Verdict, label: str) -> None:

@@ -74,16 +74,16 @@ class Trust:
             f"the validator set changes {self.epoch + 1} to {epoch} are missing from {FILE_NAME}; "
             "run `tallystick network trust` to fetch them",
         )
-        for unverified in range(self._verified_epoch + 1, epoch + 1):
+        for step_epoch in range(self._verified_epoch + 1, epoch + 1):
             try:
-                self.check_step(self._steps[unverified], self._steps.get(unverified - 1))
+                self.check_step(self._steps[step_epoch], self._steps.get(step_epoch - 1))
             except Refused as error:
                 message = (
-                    f"validator set change {unverified} in {FILE_NAME} is invalid: {error.detail}; "
+                    f"validator set change {step_epoch} in {FILE_NAME} is invalid: {error.detail}; "
                     "delete the file and run `tallystick network trust`"
                 )
                 raise Refused(error.reason, message) from None
-            self._verified_epoch = unverified
+            self._verified_epoch = step_epoch
         return self._steps[epoch]
 
     def extend(self, steps: Iterable[EpochStep]) -> None:
@@ -134,10 +134,12 @@ class Trust:
 
     def check_step(self, step: EpochStep, previous: EpochStep | None) -> None:
         """Raise `Refused` unless the validators that `previous` opened certified `step`."""
-        members, header = self.get_members(previous), step.header
+        members = self.get_members(previous)
+        header = step.header
         self.check_header(header, members)
+        previous_height = 0 if previous is None else previous.header.height
         require_proof(
-            header.height > (0 if previous is None else previous.header.height),
+            header.height > previous_height,
             f"the last block of epoch {members.epoch} is not after the end of the previous epoch",
         )
         require_proof(
@@ -145,8 +147,8 @@ class Trust:
             and step.members.epoch == members.epoch + 1,
             f"the block that closes epoch {members.epoch} names other members",
         )
-        link = compute_link(header, step.result)
-        require_proof(link == step.certificate.link, "the certificate is about another link")
+        block_hash = compute_link(header, step.result)
+        require_proof(block_hash == step.certificate.link, "the certificate is about another link")
         self.check_quorum_signatures(step.certificate, header, members)
 
     def check_header(self, header: Header, members: MemberSet) -> str:
@@ -170,7 +172,8 @@ class Trust:
         require_proof(
             certificate.parent_link == header.parent_link, "the certificate names another parent"
         )
-        keys, quorum = members.vote_keys, members.quorum
+        keys = members.vote_keys
+        quorum = members.quorum
         check_certificate(certificate, self.chain, self.genesis.lane, keys, verify_vote, quorum)
         signers = ", ".join(str(vote.signer) for vote in certificate.votes)
         requirement = f"{quorum} of {len(members)}"

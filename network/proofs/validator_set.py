@@ -44,13 +44,14 @@ class MemberSet:
             raise Refused(RejectReason.BAD_FIELD, "two members share a vote key")
         object.__setattr__(self, "ids", tuple(sorted(self.vote_keys)))
         count = len(self.vote_keys)
-        is_byzantine = self.engine == "pbft"
-        object.__setattr__(
-            self, "quorum", pbft_quorum_size(count) if is_byzantine else raft_quorum_size(count)
-        )
-        object.__setattr__(
-            self, "faults", max_byzantine_faults(count) if is_byzantine else max_crash_faults(count)
-        )
+        if self.engine == "pbft":
+            quorum = pbft_quorum_size(count)
+            faults = max_byzantine_faults(count)
+        else:
+            quorum = raft_quorum_size(count)
+            faults = max_crash_faults(count)
+        object.__setattr__(self, "quorum", quorum)
+        object.__setattr__(self, "faults", faults)
 
     @classmethod
     def from_genesis(cls, genesis: Genesis) -> "MemberSet":

@@ -126,9 +126,8 @@ def verify_receipt(
         Refused: The genesis document has no valid validator set.
     """
     verifier = Verifier(genesis)
-    return verifier.verify_expected(
-        verifier.receipt(receipt), ExpectedPayment(payee, payer, amount, asset, reference)
-    )
+    expected = ExpectedPayment(payee, payer, amount, asset, reference)
+    return verifier.verify_expected(verifier.receipt(receipt), expected)
 
 
 def verify_account(
@@ -233,16 +232,16 @@ class Verifier:
         if checks[-1].ok:
             checks += self._check_transaction(receipt)
         outcome = receipt.outcome
-        verdict = self._build_verdict(checks, receipt.block, outcome.status, outcome.reason)
-        if not verdict.ok:
-            return verdict
+        result = self._build_verdict(checks, receipt.block, outcome.status, outcome.reason)
+        if not result.ok:
+            return result
         legs, counterparty_legs = decode_legs_by_side(
             receipt.transaction, self._exponents, moved_amount(outcome)
         )
         if not legs:
-            return replace(verdict, action=decode_action(receipt.transaction))
+            return replace(result, action=decode_action(receipt.transaction))
         payment = legs[0] if len(legs) == 1 else None
-        return replace(verdict, payment=payment, legs=legs, counterparty_legs=counterparty_legs)
+        return replace(result, payment=payment, legs=legs, counterparty_legs=counterparty_legs)
 
     def verify_expected(self, verdict: Verdict, expected: ExpectedPayment) -> Verdict:
         """Extend a receipt's verification result with checks that the payment settled and is the
@@ -258,22 +257,22 @@ class Verifier:
             )
             return "the payment has settled"
 
-        def make_match_step(name: str, other: str, actual: str) -> Step:
+        def make_match_step(name: str, mismatch_message: str, actual_value: str) -> Step:
             def check_match() -> str:
-                require_proof(not other, other)
-                return f"as expected, {actual}"
+                require_proof(not mismatch_message, mismatch_message)
+                return f"as expected, {actual_value}"
 
             return name, check_match
 
         steps: list[Step] = [("settled", check_settled)]
         leg = verdict.payment or find_closest_leg(verdict.legs, expected, self._exponents)
-        steps += [
-            make_match_step(*difference)
-            for difference in compare_payment_fields(leg, expected, self._exponents)
-        ]
+        for name, mismatch_message, actual_value in compare_payment_fields(
+            leg, expected, self._exponents
+        ):
+            steps.append(make_match_step(name, mismatch_message, actual_value))
         checks = verdict.checks + run_checks(steps)
         if not checks[-1].ok:
-            return Verdict(False, EXIT_NOT_VERIFIED, checks)
+            return Verdict(ok=False, exit_code=EXIT_NOT_VERIFIED, checks=checks)
         return replace(verdict, checks=checks, payment=leg)
 
     def block(self, block: BlockProof) -> Verdict:
@@ -302,9 +301,11 @@ class Verifier:
         ]
         checks = run_checks(steps)
         if not checks[-1].ok:
-            return Verdict(False, EXIT_NOT_VERIFIED, checks)
+            return Verdict(ok=False, exit_code=EXIT_NOT_VERIFIED, checks=checks)
         assurance = _ASSURANCE[self.genesis.engine]
-        return Verdict(True, EXIT_VERIFIED, checks, assurance=assurance, height=height)
+        return Verdict(
+            ok=True, exit_code=EXIT_VERIFIED, checks=checks, assurance=assurance, height=height
+        )
 
     def verify_signer_set(self, block: BlockProof, epoch_step: EpochStep | None) -> MemberSet:
         """Return the validators that may sign statements about a block that is already verified.
@@ -312,10 +313,10 @@ class Verifier:
         They are those of the block's epoch, or of the next one if `epoch_step` leads to it. Raises
         `Refused` if the step is invalid.
         """
-        previous = block.epochs[-1] if block.epochs else None
+        previous_step = block.epochs[-1] if block.epochs else None
         if epoch_step is None:
-            return self.trust.get_members(previous)
-        self.trust.check_step(epoch_step, previous)
+            return self.trust.get_members(previous_step)
+        self.trust.check_step(epoch_step, previous_step)
         self.trust.check_consistency(epoch_step)
         require_proof(
             block.header.height <= epoch_step.header.height,
@@ -336,14 +337,11 @@ class Verifier:
                 "the blinding value must be zero for a record that does not exist",
             )
             leaf = None if value is None else state_leaf(key, value, blind)
-            is_valid = verify_state_proof(
-                block.result.state_root, sha256(key).digest(), leaf, proof
-            )
+            key_hash = sha256(key).digest()
+            is_valid = verify_state_proof(block.result.state_root, key_hash, leaf, proof)
             require_proof(is_valid, "the proof of this record does not match the state root")
-            description = (
-                "contains no such record" if value is None else "contains exactly this record"
-            )
-            return f"the state after height {block.header.height} {description}"
+            contents = "no such record" if value is None else "exactly this record"
+            return f"the state after height {block.header.height} contains {contents}"
 
         checks = self.block(block).checks
         if checks[-1].ok:
@@ -353,19 +351,21 @@ class Verifier:
     def _build_verdict(
         self, checks: tuple[Check, ...], block: BlockProof, status: int = 0, reason: int = 0
     ) -> Verdict:
+        """Build the result of a verification. `status` is 0 unless the proof is a receipt."""
         if not checks[-1].ok:
-            return Verdict(False, EXIT_NOT_VERIFIED, checks)
+            return Verdict(ok=False, exit_code=EXIT_NOT_VERIFIED, checks=checks)
         reject_reason = reason_from_number(reason)
+        is_id_consumed = reject_reason not in UNAUTHORISED
         return Verdict(
-            True,
-            EXIT_INTERIM if status in INTERIM_STATUSES else EXIT_VERIFIED,
-            checks,
+            ok=True,
+            exit_code=EXIT_INTERIM if status in INTERIM_STATUSES else EXIT_VERIFIED,
+            checks=checks,
             assurance=_ASSURANCE[self.genesis.engine],
             height=block.header.height,
             time_ms=block.header.time_ms,
             status=Status(status) if status else None,
             reason=reject_reason,
-            consumed=reject_reason not in UNAUTHORISED if status else None,
+            consumed=is_id_consumed if status else None,
         )
 
     # Block checks: the header belongs to this network, and a quorum signed this block or a later
@@ -392,23 +392,26 @@ class Verifier:
     def _check_epoch_chain(self, epochs: tuple[EpochStep, ...]) -> str:
         """Verify a proof's validator set changes, starting from genesis or from a known change."""
         if epochs == self._epochs:
-            return f"the validator set of epoch {self._members.epoch} is derived from the genesis document"
-        self._epochs, start_epoch = None, get_start_epoch(epochs)
+            epoch = self._members.epoch
+            return f"the validator set of epoch {epoch} is derived from the genesis document"
+        self._epochs = None  # stays None if a check below fails
+        start_epoch = get_start_epoch(epochs)
         require_proof(
             not start_epoch or len(epochs) == bounds.EPOCHS_RECENT,
             f"a proof after epoch {bounds.EPOCHS_PROVEN_MAX} must carry exactly the last "
             f"{bounds.EPOCHS_RECENT} validator set changes",
         )
-        previous = self._get_known_step(start_epoch) if start_epoch else None
+        previous_step = self._get_known_step(start_epoch) if start_epoch else None
         for step in epochs:
-            self.trust.check_step(step, previous)
+            self.trust.check_step(step, previous_step)
             self.trust.check_consistency(step)
             if step.members.epoch > self._newest_members.epoch:
                 self._newest_members = step.members
-            previous = step
+            previous_step = step
         if start_epoch:
             self.trust.extend(epochs[self.trust.epoch - start_epoch :])
-        self._epochs, self._members = epochs, self.trust.get_members(previous)
+        self._members = self.trust.get_members(previous_step)
+        self._epochs = epochs
         epoch = self._members.epoch
         return f"{epoch} certified changes lead from genesis to the validator set of epoch {epoch}"
 
@@ -418,23 +421,29 @@ class Verifier:
         return self.trust.get_step(epoch)
 
     def _check_block_hash(self, block: BlockProof) -> str:
-        link = compute_link(block.header, block.result)
+        """Check that the certificate covers the block, directly or through a later block."""
+        block_hash = compute_link(block.header, block.result)
         height = block.header.height
         if block.anchor is None:
-            require_proof(link == block.certificate.link, "the certificate is about another link")
-            return f"the block hash {link.hex()} matches the quorum certificate"
+            require_proof(
+                block_hash == block.certificate.link, "the certificate is about another link"
+            )
+            return f"the block hash {block_hash.hex()} matches the quorum certificate"
         anchor = block.anchor
         self._check_header(anchor.header)
-        anchor_link = compute_link(anchor.header, anchor.result)
+        anchor_hash = compute_link(anchor.header, anchor.result)
         require_proof(
-            anchor_link == block.certificate.link, "the certificate is about another link"
+            anchor_hash == block.certificate.link, "the certificate is about another link"
         )
-        size, root = anchor.header.height, anchor.header.history_root
+        size = anchor.header.height
+        root = anchor.header.history_root
         require_proof(
-            verify_inclusion(leaf_hash(link), height, size, anchor.path, root),
+            verify_inclusion(leaf_hash(block_hash), height, size, anchor.path, root),
             "the later block's history does not lead to this block's link",
         )
-        return f"the block hash {link.hex()} is in the history tree certified at height {size}"
+        return (
+            f"the block hash {block_hash.hex()} is in the history tree certified at height {size}"
+        )
 
     def _check_certificate(self, block: BlockProof) -> str:
         header = block.header if block.anchor is None else block.anchor.header
@@ -448,13 +457,15 @@ class Verifier:
     # certified its outcome.
 
     def _check_transaction(self, receipt: Receipt) -> tuple[Check, ...]:
-        raw, outcome, header = receipt.transaction, receipt.outcome, receipt.block.header
+        raw = receipt.transaction
+        outcome = receipt.outcome
+        header = receipt.block.header
         if unknown_kind_number(raw) is not None:
             return self._check_unknown_transaction(receipt)
         try:
             transaction = decode_proof_transaction(raw)
         except Refused as refusal:
-            return (Check("transaction", False, refusal.detail),)
+            return (Check("transaction", ok=False, sentence=refusal.detail),)
         was_pending = resolves_pending_payment(outcome)
         return run_checks(
             [
@@ -475,17 +486,21 @@ class Verifier:
         The transaction's fields and signatures cannot be checked here, and are left to the
         validators that signed the block.
         """
-        raw, outcome = receipt.transaction, receipt.outcome
+        raw = receipt.transaction
+        outcome = receipt.outcome
 
         def check_envelope() -> str:
             lane = self.genesis.lane
-            matches = starts_with_fields(
+            matches_outcome = starts_with_fields(
                 raw, outcome.kind, self.chain, lane, outcome.account, outcome.id
             )
-            require_proof(matches, "the transaction is for another network, or not the outcome's")
+            require_proof(
+                matches_outcome, "the transaction is for another network, or not the outcome's"
+            )
             return (
-                f"the transaction is for this network, and of kind {outcome.kind}, which this release does not know:"
-                " only the validators that signed the block have checked its fields and signatures"
+                f"the transaction is for this network, and of kind {outcome.kind}, which this "
+                "release does not know: only the validators that signed the block have checked "
+                "its fields and signatures"
             )
 
         def check_body_id() -> str:

@@ -131,13 +131,14 @@ class PeerConnection:
             self.close(f"cannot write: {error}")
 
     async def _read_loop(self) -> None:
-        receive, clock = self._socket.receive, self._clock
+        receive = self._socket.receive
+        clock = self._clock
         busy_ms = 0
         while self._close_reason is None:
             try:
                 message = await receive()
-            # raised when replying to a ping from a peer that has disconnected
             except ConnectionError as error:
+                # Raised when replying to a ping from a peer that has disconnected.
                 self.close(f"cannot read: {error}")
                 return
             started_ms = clock()
@@ -165,7 +166,8 @@ class PeerConnection:
         except Refused as error:
             return self._record_invalid_message(str(error))
         wait_ms = 0
-        on_frame, peer = self._sink.on_frame, self.peer
+        on_frame = self._sink.on_frame
+        peer = self.peer
         for frame in frames:
             if self._close_reason is not None:
                 break
@@ -173,9 +175,8 @@ class PeerConnection:
             if frame_error is not None:
                 wait_ms = max(wait_ms, self._record_invalid_message(frame_error))
                 continue
-            wait_ms = max(
-                wait_ms, self._budget.spend(_CHANNELS_BY_NUMBER[frame[0]], 1, len(frame), now_ms)
-            )
+            channel = _CHANNELS_BY_NUMBER[frame[0]]
+            wait_ms = max(wait_ms, self._budget.spend(channel, 1, len(frame), now_ms))
             on_frame(peer, frame)
         return wait_ms
 
@@ -186,10 +187,10 @@ class PeerConnection:
         Only valid frames are delivered to the node's core. If the frame is a refusal from the peer,
         the connection is closed with the peer's message.
         """
-        number = frame[0]
-        if number >= len(_CHANNELS_BY_NUMBER):
-            return f"channel {number} does not exist"
-        channel = _CHANNELS_BY_NUMBER[number]
+        channel_number = frame[0]
+        if channel_number >= len(_CHANNELS_BY_NUMBER):
+            return f"channel {channel_number} does not exist"
+        channel = _CHANNELS_BY_NUMBER[channel_number]
         if len(frame) - 1 > payload_bytes_max(channel):
             return f"a frame of {len(frame)} bytes exceeds the limit of channel {channel.name}"
         if channel in self._channels:
@@ -235,7 +236,8 @@ async def exchange_hellos(socket: Socket, local_hello: Hello, authenticated_id: 
         raise HelloRefused(_describe_close(message.type, socket))
     reason = _check_hello_message(message.data, local_hello, authenticated_id)
     if reason is not None:
-        await _send_best_effort(socket.send_bytes(pack_many((encode_refusal_frame(reason),))))
+        refusal_message = pack_many((encode_refusal_frame(reason),))
+        await _send_best_effort(socket.send_bytes(refusal_message))
         raise HelloRefused(reason)
 
 

@@ -53,9 +53,8 @@ def explain_dial_error(error: Exception) -> str:
             return "the peer rejected this node's key because it is no longer in the validator set"
     if isinstance(error, ClientSSLError):
         return f"the peer's certificate does not match the configured one ({detail})"
-    if isinstance(error, ServerDisconnectedError | ClientOSError) and not isinstance(
-        error, ClientConnectorError
-    ):
+    never_connected = isinstance(error, ClientConnectorError)
+    if isinstance(error, ServerDisconnectedError | ClientOSError) and not never_connected:
         return (
             "the peer closed the connection; check that it has this node's current certificate "
             f"({detail})"
