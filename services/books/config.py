@@ -129,14 +129,16 @@ def _find_config_errors(config: BooksConfig) -> list[str]:
     errors = []
     if config.jwks is None and config.issuers is None:
         errors.append("either jwks or issuers must be set, so that clients can authenticate")
-    for name, lowest, highest in (
+    allowed_ranges = (
         ("api_port", 0, 65_535),
         ("cache_mb", 0, CACHE_MB_MAX),
         ("keep_years", 0, KEEP_YEARS_MAX),
         ("requests_per_s", 1, REQUESTS_PER_S_MAX),
         ("bank_requests_per_s", 0, REQUESTS_PER_S_MAX),
-    ):
-        if not lowest <= (value := getattr(config, name)) <= highest:
+    )
+    for name, lowest, highest in allowed_ranges:
+        value = getattr(config, name)
+        if not lowest <= value <= highest:
             errors.append(f"{name} must be between {lowest} and {highest}, not {value}")
     if config.source == "feed" and len(config.banks) != 1:
         errors.append('source = "feed" requires exactly one bank in banks')

@@ -105,8 +105,8 @@ async def prepare_decision(page_request: PageRequest) -> web.StreamResponse:
         raise Refused(RejectReason.BAD_FIELD, "Choose a decision for this held payment.")
     if ruling is Ruling.LET_GO and await page_request.load_payment_hits(case.digest):
         return await _render_case(page_request, _HIT_MESSAGE, 409, account_text)
-    fraud = _disposition_from_form(page_request, form, details)
-    if ruling is Ruling.LET_GO and FRAUD_CHOICES.get(fraud):
+    fraud_choice = _disposition_from_form(page_request, form, details)
+    if ruling is Ruling.LET_GO and FRAUD_CHOICES.get(fraud_choice):
         return await _render_case(
             page_request,
             "You cannot release a payment that you marked as fraud. Change one of your choices.",
@@ -124,7 +124,7 @@ async def prepare_decision(page_request: PageRequest) -> web.StreamResponse:
         "decide_sign.html",
         case=case,
         verdict=form["verdict"],
-        fraud=fraud,
+        fraud=fraud_choice,
         transaction=encode(draft).hex(),
         typed=json.encode(json_safe_typed_data(build_typed_data(domain, draft))).decode(),
         chain=hex(domain.chain),
@@ -145,9 +145,9 @@ async def _build_decision(
         total_minor = sum(leg.asked_minor or 0 for leg in case.legs if leg.asset == asset)
         payer = AccountId(payment.payer.account)
         payment_id = PaymentId(payment.id)
-        pending = PendingKey(payer, payment_id, case.digest, asset.code, total_minor)
+        pending_key = PendingKey(payer, payment_id, case.digest, asset.code, total_minor)
         draft, existing = await build_resolution(
-            page_request, pending, _RESOLVE_ACTIONS[ruling], account
+            page_request, pending_key, _RESOLVE_ACTIONS[ruling], account
         )
         return draft if existing is None else None
     return hold_builder.build_decide(
@@ -174,34 +174,33 @@ async def submit_decision(page_request: PageRequest) -> web.StreamResponse:
     genesis = page_request.pages.books.genesis
     domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
     try:
-        draft, signed = decode_signed_transaction(form, _KINDS, Digester(domain))
+        draft, signed_decision = decode_signed_transaction(form, _KINDS, Digester(domain))
     except Refused as refusal:
         return await _render_case(page_request, refusal.detail, 400)
     if draft.payment != _parse_digest_param(page_request):
         return await _render_case(
             page_request, "The signed decision is for a different payment.", 400
         )
-    details = (
-        await page_request.ask(_load_case, _parse_digest_param(page_request))
-        if form.get("fraud")
-        else None
-    )
-    fraud = "" if details is None else _disposition_from_form(page_request, form, details)
+    details = None
+    fraud_choice = ""
+    if form.get("fraud"):
+        details = await page_request.ask(_load_case, _parse_digest_param(page_request))
+        fraud_choice = _disposition_from_form(page_request, form, details)
     subject = f"submitted a decision on held payment {draft.payment.hex()}"
     await page_request.pages.recorder.try_record(
         page_request.viewer, AccessAction.DECISION, subject, page_request.now_ms
     )
-    status, error_message, height = await _send_decision(page_request, signed)
-    if details is not None and fraud and status != _REJECTED_STATUS:
+    status, error_message, height = await _send_decision(page_request, signed_decision)
+    if details is not None and fraud_choice and status != _REJECTED_STATUS:
         try:
             await save_user_disposition(
-                page_request, details.case.payment.place, is_fraud=FRAUD_CHOICES[fraud]
+                page_request, details.case.payment.place, is_fraud=FRAUD_CHOICES[fraud_choice]
             )
         except OperationalError as error:
             log.warning("could not save the fraud disposition", error=str(error))
             error_message = (
-                f"{error_message or 'Your decision was recorded.'} Your fraud disposition may not have "
-                "been saved. Enter it again."
+                f"{error_message or 'Your decision was recorded.'} "
+                "Your fraud disposition may not have been saved. Enter it again."
             )
     if error_message:
         return await _render_case(page_request, error_message, status)
@@ -217,14 +216,11 @@ async def _send_decision(page_request: PageRequest, signed: Signed) -> tuple[int
             signed, page_request.identity.token
         )
     except WalletError as error:
-        return 202, f"{error.sentence} {_UNCONFIRMED_MESSAGE}", 0
+        return 202, f"{error.message} {_UNCONFIRMED_MESSAGE}", 0
     except Exception:  # the decision may have been sent despite the error
         log.exception("unexpected error while submitting a decision")
-        return (
-            202,
-            f"An internal error occurred; see the books service's log. {_UNCONFIRMED_MESSAGE}",
-            0,
-        )
+        message = "An internal error occurred; see the books service's log."
+        return 202, f"{message} {_UNCONFIRMED_MESSAGE}", 0
     if isinstance(outcome, Rejected):
         return _REJECTED_STATUS, outcome.reason.sentence, 0
     if not isinstance(outcome, Settled):
@@ -246,14 +242,11 @@ def _disposition_from_form(
     The answer is a key of `FRAUD_CHOICES`. It is "" if there is none, the payment has no fraud
     score, or the user may not record one.
     """
-    fraud = form.get("fraud", "")
-    return (
-        fraud
-        if fraud in FRAUD_CHOICES
-        and details.notice is not None
-        and can_record_disposition(page_request)
-        else ""
-    )
+    choice = form.get("fraud", "")
+    has_alert = details.notice is not None
+    if choice in FRAUD_CHOICES and has_alert and can_record_disposition(page_request):
+        return choice
+    return ""
 
 
 async def _render_case(
@@ -269,12 +262,12 @@ async def _render_case(
     is_refresh = "HX-Request" in page_request.request.headers
     payer = details.case.payment.payer
     bank = ParticipantId(require_present(payer.participant, "held payment has no payer bank"))
-    root = account_id(chain_of(genesis_hash(page_request.pages.books.genesis)), bank, 0)
+    root_account = account_id(chain_of(genesis_hash(page_request.pages.books.genesis)), bank, 0)
     signers: tuple[bytes, ...] = ()
     if page_request.viewer.is_customer:
         signers = (payer.account,)
     elif can_decide and not is_refresh:
-        signers = await _fetch_reviewers(page_request, bank, root)
+        signers = await _fetch_reviewers(page_request, bank, root_account)
     return page_request.render_page(
         "case.html",
         details.as_of,
@@ -282,7 +275,7 @@ async def _render_case(
         case=details.case,
         decides=can_decide,
         signers=signers,
-        root=root,
+        root=root_account,
         chosen=account_text,
         notice=details.notice,
         hits=await page_request.load_payment_hits(digest),

@@ -94,8 +94,8 @@ class Worklist:
 async def show_worklist_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the compliance worklist for the selected day (today by default)."""
     day = page_request.day
-    texts = map(page_request.query_parameter, Cursors._fields)
-    cursors = Cursors(*(parse_position(text) if text else None for text in texts))
+    cursor_params = map(page_request.query_parameter, Cursors._fields)
+    cursors = Cursors(*(parse_position(text) if text else None for text in cursor_params))
     banks = await page_request.pages.books.load_banks()
     filters, errors = parse_blocked_filters(page_request.request.query, banks)
     as_of, worklist = await page_request.run_query_for_day(
@@ -130,15 +130,17 @@ def load_worklist(
     held_page = query_held_payments(snapshot, viewer, CASES_PAGE_SIZE, cursors.held_after)
     first_height = find_height_at(snapshot, day.from_ms - 1) + 1
     last_height = snapshot.as_of.height
+    ended_page = list_ended_holds(
+        snapshot, viewer, first_height, last_height, CASES_PAGE_SIZE, cursors.ended_after
+    )
+    filtered_page = blocked_page
+    if filters != BlockedPaymentFilters():
+        filtered_page = fetch_blocked_payments(snapshot, viewer, day, filters)
     return Worklist(
         waiting=held_page,
-        decided=list_ended_holds(
-            snapshot, viewer, first_height, last_height, CASES_PAGE_SIZE, cursors.ended_after
-        ),
+        decided=ended_page,
         blocked=blocked_page,
-        listed=blocked_page
-        if filters == BlockedPaymentFilters()
-        else fetch_blocked_payments(snapshot, viewer, day, filters),
+        listed=filtered_page,
         reasons=count_rejections(snapshot, viewer, day.from_ms, day.to_ms),
         near=find_accounts_near_limit(snapshot, viewer, limit=NEAR_LIMIT_MAX),
         fraud_alerts=load_day_fraud_alerts(snapshot, viewer, day, cursors.before),

@@ -164,7 +164,8 @@ def _translate_errors(describe_error: Callable[[BaseException], str | None]) -> 
         message = describe_error(error)
         if message is None:
             raise
-        raise (Unreachable if message == UNREACHABLE else OperationalError)(message) from None
+        error_type = Unreachable if message == UNREACHABLE else OperationalError
+        raise error_type(message) from None
 
 
 async def write_when_reachable(
@@ -177,13 +178,13 @@ async def write_when_reachable(
 
     After a reboot, the database may start later than the books service.
     """
-    logged_s = -math.inf
+    last_logged_s = -math.inf
     while True:
         try:
             return await database.write(work, *args, **kwargs)
         except Unreachable as error:
-            if time.monotonic() - logged_s > WAIT_LOG_INTERVAL_S:
-                logged_s = time.monotonic()
+            if time.monotonic() - last_logged_s > WAIT_LOG_INTERVAL_S:
+                last_logged_s = time.monotonic()
                 _log.warning("waiting for the database", why=str(error))
             await asyncio.sleep(RETRY_S)
 
@@ -206,8 +207,8 @@ class SqliteDatabase:
         file_system = detect_network_file_system(path, mounts)
         if file_system is not None:
             raise OperationalError(
-                f"{path} is on a network file system ({file_system}), which can corrupt SQLite files. "
-                "Use a folder on a local disk, or use PostgreSQL: database = "
+                f"{path} is on a network file system ({file_system}), which can corrupt SQLite "
+                "files. Use a folder on a local disk, or use PostgreSQL: database = "
                 '"postgresql://USER@HOST/NAME"'
             )
         if restore_marker_path(path).exists():
@@ -218,7 +219,8 @@ class SqliteDatabase:
         self.path = path
         self._file_exists = False
         """Whether the database file exists and is not empty."""
-        self._log_bytes_max = self._log_bytes_next = log_bytes_max
+        self._log_bytes_max = log_bytes_max
+        self._truncate_above_bytes = log_bytes_max
         self._read_engine = create_sqlite_engine(path, "BEGIN", ("query_only=ON",), BUSY_MS / 1000)
         self._write_engine = create_sqlite_engine(
             path,
@@ -274,20 +276,20 @@ class SqliteDatabase:
         gap. If none occurs, the next attempt is made after the log has grown by the limit again.
         """
         wal_path = self.path.with_name(self.path.name + "-wal")
-        size = wal_path.stat().st_size if wal_path.exists() else 0
-        if size <= self._log_bytes_max:
-            self._log_bytes_next = self._log_bytes_max
-        if size <= self._log_bytes_next:
+        wal_bytes = wal_path.stat().st_size if wal_path.exists() else 0
+        if wal_bytes <= self._log_bytes_max:
+            self._truncate_above_bytes = self._log_bytes_max
+        if wal_bytes <= self._truncate_above_bytes:
             return
         driver.execute(f"PRAGMA busy_timeout={LOG_WAIT_MS}")
-        in_use = driver.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0]
+        is_busy = driver.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0]
         driver.execute(f"PRAGMA busy_timeout={BUSY_MS}")
-        self._log_bytes_next = self._log_bytes_max + (size if in_use else 0)
-        if in_use:
+        self._truncate_above_bytes = self._log_bytes_max + (wal_bytes if is_busy else 0)
+        if is_busy:
             _log.warning(
                 "a long-running query is preventing truncation of the write-ahead log",
                 file=str(wal_path),
-                megabytes=size // 1_000_000,
+                megabytes=wal_bytes // 1_000_000,
             )
 
     async def purge_deleted_data(self) -> None:
@@ -345,30 +347,28 @@ class PostgresDatabase:
         )
         self._read_engines = [create_read_engine(replica, PREFER_STANDBY)] if replica else []
         self._read_engines.append(create_read_engine(primary, "read-write"))
-        self._durable_write_s = -math.inf
+        self._last_durable_write_s = -math.inf
         """Time of this process's last durable write."""
 
     async def read(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
+        def run(connection: Connection) -> T:
+            return work(connection, *args, **kwargs)
+
         with _translate_errors(postgres_error_message):
-            prefer_primary = time.monotonic() - self._durable_write_s < READ_PRIMARY_S
-            *first_engines, last_engine = (
-                reversed(self._read_engines) if prefer_primary else self._read_engines
-            )
-            for engine in first_engines:
+            prefer_primary = time.monotonic() - self._last_durable_write_s < READ_PRIMARY_S
+            engines = reversed(self._read_engines) if prefer_primary else self._read_engines
+            *preferred_engines, fallback_engine = engines
+            for engine in preferred_engines:
                 try:
-                    return await _run_transaction(
-                        engine, lambda connection: work(connection, *args, **kwargs)
-                    )
+                    return await _run_transaction(engine, run)
                 except Exception as error:
                     # The server is down, or it cancelled the read because of a replication
                     # conflict.
                     if not get_sqlstate(error).startswith(RETRYABLE_READ_STATES):
                         raise
-            return await _run_transaction(
-                last_engine, lambda connection: work(connection, *args, **kwargs)
-            )
+            return await _run_transaction(fallback_engine, run)
 
     async def write(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
@@ -393,7 +393,7 @@ class PostgresDatabase:
                 except Exception as error:
                     if not attempts_left or get_sqlstate(error) not in WRITE_CONFLICT_STATES:
                         raise
-        self._durable_write_s = time.monotonic()
+        self._last_durable_write_s = time.monotonic()
         return result
 
     async def purge_deleted_data(self) -> None:

@@ -187,10 +187,8 @@ def define_control_tables(metadata: MetaData, generation: int) -> ControlTables:
         Column("role", String(64), primary_key=True),
         Column("holder", LargeBinary),
     )
-    versioned_tables = (
-        _define_restrictions_table(metadata, generation),
-        _define_limit_sets_table(metadata, generation),
-    )
+    restrictions = _define_restrictions_table(metadata, generation)
+    limit_sets = _define_limit_sets_table(metadata, generation)
     attestations = Table(
         f"attestations_{generation}",
         metadata,
@@ -208,7 +206,7 @@ def define_control_tables(metadata: MetaData, generation: int) -> ControlTables:
         Column("position", Number, primary_key=True, autoincrement=False),
         Column("level", Integer, nullable=False),
     )
-    return ControlTables(customers, *versioned_tables, upgrades, bank_roles, attestations)
+    return ControlTables(customers, restrictions, limit_sets, upgrades, bank_roles, attestations)
 
 
 def _define_restrictions_table(metadata: MetaData, generation: int) -> Table:

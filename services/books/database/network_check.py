@@ -20,12 +20,12 @@ def check_network(connection: Connection, genesis: Genesis) -> None:
     """Raise `WrongNetwork` if the database belongs to another network, or `OperationalError` if it
     has not been initialized.
     """
-    stored = None
+    stored_hash = None
     if inspect(connection).has_table(GENERATIONS.name):
-        stored = connection.execute(select(GENERATIONS.c.genesis).limit(1)).scalar()
-    if stored is None:
+        stored_hash = connection.execute(select(GENERATIONS.c.genesis).limit(1)).scalar()
+    if stored_hash is None:
         raise OperationalError(NOT_INITIALIZED)
-    if stored != genesis_hash(genesis):
+    if stored_hash != genesis_hash(genesis):
         raise WrongNetwork(
             "this database belongs to another network. Configure a different database, or use "
             "the genesis file that this one was created with"

@@ -187,7 +187,9 @@ class Books:
             raise Refused(
                 RejectReason.NOT_READY, "The books service has not indexed any blocks yet."
             )
-        if generation.format != FORMAT and not (allow_older_format and generation.format < FORMAT):
+        is_current_format = generation.format == FORMAT
+        is_readable = is_current_format or (allow_older_format and generation.format < FORMAT)
+        if not is_readable:
             message = (
                 "The database is in the format of a different release. Try again when the upgrade "
                 "of the books service is complete."
@@ -198,11 +200,9 @@ class Books:
             _select_block_time(tables.blocks), {"at": generation.height}
         ).scalar()
         as_of = AsOf(generation.height, time_ms or 0)
-        shard = (
-            self._get_shard(connection, generation.number, generation.height)
-            if generation.format == FORMAT
-            else None
-        )
+        shard = None
+        if is_current_format:
+            shard = self._get_shard(connection, generation.number, generation.height)
         return ReadSnapshot(
             connection,
             tables,
@@ -213,7 +213,7 @@ class Books:
             shard=shard,
             network=self.network,
             messages=self.messages,
-            is_current_format=generation.format == FORMAT,
+            is_current_format=is_current_format,
         )
 
     def _get_shard(self, connection: Connection, generation: int, height: int) -> Shard:

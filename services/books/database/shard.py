@@ -60,21 +60,21 @@ def adopt_shard(connection: Connection, genesis: Genesis, setting: Sequence[str]
     Raises:
         OperationalError: The database was filled for other banks.
     """
-    configured = resolve_configured_shard(setting, genesis)
+    configured_shard = resolve_configured_shard(setting, genesis)
     columns = GENERATIONS.c
     query = select(columns.number, columns.height).where(columns.state == "current")
     generation, height = connection.execute(query.with_for_update()).one()
-    recorded = load_shard(connection, generation)
-    if recorded == configured:
+    recorded_shard = load_shard(connection, generation)
+    if recorded_shard == configured_shard:
         return
     if height:
         banks = Banks.of(genesis)
         raise OperationalError(
-            f"this database holds {describe_shard(recorded, banks)}, but the setting `banks` selects "
-            f"{describe_shard(configured, banks)}. Restore the setting, or run `tallystick books rebuild` "
-            "to apply it"
+            f"this database holds {describe_shard(recorded_shard, banks)}, but the setting "
+            f"`banks` selects {describe_shard(configured_shard, banks)}. Restore the setting, "
+            "or run `tallystick books rebuild` to apply it"
         )
-    record_shard(connection, generation, configured)
+    record_shard(connection, generation, configured_shard)
 
 
 def describe_shard(shard: Shard, banks: Banks) -> str:

@@ -17,13 +17,15 @@ from tallystick.services.books.database.visibility import Viewer
 
 def wrong_shard_error(snapshot: ReadSnapshot, bank: int | None) -> Refused:
     """Return the refusal of a query about another shard's bank, or about all banks (None)."""
-    network, subject = snapshot.network, "the whole network"
-    instances = [] if network is None else [*(network.books_balancers or network.books)]
+    network = snapshot.network
+    subject = "the whole network"
+    instances = [] if network is None else list(network.books_balancers or network.books)
     if bank is not None:
         subject = snapshot.banks.name_of(bank)
         shards = () if network is None else network.book_shards
         instances = [instance for instance in shards if bank in instance.banks] or instances
-    detail = f"This books instance has only the data of {describe_shard(snapshot.shard, snapshot.banks)}."
+    own_banks = describe_shard(snapshot.shard, snapshot.banks)
+    detail = f"This books instance has only the data of {own_banks}."
     if not instances:
         advice = f"Its network file lists no instance for {subject}; contact the operator."
         return Refused(RejectReason.WRONG_SHARD, f"{detail} {advice}", bank=bank)

@@ -45,21 +45,19 @@ def create_views(connection: Connection, tables: Tables) -> None:
     in the caller's transaction.
     """
     dialect = connection.dialect
-    views = {
-        name: str(
-            build_view(tables, _DIALECT_FUNCTIONS[dialect.name]).compile(
-                dialect=dialect, compile_kwargs={"literal_binds": True}
-            )
+    sql_by_view = {}
+    for name, build_view in _VIEW_BUILDERS.items():
+        query = build_view(tables, _DIALECT_FUNCTIONS[dialect.name])
+        sql_by_view[name] = str(
+            query.compile(dialect=dialect, compile_kwargs={"literal_binds": True})
         )
-        for name, build_view in _VIEW_BUILDERS.items()
-    }
     if dialect.name == "sqlite":
-        for name, view in views.items():
+        for name, sql in sql_by_view.items():
             connection.exec_driver_sql(f"DROP VIEW IF EXISTS {name}")
-            connection.exec_driver_sql(f"CREATE VIEW {name} AS {view}")
+            connection.exec_driver_sql(f"CREATE VIEW {name} AS {sql}")
         return
-    for name, view in views.items():  # replace instead of dropping, to preserve grants
-        connection.exec_driver_sql(f"CREATE OR REPLACE VIEW {name} AS {view}")
+    for name, sql in sql_by_view.items():  # replace instead of dropping, to preserve grants
+        connection.exec_driver_sql(f"CREATE OR REPLACE VIEW {name} AS {sql}")
     grant_analyst_access(connection)
 
 
@@ -130,6 +128,7 @@ def _build_payments_view(tables: Tables, functions: _DialectFunctions) -> Select
     payee_bank = tables.banks.alias("payee_bank")
     kinds = ((number, kind.__name__) for number, kind in KIND_BY_NUMBER.items())
     reasons = ((number, reason.code) for number, reason in BY_NUMBER.items())
+    statuses = ((int(status), status.name) for status in Status)
     return (
         select(
             _height_expression(payments.c.position).label("height"),
@@ -143,9 +142,7 @@ def _build_payments_view(tables: Tables, functions: _DialectFunctions) -> Select
             assets.c.code.label("asset"),
             payments.c.amount_minor,
             assets.c.exponent,
-            _name_case_expression(
-                payments.c.status, ((int(status), status.name) for status in Status)
-            ).label("status"),
+            _name_case_expression(payments.c.status, statuses).label("status"),
             _name_case_expression(payments.c.reason, reasons).label("reason"),
             functions.to_hex(payments.c.id).label("id"),
             functions.to_hex(payments.c.request).label("request"),
@@ -208,7 +205,7 @@ def _build_balances_view(tables: Tables, functions: _DialectFunctions) -> Select
         )
 
     waits = tables.waits.c
-    reserved = select(cast(func.coalesce(func.sum(waits.amount_minor), 0), BigInteger)).where(
+    reserved_total = select(cast(func.coalesce(func.sum(waits.amount_minor), 0), BigInteger)).where(
         waits.payer == accounts.c.number,
         waits.ended.is_(None),
         waits.asset == assets.c.number,
@@ -222,7 +219,7 @@ def _build_balances_view(tables: Tables, functions: _DialectFunctions) -> Select
             last_entry_value("balance_minor").label("balance_minor"),
             assets.c.exponent,
             _height_expression(last_entry_value("position")).label("since_height"),
-            reserved.scalar_subquery().label("reserved_minor"),
+            reserved_total.scalar_subquery().label("reserved_minor"),
         )
         .join_from(accounts, tables.banks, tables.banks.c.number == accounts.c.participant)
         .join(assets, assets.c.exponent.is_not(None))

@@ -331,7 +331,7 @@ def _define_payment_tables(metadata: MetaData, generation: int) -> tuple[Table, 
     columns = payments.c
     Index(f"payments_id_{generation}", columns.id_end)
     Index(f"payments_digest_{generation}", columns.digest_end)
-    for name, keys, predicate in (
+    partial_indexes = (
         ("reason", (columns.reason, columns.position), columns.reason != 0),
         ("payer", (columns.payer, columns.position), columns.reason != 0),
         ("payee", (columns.payee, columns.position), columns.reason != 0),
@@ -339,7 +339,8 @@ def _define_payment_tables(metadata: MetaData, generation: int) -> tuple[Table, 
         ("request", (columns.request,), columns.request.is_not(None)),
         ("issues", (columns.asset, columns.position), columns.kind == NUMBER_BY_KIND[Issue]),
         ("removals", (columns.position,), columns.kind.in_(REMOVAL_KINDS)),
-    ):
+    )
+    for name, keys, predicate in partial_indexes:
         Index(
             f"payments_{name}_{generation}",
             *keys,

@@ -75,9 +75,11 @@ def read_latest_balance(snapshot: ReadSnapshot, account: int, asset: int) -> int
     driver = snapshot.connection.connection.driver_connection
     if driver is None:
         return None
-    row = driver.execute(
-        f"SELECT balance_minor FROM {snapshot.tables.entries.name} WHERE account = ? AND asset = ?"  # noqa: S608  # a name of ours
-        " ORDER BY position DESC, side DESC LIMIT 1",
-        (account, asset),
-    ).fetchone()
+    # The table name comes from the schema, never from a client.
+    table = snapshot.tables.entries.name
+    query = (
+        f"SELECT balance_minor FROM {table} WHERE account = ? AND asset = ?"  # noqa: S608
+        " ORDER BY position DESC, side DESC LIMIT 1"
+    )
+    row = driver.execute(query, (account, asset)).fetchone()
     return 0 if row is None else int(row[0])

@@ -46,6 +46,6 @@ class DigestCache:
                     self._blocks[block_height] = digests
                     self._count += len(digests)
             while self._count > DIGESTS_MAX and len(self._blocks) > len(digests_by_height):
-                _, oldest = self._blocks.popitem(last=False)
-                self._count -= len(oldest)
+                _, evicted_digests = self._blocks.popitem(last=False)
+                self._count -= len(evicted_digests)
         return digests_by_height[height]

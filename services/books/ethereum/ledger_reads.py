@@ -135,6 +135,7 @@ class LedgerReads:
         return place.height, place.index
 
     def proofs(self, places: Sequence[tuple[int, int]], heights: Sequence[int]) -> bytes:
+        """Return the encoded proofs of these blocks and the receipts that the viewer may see."""
         position = self._snapshot.tables.payments.c.position
         is_requested = position.in_([Place(*pair).position for pair in places])
         rows = self._snapshot.connection.execute(
@@ -144,17 +145,18 @@ class LedgerReads:
         allowed_positions = dict.fromkeys(
             row.position for row in rows if self._can_see_receipt(row)
         )
-        built_receipts = [
+        receipts = [
             builder.at(decode_position(stored_position)) for stored_position in allowed_positions
         ]
-        blocks = [builder.block(height) for height in heights if 0 < height <= self.height]
-        return PAYMENT_PROOFS.encode(pack_proofs(built_receipts, blocks))
+        block_proofs = [builder.block(height) for height in heights if 0 < height <= self.height]
+        return PAYMENT_PROOFS.encode(pack_proofs(receipts, block_proofs))
 
     def _can_see_receipt(self, row: Row[Any]) -> bool:
         side = self._viewer.get_side(row.payer, row.payer_bank, row.payee, row.payee_bank)
         return self._can_see_payment(row) and PaymentDetail.RECEIPT in VISIBLE_DETAILS[side]
 
     def transfers(self, query: LogQuery) -> Sequence[EthereumPayment]:
+        """Return the settled legs that match a log filter, in ledger order."""
         payments = self._snapshot.tables.payments.c
         in_range = payments.position.between(
             first_position_in(query.first), last_position_in(query.last)
@@ -164,9 +166,12 @@ class LedgerReads:
         if filter_numbers is None or query.last < query.first:
             return ()
         payers, payees, asset_numbers = filter_numbers
-        if payees is not None and ZERO_ADDRESS not in (query.payees or ()):
+        # In logs, an issuance comes from the zero address, and a redemption goes to it.
+        includes_issues = ZERO_ADDRESS in (query.payers or ())
+        includes_burns = ZERO_ADDRESS in (query.payees or ())
+        if payees is not None and not includes_burns:
             statement = statement.where(self._has_entry_condition(payees, _PAYEE, query))
-        elif payers and ZERO_ADDRESS not in (query.payers or ()):
+        elif payers and not includes_issues:
             statement = statement.where(self._has_entry_condition(payers, _PAYER, query))
         elif self.last_scannable_height(query.first, query.last) < query.last:
             raise RpcError(
@@ -175,12 +180,12 @@ class LedgerReads:
                 "or filter by account.",
             )
         if payers is not None:
-            issued = payments.kind == ISSUE if ZERO_ADDRESS in (query.payers or ()) else false()
-            paid = and_(payments.kind != ISSUE, payments.payer.in_(payers))
-            statement = statement.where(or_(issued, paid))
+            is_issue = payments.kind == ISSUE if includes_issues else false()
+            is_from_payer = and_(payments.kind != ISSUE, payments.payer.in_(payers))
+            statement = statement.where(or_(is_issue, is_from_payer))
         if payees is not None:
-            burns = payments.kind == REDEEM if ZERO_ADDRESS in (query.payees or ()) else false()
-            statement = statement.where(or_(burns, payments.payee.in_(payees)))
+            is_burn = payments.kind == REDEEM if includes_burns else false()
+            statement = statement.where(or_(is_burn, payments.payee.in_(payees)))
         if asset_numbers is not None:
             statement = statement.where(payments.asset.in_(asset_numbers))
         # A caller cannot narrow a query below one block, so a block is never cut off.
@@ -195,6 +200,7 @@ class LedgerReads:
         return sorted(self._build_legs(rows), key=lambda leg: (leg.height, leg.log_index))
 
     def last_scannable_height(self, first: int, last: int) -> int:
+        """Return the block at which a scan of this range must stop to respect `SCANNED_MAX`."""
         position = self._snapshot.tables.payments.c.position
         first_excluded = self._snapshot.connection.execute(
             select(position)
@@ -203,11 +209,9 @@ class LedgerReads:
             .offset(SCANNED_MAX)
             .limit(1)
         ).scalar()
-        return (
-            last
-            if first_excluded is None
-            else max(first, decode_position(first_excluded).height - 1)
-        )
+        if first_excluded is None:
+            return last
+        return max(first, decode_position(first_excluded).height - 1)
 
     def _resolve_filter(self, query: LogQuery) -> tuple[Any, Any, Any] | None:
         """Translate a filter's payers, payees and assets into their internal database numbers.
@@ -225,11 +229,9 @@ class LedgerReads:
         payees = self._resolve_account_numbers(query.payees)
         no_payer_matches = payers == [] and ZERO_ADDRESS not in (query.payers or ())
         no_payee_matches = payees == [] and ZERO_ADDRESS not in (query.payees or ())
-        return (
-            None
-            if no_payer_matches or no_payee_matches or assets == []
-            else (payers, payees, assets)
-        )
+        if no_payer_matches or no_payee_matches or assets == []:
+            return None
+        return payers, payees, assets
 
     def _resolve_account_numbers(self, addresses: frozenset[bytes] | None) -> list[int] | None:
         """Resolve Ethereum addresses to internal account numbers.
@@ -246,12 +248,14 @@ class LedgerReads:
                 or_(accounts.address.in_(sorted_addresses), accounts.account.in_(sorted_addresses))
             )
         ).all()
-        resolved = {identifier for row in rows for identifier in (row.address, row.account)}
+        account_addresses = {
+            identifier for row in rows for identifier in (row.address, row.account)
+        }
         numbers = {row.number for row in rows}
         rows_by_spender: dict[bytes, list[Row[Any]]] = {}
-        for row in self._snapshot.connection.execute(
-            self._select_spendable_accounts(addresses - resolved - {ZERO_ADDRESS})
-        ):
+        key_addresses = addresses - account_addresses - {ZERO_ADDRESS}
+        spendable_query = self._select_spendable_accounts(key_addresses)
+        for row in self._snapshot.connection.execute(spendable_query):
             rows_by_spender.setdefault(row.spender, []).append(row)
         for address, spender_rows in rows_by_spender.items():
             if len(spender_rows) > 1:
@@ -287,9 +291,10 @@ class LedgerReads:
         entries = self._snapshot.tables.entries.c
         assets = select(self._snapshot.tables.assets.c.number)
         position = self._snapshot.tables.payments.c.position
-        span = first_position_in(query.first), last_position_in(query.last)
-        in_range = select(entries.position).where(entries.position.between(*span))
-        own_entries = in_range.where(
+        position_range = first_position_in(query.first), last_position_in(query.last)
+        entries_in_range = select(entries.position).where(entries.position.between(*position_range))
+        # Each leg has two consecutive side numbers: the payer's and the payee's.
+        own_entries = entries_in_range.where(
             entries.account.in_(accounts),
             entries.asset.in_(assets),
             entries.side.in_(range(side, 2 * bounds.LEGS_MAX, 2)),
@@ -298,13 +303,15 @@ class LedgerReads:
             return position.in_(own_entries)
         # Another shard's account has no entries. It is the counterparty of one, or is issued to.
         issues = self._snapshot.tables.payments.alias().c
-        issued = select(issues.position).where(
+        issue_positions = select(issues.position).where(
             issues.kind == literal_column(str(ISSUE)),
             issues.asset.in_(assets),
-            issues.position.between(*span),
+            issues.position.between(*position_range),
         )
         return position.in_(
-            own_entries.union_all(in_range.where(entries.other.in_(accounts)), issued)
+            own_entries.union_all(
+                entries_in_range.where(entries.other.in_(accounts)), issue_positions
+            )
         )
 
     def _select_legs(self, *conditions: ColumnElement[bool]) -> Select[Any]:
@@ -314,7 +321,7 @@ class LedgerReads:
         payers = tables.accounts.alias("payers")
         payees = tables.accounts.alias("payees")
         columns = payments.c
-        joined = (
+        joined_tables = (
             payments.join(payers, payers.c.number == columns.payer)
             .outerjoin(payees, payees.c.number == columns.payee)
             .join(assets, assets.c.number == columns.asset)
@@ -338,7 +345,7 @@ class LedgerReads:
                 payees.c.participant.label("payee_bank"),
                 func.coalesce(payees.c.address, payees.c.account).label("payee_address"),
             )
-            .select_from(joined)
+            .select_from(joined_tables)
             .where(
                 *conditions,
                 columns.kind.in_(_KINDS),
@@ -378,13 +385,13 @@ class LedgerReads:
     def _build_legs(self, rows: Sequence[Row[Any]]) -> list[EthereumPayment]:
         legs = []
         for row in rows:
-            place = decode_position(row.position)
+            position = decode_position(row.position)
             if self._can_see_payment(row):
                 legs.append(
                     EthereumPayment(
-                        digest=self._digests.get_digest(self._snapshot.connection, place),
-                        height=place.height,
-                        index=place.index,
+                        digest=self._digests.get_digest(self._snapshot.connection, position),
+                        height=position.height,
+                        index=position.index,
                         link=row.link,
                         time_ms=row.time_ms,
                         payer=row.payer_address,
@@ -409,20 +416,17 @@ class LedgerReads:
     # Money
 
     def balance_minor(self, holder: Holder, asset: str, height: int) -> int:
-        cached = self._accounts.find(self._snapshot, holder.account)
-        if cached is None or not self._viewer.owns(holder.account, cached.participant):
+        account = self._accounts.find(self._snapshot, holder.account)
+        if account is None or not self._viewer.owns(holder.account, account.participant):
             raise Refused(RejectReason.FOREIGN_ACCOUNT)
         asset_number = self._accounts.get_asset_number(self._snapshot, asset)
-        latest_minor = (
-            read_latest_balance(self._snapshot, cached.number, asset_number)
-            if height == self.height
-            else None
-        )
-        if latest_minor is not None:
-            return latest_minor
-        return fetch_running_totals(
-            self._snapshot, cached.number, asset_number, last_position_in(height)
-        ).balance_minor
+        if height == self.height:
+            latest_minor = read_latest_balance(self._snapshot, account.number, asset_number)
+            if latest_minor is not None:
+                return latest_minor
+        position = last_position_in(height)
+        totals = fetch_running_totals(self._snapshot, account.number, asset_number, position)
+        return totals.balance_minor
 
     def supply_minor(self, asset: str, height: int) -> int:
         if is_following_feed(self._snapshot.connection):
@@ -432,16 +436,16 @@ class LedgerReads:
                 f"current supply from the validators: `tallystick record show asset/{asset}`.",
             )
         payments = self._snapshot.tables.payments.c
-        settled = (
+        conditions = (
             payments.asset == self._accounts.get_asset_number(self._snapshot, asset),
             payments.position <= last_position_in(height),
             payments.status == int(Status.SETTLED),
         )
         # The literals must match the predicates of the partial indexes.
-        issues = payments.kind == literal_column(str(ISSUE))
-        removals = payments.kind.in_([literal_column(str(kind)) for kind in REMOVAL_KINDS])
-        redeemed_minor = self._sum_amounts(removals, payments.kind == REDEEM, *settled)
-        return self._sum_amounts(issues, *settled) - redeemed_minor
+        is_issue = payments.kind == literal_column(str(ISSUE))
+        is_removal = payments.kind.in_([literal_column(str(kind)) for kind in REMOVAL_KINDS])
+        redeemed_minor = self._sum_amounts(is_removal, payments.kind == REDEEM, *conditions)
+        return self._sum_amounts(is_issue, *conditions) - redeemed_minor
 
     def _sum_amounts(self, *conditions: ColumnElement[bool]) -> int:
         """Add up amounts in two halves, because units that are issued again can exceed 64 bits."""

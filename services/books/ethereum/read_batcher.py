@@ -46,7 +46,7 @@ class ReadBatcher:
                 self._pending = self._pending[BATCH_SIZE_MAX:]
                 try:
                     results = await self._books.ask(_run_queries, [work for work, _ in batch])
-                except Exception as error:  # noqa: BLE001  # for those who wait, whatever it is
+                except Exception as error:  # noqa: BLE001  # passed on to each waiting caller
                     results = [error] * len(batch)
                 for (_, future), result in zip(batch, results, strict=True):
                     if future.done():  # the caller was cancelled

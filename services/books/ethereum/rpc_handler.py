@@ -73,22 +73,22 @@ class RpcHandler:
         except RpcError as error:
             return _encode(build_response(None, error))
         results = [self._handle_without_ledger(request) for request in requests]
-        pending = [
+        ledger_requests = [
             _PendingRequest(position, request)
             for position, request in enumerate(requests)
             if results[position] is NEEDS_LEDGER and isinstance(request, Request)
         ]
-        if pending:
+        if ledger_requests:
             ledger_results = await self._handle_ledger_requests(
-                viewer, [entry.request for entry in pending], min_block_height
+                viewer, [entry.request for entry in ledger_requests], min_block_height
             )
-            for entry, result in zip(pending, ledger_results, strict=True):
+            for entry, result in zip(ledger_requests, ledger_results, strict=True):
                 results[entry.position] = result
-        documents = [
+        responses = [
             build_response(request.id if isinstance(request, Request) else None, result)
             for request, result in zip(requests, results, strict=True)
         ]
-        return _encode(documents if is_batch(body) else documents[0])
+        return _encode(responses if is_batch(body) else responses[0])
 
     async def ask(
         self,

@@ -114,11 +114,11 @@ class _Connection:
             async for message in self.socket:
                 if message.type not in (WSMsgType.TEXT, WSMsgType.BINARY):
                     return
-                raw = message.data
+                data = message.data
                 try:
-                    await self._send(
-                        await self._handle_message(raw if isinstance(raw, bytes) else raw.encode())
-                    )
+                    body = data if isinstance(data, bytes) else data.encode()
+                    response = await self._handle_message(body)
+                    await self._send(response)
                 except Refused as refusal:
                     await self._close_with_error(refusal)
                     return
@@ -132,17 +132,20 @@ class _Connection:
                     return _encode(
                         build_response(
                             request.id,
-                            await self._subscribe(request.method, get_positional_params(request)),
+                            await self._handle_subscription_request(
+                                request.method, get_positional_params(request)
+                            ),
                         )
                     )
         return await self.rpc_handler.handle_message(viewer, body)
 
-    async def _subscribe(self, method: str, params: Any) -> object:
+    async def _handle_subscription_request(self, method: str, params: Any) -> object:
         """Handle `eth_subscribe` or `eth_unsubscribe` and return the result, which may be an
         `RpcError`.
         """
         if method == "eth_unsubscribe":
-            return self.subscriptions.pop(str(params[0] if params else ""), None) is not None
+            requested_id = str(params[0]) if params else ""
+            return self.subscriptions.pop(requested_id, None) is not None
         if len(self.subscriptions) >= bounds.SUBSCRIPTIONS_MAX:
             return RpcError(
                 LIMIT_EXCEEDED,
@@ -168,7 +171,7 @@ class _Connection:
         await self.subscribed.wait()
         watcher = self.rpc_handler.watch
         try:
-            with watcher.wait(lambda _: True, -1) as waiter:
+            with watcher.wait(lambda _: True, level=-1) as waiter:
                 while True:
                     await waiter.wakeup.wait()
                     waiter.wakeup.clear()
@@ -203,9 +206,8 @@ class _Connection:
             return
         for result in changes.found:
             params = {"subscription": subscription_id, "result": result}
-            await self._send(
-                _encode({"jsonrpc": "2.0", "method": "eth_subscription", "params": params})
-            )
+            notification = {"jsonrpc": "2.0", "method": "eth_subscription", "params": params}
+            await self._send(_encode(notification))
         subscription.height = changes.height
 
     async def _send(self, message: bytes) -> None:

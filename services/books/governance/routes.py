@@ -59,9 +59,10 @@ def _serialize_change(change: SignedChange) -> schemas.SignedChange:
 
 def _serialize_decision(decision: Decision) -> schemas.Decision:
     is_limit = decision.kind is ChangeKind.LIMIT
-    asset, setting = decision.asset, decision.setting
-    before = _format_decision_value(decision, decision.before, decision.holder_before)
-    after = _format_decision_value(decision, decision.after, decision.holder)
+    asset = decision.asset
+    setting = decision.setting
+    old_value = _format_decision_value(decision, decision.before, decision.holder_before)
+    new_value = _format_decision_value(decision, decision.after, decision.holder) or ""
     return schemas.Decision(
         kind=decision.kind.value,
         from_height=decision.since_height,
@@ -71,8 +72,8 @@ def _serialize_decision(decision: Decision) -> schemas.Decision:
         tier=decision.tier if is_limit else None,
         account=None if decision.account is None else decision.account.account.hex(),
         role=decision.role or None,
-        before=setting.before if setting else before,
-        after=setting.after if setting else after or "",
+        before=setting.before if setting else old_value,
+        after=setting.after if setting else new_value,
         setting=f"{setting.subject}: {setting.name}" if setting else None,
     )
 

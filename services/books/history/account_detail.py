@@ -100,11 +100,12 @@ async def show_statement_page(page_request: PageRequest) -> web.StreamResponse:
     today = zone.day_containing(page_request.now_ms).date
     period = page_request.query_parameter("period") or (today - timedelta(days=1)).isoformat()
     assets = await page_request.ask(queries.list_asset_codes)
-    filters = parse_list_filters(
-        page_request.request.query, await page_request.pages.books.load_banks(), zone, assets
-    )
+    banks = await page_request.pages.books.load_banks()
+    filters = parse_list_filters(page_request.request.query, banks, zone, assets)
     statement = await page_request.ask(load_statement, account, period, zone, filters)
     begin, end = parse_period(period)
+    has_next_period = end <= today or statement.is_over
+    previous_month = today.replace(day=1) - timedelta(days=1)
     return page_request.render_page(
         "statement.html",
         statement.page.as_of,
@@ -115,8 +116,8 @@ async def show_statement_page(page_request: PageRequest) -> web.StreamResponse:
         begin=begin,
         end=end - timedelta(days=1),
         earlier=adjacent_period(period, -1),
-        later=adjacent_period(period, 1) if end <= today or statement.is_over else None,
-        months=(f"{today:%Y-%m}", f"{today.replace(day=1) - timedelta(days=1):%Y-%m}"),
+        later=adjacent_period(period, 1) if has_next_period else None,
+        months=(f"{today:%Y-%m}", f"{previous_month:%Y-%m}"),
         today=today,
         filters=filters,
     )

@@ -65,13 +65,9 @@ def load_accounts_page(
     """
     codes = list_asset_codes(snapshot)
     asset_exists = account_query.asset is None or account_query.asset in codes
-    return AccountsPageData(
-        codes=codes,
-        positions=list_bank_positions(snapshot, viewer, account_query.bank),
-        accounts=list_accounts_with_balances(snapshot, viewer, account_query)
-        if asset_exists
-        else (),
-    )
+    positions = list_bank_positions(snapshot, viewer, account_query.bank)
+    accounts = list_accounts_with_balances(snapshot, viewer, account_query) if asset_exists else ()
+    return AccountsPageData(codes=codes, positions=positions, accounts=accounts)
 
 
 def parse_account_filters(
@@ -81,28 +77,29 @@ def parse_account_filters(
     (empty if the filters are valid).
     """
     fields = {name: page_request.query_parameter(name) for name in ("bank", "asset", "least")}
-    fields["asset"] = asset = fields["asset"].upper()
+    asset = fields["asset"].upper()
+    fields["asset"] = asset
+    min_balance_text = fields["least"]
     genesis = page_request.pages.books.genesis
     bank_ids = {str(bank.id): int(bank.id) for bank in banks}
     min_balance_minor = 1
     error_message = ""
-    after = page_request.query_parameter("after")
-    if fields["least"] and not asset:
+    cursor = page_request.query_parameter("after")
+    if min_balance_text and not asset:
         error_message = "Select an asset to filter by minimum balance."
-    elif fields["least"]:
+    elif min_balance_text:
         exponents = {entry.code: entry.exponent for entry in genesis.assets}
         decimals = exponents.get(asset, asset_decimals(asset))
         try:
-            min_balance_minor = parse_amount(
-                normalize_typed_amount(fields["least"], asset, decimals), decimals
-            )
+            amount_text = normalize_typed_amount(min_balance_text, asset, decimals)
+            min_balance_minor = parse_amount(amount_text, decimals)
         except Refused as error:
             error_message = error.detail
     query = AccountQuery(
         bank=bank_ids.get(fields["bank"]),
         asset=asset or None,
         balance_min_minor=min_balance_minor,
-        after=parse_account(after) if after else None,
+        after=parse_account(cursor) if cursor else None,
         limit=PAGE_SIZE,
     )
     return query, fields, error_message

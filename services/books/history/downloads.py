@@ -8,6 +8,7 @@ from typing import Final
 
 from aiohttp import web
 
+from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.api.spreadsheets.cells import (
     Amount,
     Cell,
@@ -154,14 +155,15 @@ async def _iter_payment_rows(
 def _build_payment_row(payment: KnownPayment) -> Row:
     asset = payment.asset
     amount_minor = payment.asked_minor
-    is_settled = payment.status == 1
+    is_settled = payment.status == Status.SETTLED
     payer, payee = payment.payer, payment.payee
     return (
         TimestampCell(payment.time_ms),
         KINDS.get(payment.kind, ""),
         payer.bank,
         payer.account.hex(),
-        *((None, None) if payee is None else (payee.bank, payee.account.hex())),
+        None if payee is None else payee.bank,
+        None if payee is None else payee.account.hex(),
         None if asset is None else asset.code,
         None if asset is None or amount_minor is None else Amount(amount_minor, asset.exponent),
         payment.status.name.lower(),
@@ -171,7 +173,7 @@ def _build_payment_row(payment: KnownPayment) -> Row:
         payment.place.height,
         payment.place.index,
         payer.name or None,
-        None if payee is None else payee.name or None,
+        payee.name if payee is not None and payee.name else None,
     )
 
 
@@ -215,23 +217,25 @@ async def _iter_change_rows(
 
 
 def _build_decision_row(change: SignedChange, decision: Decision) -> Row:
-    asset, account = decision.asset, decision.account
+    asset = decision.asset
+    account = decision.account
     is_limit = decision.kind is ChangeKind.LIMIT
-    label = (
-        describe_limit_scope(decision.rule) if is_limit else decision.role or decision.kind.value
-    )
-    before = _build_value_cell(decision, decision.before, decision.holder_before)
-    after = _build_value_cell(decision, decision.after, decision.holder)
+    label = decision.role or decision.kind.value
+    if is_limit:
+        label = describe_limit_scope(decision.rule)
+    old_value = _build_value_cell(decision, decision.before, decision.holder_before)
+    new_value = _build_value_cell(decision, decision.after, decision.holder)
     if (setting := decision.setting) is not None:
-        label, before, after = f"{setting.subject}: {setting.name}", setting.before, setting.after
+        label = f"{setting.subject}: {setting.name}"
+        old_value, new_value = setting.before, setting.after
     return (
         TimestampCell(change.time_ms),
         label,
         None if asset is None else asset.code,
         decision.tier if is_limit else None,
         None if account is None else account.account.hex(),
-        before,
-        after,
+        old_value,
+        new_value,
         decision.since_height,
         change.account.bank,
         " ".join(key.hex() for key in change.keys),

@@ -114,78 +114,70 @@ async def show_payment_page(page_request: PageRequest) -> web.StreamResponse:
     position = parse_position(page_request.request.match_info["place"])
 
     def load_page_data(snapshot: ReadSnapshot) -> _PaymentPageData:
-        known_payment = get_payment(with_payee_names(snapshot), page_request.viewer, position)
+        payment = get_payment(with_payee_names(snapshot), page_request.viewer, position)
         change_query = ChangeQuery(before=Place(position.height, position.index + 1), limit=1)
         change_lines = (
             list_governance_changes(snapshot, page_request.viewer, change_query).lines
-            if known_payment.kind in CHANGE_KINDS
+            if payment.kind in CHANGE_KINDS
             else ()
         )
         return _PaymentPageData(
             snapshot.as_of,
-            known_payment,
+            payment,
             tuple(change for change in change_lines if change.place == position),
             list_refunds(snapshot, position),
-            _find_remaining_allowance(snapshot, page_request.viewer, known_payment),
-            find_fraud_alert(snapshot, page_request.viewer, known_payment),
+            _find_remaining_allowance(snapshot, page_request.viewer, payment),
+            find_fraud_alert(snapshot, page_request.viewer, payment),
             find_resubmission(
                 with_payee_names(snapshot),
                 page_request.viewer,
-                known_payment.payer.account,
-                known_payment,
+                payment.payer.account,
+                payment,
             ),
-            load_signed_instruction(with_payee_names(snapshot), page_request.viewer, known_payment),
-            build_queue_offer(snapshot, page_request.viewer, known_payment),
+            load_signed_instruction(with_payee_names(snapshot), page_request.viewer, payment),
+            build_queue_offer(snapshot, page_request.viewer, payment),
         )
 
     data = await run_query(page_request.request, load_page_data)
-    (
-        as_of,
-        known_payment,
-        changes,
-        refunds,
-        remaining_limit,
-        fraud_alert,
-        resubmission,
-        instruction,
-        offer,
-    ) = data
+    payment = data.payment
+    hold_outcome = payment.hold_outcome
+    offer = data.offer
+    offer_advice = offer.advice if offer else None
     return page_request.render_page(
         "payment.html",
-        as_of,
-        payment=known_payment,
-        changes=changes,
-        refunds=refunds,
+        data.as_of,
+        payment=payment,
+        changes=data.changes,
+        refunds=data.refunds,
         refunds_max=REFUNDS_SHOWN_MAX,
-        still=remaining_limit,
-        notice=fraud_alert,
+        still=data.still,
+        notice=data.notice,
         judges=can_record_disposition(page_request),
-        sequel=resubmission,
-        signed=instruction,
-        settled=known_payment.status is Status.SETTLED,
+        sequel=data.sequel,
+        signed=data.signed,
+        settled=payment.status is Status.SETTLED,
         before=BEFORE in page_request.request.query,
-        has_ended=known_payment.hold_outcome is not None
-        and known_payment.hold_outcome.ended is not None,
-        has_receipt=can_read_receipt(page_request.viewer, known_payment),
-        uetr=parse_uetr_id(known_payment.id),
-        advice=(offer and offer.advice) or advice_for_entry(known_payment),
+        has_ended=hold_outcome is not None and hold_outcome.ended is not None,
+        has_receipt=can_read_receipt(page_request.viewer, payment),
+        uetr=parse_uetr_id(payment.id),
+        advice=offer_advice or advice_for_entry(payment),
         queue_url=offer.url if offer is not None and can_sign(page_request) else None,
     )
 
 
 def _find_remaining_allowance(
-    snapshot: ReadSnapshot, viewer: Viewer, known_payment: KnownPayment
+    snapshot: ReadSnapshot, viewer: Viewer, payment: KnownPayment
 ) -> Usage | None:
     """Return the payer's remaining limit if the viewer owns the account, and the payment is held or
     exceeded a basic limit. After another reason, it would suggest that a retry will succeed.
     """
-    payer = known_payment.payer
+    payer = payment.payer
     if (
-        known_payment.reason not in LIMIT_SHOWING_REASONS
-        or known_payment.asset is None
+        payment.reason not in LIMIT_SHOWING_REASONS
+        or payment.asset is None
         or payer.participant is None
     ):
         return None
     if not viewer.owns(payer.account, payer.participant):
         return None
-    return get_allowance(snapshot, viewer, payer.account, known_payment.asset.code)
+    return get_allowance(snapshot, viewer, payer.account, payment.asset.code)

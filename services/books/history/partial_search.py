@@ -53,25 +53,21 @@ def search_partial_matches(
 
 
 def _build_matcher(search_text: str) -> Callable[[KnownPayment], bool]:
+    """Return a predicate that matches a payment by an abbreviated id, or by all search terms."""
     terms = search_text.split()
     id_match = _ABBREVIATED_ID.fullmatch(search_text)
 
     def is_match(payment: KnownPayment) -> bool:
-        parties = [
-            party_or_none
-            for party_or_none in (payment.payer, payment.payee)
-            if party_or_none is not None
-        ]
+        parties = [party for party in (payment.payer, payment.payee) if party is not None]
         if id_match is not None:
-            ids = (raw_id.hex() for raw_id in (payment.id, *(party.account for party in parties)))
-            if any(
-                id_hex.startswith(id_match[1]) and id_hex.endswith(id_match[2] or "")
-                for id_hex in ids
-            ):
+            prefix = id_match[1]
+            suffix = id_match[2] or ""
+            hex_ids = [payment.id.hex(), *(party.account.hex() for party in parties)]
+            if any(hex_id.startswith(prefix) and hex_id.endswith(suffix) for hex_id in hex_ids):
                 return True
-            if (extract_uetr(payment.id) or "").startswith(id_match[1]):
+            if (extract_uetr(payment.id) or "").startswith(prefix):
                 return True
-        texts = [payment.reference, *(named_party.name for named_party in parties)]
+        texts = [payment.reference, *(party.name for party in parties)]
         if (message := payment.message) is not None:
             texts += [message.end_to_end_id, message.reference]
             texts += [message.debtor.name, message.creditor.name]

@@ -49,14 +49,13 @@ async def _respond_with_receipt(
 def _read_receipt(
     snapshot: ReadSnapshot, viewer: Viewer, locator: Place | tuple[bytes, bytes]
 ) -> tuple[Receipt, AsOf]:
+    """Return the receipt of a payment, located by its position or by (payer, payment id)."""
     try:
         position = queries.get_payment(snapshot, viewer, locator).place
     except Refused:
-        party_position = (
-            None
-            if isinstance(locator, Place)
-            else find_party_outcome_position(snapshot, viewer, *locator)
-        )
+        if isinstance(locator, Place):
+            raise
+        party_position = find_party_outcome_position(snapshot, viewer, *locator)
         if party_position is None:
             raise
         position = party_position

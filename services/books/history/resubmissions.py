@@ -22,7 +22,7 @@ _FAILED_STATUSES = (Status.REJECTED, Status.EXPIRED)
 
 
 def find_resubmission(
-    snapshot: ReadSnapshot, viewer: Viewer, payer: bytes, failed: Line | KnownPayment
+    snapshot: ReadSnapshot, viewer: Viewer, payer: bytes, failed_payment: Line | KnownPayment
 ) -> KnownPayment | None:
     """Find the payment that took the place of a failed one, or return None if the user can see no
     such payment.
@@ -30,32 +30,37 @@ def find_resubmission(
     It is either the latest retry from a payment file or the gateway, or the earlier payment that
     had already used the same id.
     """
-    if failed.status not in _FAILED_STATUSES:
+    if failed_payment.status not in _FAILED_STATUSES:
         return None
-    id_owner = _find_payment_by_id(snapshot, viewer, payer, failed.id)
+    id_owner = _find_payment_by_id(snapshot, viewer, payer, failed_payment.id)
     if id_owner is None:
         return None
-    if id_owner.place != failed.place:  # a different payment holds this id
-        is_original = failed.reason is RejectReason.ID_TAKEN and id_owner.place < failed.place
+    if id_owner.place != failed_payment.place:  # a different payment holds this id
+        is_original = (
+            failed_payment.reason is RejectReason.ID_TAKEN and id_owner.place < failed_payment.place
+        )
         return id_owner if is_original else None
-    attempts = list_attempt_ids(failed.id)
-    gateway_ids = attempts[attempts.index(PaymentId(failed.id)) + 1 :]
-    file_ids = iter_retry_ids(failed.reference or failed.id.hex(), PaymentId(failed.id))
-    last_attempt = _find_last_attempt(snapshot, viewer, payer, failed, gateway_ids)
-    return last_attempt or _find_last_attempt(snapshot, viewer, payer, failed, file_ids)
+    attempt_ids = list_attempt_ids(failed_payment.id)
+    gateway_ids = attempt_ids[attempt_ids.index(PaymentId(failed_payment.id)) + 1 :]
+    file_ids = iter_retry_ids(
+        failed_payment.reference or failed_payment.id.hex(), PaymentId(failed_payment.id)
+    )
+    last_attempt = _find_last_attempt(snapshot, viewer, payer, failed_payment, gateway_ids)
+    return last_attempt or _find_last_attempt(snapshot, viewer, payer, failed_payment, file_ids)
 
 
 def _find_last_attempt(
     snapshot: ReadSnapshot,
     viewer: Viewer,
     payer: bytes,
-    failed: Line | KnownPayment,
-    ids: Iterable[bytes],
+    failed_payment: Line | KnownPayment,
+    retry_ids: Iterable[bytes],
 ) -> KnownPayment | None:
+    """Follow a failed payment's retries until one is missing or did not fail. Return the last."""
     last_attempt = None
-    for payment_id in ids:
+    for payment_id in retry_ids:
         attempt = _find_payment_by_id(snapshot, viewer, payer, payment_id)
-        if attempt is None or attempt.place < failed.place:
+        if attempt is None or attempt.place < failed_payment.place:
             break
         last_attempt = attempt
         if attempt.status not in _FAILED_STATUSES:

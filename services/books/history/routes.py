@@ -86,9 +86,8 @@ async def get_balances(request: web.Request) -> web.Response:
         if "height" in query:
             height = parse_height_param(query["height"], "height")
         elif "time" in query:
-            height = queries.find_height_at(
-                snapshot, parse_time_parameter(query["time"], "time", zone)
-            )
+            time_ms = parse_time_parameter(query["time"], "time", zone)
+            height = queries.find_height_at(snapshot, time_ms)
         return height, queries.read_balances(snapshot, viewer, account, height), snapshot.as_of
 
     height, balances, as_of = await run_query(request, read_balances, get_viewer(request))
@@ -102,14 +101,16 @@ async def get_history(request: web.Request) -> web.Response:
     """Return one page of an account's history."""
     account = parse_path_bytes(request, "account", 20)
     query = read_query_params(request, _SEARCH_PARAMS)
-    after, before = (
-        parse_cursor(query.pop(name)) if name in query else None for name in ("after", "before")
-    )
-    payment_query = replace(
-        parse_search_query(query, request.app[BOOKS].zone),
-        after=after and after.last_complete,
-        before=before and decode_position(before.place.position + (not before.is_end_of_position)),
-    )
+    after = parse_cursor(query.pop("after")) if "after" in query else None
+    before = parse_cursor(query.pop("before")) if "before" in query else None
+    search_query = parse_search_query(query, request.app[BOOKS].zone)
+    # A cursor can point into a position. Query whole positions, and trim the lines afterwards.
+    after_position = None if after is None else after.last_complete
+    before_position = None
+    if before is not None:
+        offset = 0 if before.is_end_of_position else 1
+        before_position = decode_position(before.place.position + offset)
+    payment_query = replace(search_query, after=after_position, before=before_position)
     page = await run_query(request, queries.history, get_viewer(request), account, payment_query)
     lines = [
         serializers.serialize_line(line)
@@ -117,9 +118,8 @@ async def get_history(request: web.Request) -> web.Response:
         if (after is None or line.cursor > after) and (before is None or line.cursor < before)
     ]
     document = documents.PageOfLines(lines=lines, **_paging_fields(page))
-    return _add_next_link(
-        request, etag_response(request, document, page.as_of), page, payment_query
-    )
+    response = etag_response(request, document, page.as_of)
+    return _add_next_link(request, response, page, payment_query)
 
 
 async def get_payments(request: web.Request) -> web.Response:
@@ -137,9 +137,8 @@ async def get_payments(request: web.Request) -> web.Response:
     page = await run_query(request, search_payments, get_viewer(request))
     matches = list(map(serializers.serialize_found_payment, page.lines))
     document = documents.PageOfPayments(payments=matches, **_paging_fields(page))
-    return _add_next_link(
-        request, etag_response(request, document, page.as_of), page, payment_query
-    )
+    response = etag_response(request, document, page.as_of)
+    return _add_next_link(request, response, page, payment_query)
 
 
 async def get_payment_at_position(request: web.Request) -> web.Response:
@@ -162,9 +161,8 @@ async def _respond_with_payment(
     def read_legs(
         snapshot: ReadSnapshot, viewer: Viewer
     ) -> tuple[tuple[view_models.KnownPayment, ...], view_models.AsOf]:
-        return attach_messages(
-            snapshot, viewer, get_payment_legs(snapshot, viewer, locator)
-        ), snapshot.as_of
+        payment_legs = get_payment_legs(snapshot, viewer, locator)
+        return attach_messages(snapshot, viewer, payment_legs), snapshot.as_of
 
     legs, as_of = await run_query(request, read_legs, get_viewer(request))
     document = documents.OnePayment(

@@ -70,23 +70,28 @@ class SearchResults:
 async def show_search_page(page_request: PageRequest) -> web.StreamResponse:
     """Redirect to the only match for the search text, or render all matches."""
     text = " ".join(page_request.query_parameter("q").split())
-    text = quoted[1] if (quoted := _QUOTED.fullmatch(text)) else text
+    if quoted_match := _QUOTED.fullmatch(text):
+        text = quoted_match[1]
     if not text:
         return _redirect("/payments")
     if (path := _find_direct_link(text)) is not None:
         return _redirect(path)
-    before, parts_before = (
-        parse_position(cursor_text) if (cursor_text := page_request.query_parameter(name)) else None
-        for name in ("before", "parts_before")
-    )
+    cursor = _parse_cursor_parameter(page_request, "before")
+    partial_cursor = _parse_cursor_parameter(page_request, "parts_before")
     day = page_request.pages.zone.parse_day(text) if not text.isalnum() else None
-    results = await page_request.ask(search_payments, text, before, day)
+    results = await page_request.ask(search_payments, text, cursor, day)
     if not results.finds:
-        results = await page_request.ask(_add_partial_matches, results, text, parts_before)
+        results = await page_request.ask(_add_partial_matches, results, text, partial_cursor)
     groups = results.finds
-    if len(groups) == 1 and len(groups[0].payments) == 1 and results.searched_to is None:
+    has_single_match = len(groups) == 1 and len(groups[0].payments) == 1
+    if has_single_match and results.searched_to is None:
         return _redirect(f"/payments/{groups[0].payments[0].place}")
     return page_request.render_page("search.html", results.as_of, sought=text, found=results)
+
+
+def _parse_cursor_parameter(page_request: PageRequest, name: str) -> Place | None:
+    text = page_request.query_parameter(name)
+    return parse_position(text) if text else None
 
 
 def _redirect(path: str) -> web.Response:
@@ -117,10 +122,11 @@ def search_payments(
     """
     groups: dict[str, SearchResultGroup] = {}
     stop_positions: list[Place] = []
-    for title, query, exponent in (
+    interpretations = (
         *_iter_payee_queries(snapshot, viewer, text),
         *_iter_interpretations(snapshot, text, day),
-    ):
+    )
+    for title, query, exponent in interpretations:
         try:
             matches, has_more, searched_to = _run_search_query(
                 snapshot,
@@ -132,7 +138,8 @@ def search_payments(
             continue  # the text is not valid in this interpretation
         group = groups.get(title, SearchResultGroup(title, (), more=False))
         groups[title] = SearchResultGroup(title, group.payments + matches, group.more or has_more)
-        stop_positions += [] if searched_to is None else [searched_to]
+        if searched_to is not None:
+            stop_positions.append(searched_to)
     position = max(stop_positions, default=None)
     time_ms = 0 if position is None else get_block_time_ms(snapshot, position.height)
     return SearchResults(
@@ -161,9 +168,7 @@ def _run_search_query(
     matches: list[KnownPayment] = []
     for _ in range(SCAN_ROUNDS_MAX):
         page = list_payments(snapshot, viewer, query)
-        matches += [
-            known_payment for known_payment in page.lines if _has_exponent(known_payment, exponent)
-        ]
+        matches += [payment for payment in page.lines if _has_exponent(payment, exponent)]
         if page.searched_to is None or len(matches) >= GROUP_SIZE_MAX:
             return tuple(matches[:GROUP_SIZE_MAX]), page.next is not None, None
         query = replace(query, before=page.searched_to)
@@ -195,14 +200,23 @@ def _iter_interpretations(
     yield "Matching ID or reference", PaymentQuery(id=text, limit=GROUP_SIZE_MAX), None
     if text.isdigit():  # spreadsheets display 0001 as 1
         for spelling in iter_former_spellings(text):
-            yield (
-                "Matching number, ignoring leading zeros",
-                PaymentQuery(id=spelling, limit=GROUP_SIZE_MAX),
-                None,
-            )
+            query = PaymentQuery(id=spelling, limit=GROUP_SIZE_MAX)
+            yield "Matching number, ignoring leading zeros", query, None
     if day is not None:
         query = PaymentQuery(from_ms=day.from_ms, to_ms=day.to_ms, limit=GROUP_SIZE_MAX)
         yield f"On {format_long_date(day.date)}", query, None
+    yield from _iter_amount_queries(snapshot, text)
+    name = _normalize_name(text)
+    for bank in snapshot.banks:
+        if len(name) > 2 and name in _normalize_name(bank.name):
+            query = PaymentQuery(other=int(bank.id), limit=GROUP_SIZE_MAX)
+            yield f"To or from {bank.name}", query, None
+
+
+def _iter_amount_queries(
+    snapshot: ReadSnapshot, text: str
+) -> Iterator[tuple[str, PaymentQuery, int | None]]:
+    """Yield a title, a query and an asset exponent for each amount that the text could mean."""
     genesis_exponents = {asset.code: asset.exponent for asset in snapshot.genesis.assets}
     exponents = {
         code: genesis_exponents.get(code, asset_decimals(code))
@@ -211,9 +225,8 @@ def _iter_interpretations(
     amounts_by_asset = {
         code: parse_possible_amounts(text, code, decimals) for code, decimals in exponents.items()
     }
-    if any(
-        character.isalpha() or character in "€£$¥" for character in text
-    ):  # the text includes a currency
+    has_currency = any(character.isalpha() or character in "€£$¥" for character in text)
+    if has_currency:
         for code, amounts in amounts_by_asset.items():
             for amount_minor in amounts:
                 query = PaymentQuery(
@@ -224,25 +237,16 @@ def _iter_interpretations(
                 )
                 yield f"Matching amount in {code}", query, exponents[code]
     else:
-        for exponent, amount_minor in sorted(
-            {
-                (exponents[code], amount_minor)
-                for code, asset_amounts in amounts_by_asset.items()
-                for amount_minor in asset_amounts
-            },
-            reverse=True,
-        ):
+        candidates = {
+            (exponents[code], amount_minor)
+            for code, asset_amounts in amounts_by_asset.items()
+            for amount_minor in asset_amounts
+        }
+        for exponent, amount_minor in sorted(candidates, reverse=True):
             query = PaymentQuery(
                 amount_min=amount_minor, amount_max=amount_minor, limit=GROUP_SIZE_MAX
             )
             yield "Matching amount", query, exponent
-    for bank in snapshot.banks:
-        if len(_normalize_name(text)) > 2 and _normalize_name(text) in _normalize_name(bank.name):
-            yield (
-                f"To or from {bank.name}",
-                PaymentQuery(other=int(bank.id), limit=GROUP_SIZE_MAX),
-                None,
-            )
 
 
 def _normalize_name(text: str) -> str:

@@ -41,10 +41,11 @@ def enable_proofs(connection: Connection, account: bytes, now_ms: int) -> None:
     Raises `Refused(QUOTA_SPENT)` if the maximum number of accounts has been reached.
     """
     table = ACCOUNT_PROOFS.c
-    opted_in = list(connection.scalars(select(table.account).where(table.height == 0)))
-    if account in opted_in:
+    # A row at height 0 records that an account has opted in.
+    enabled_accounts = list(connection.scalars(select(table.account).where(table.height == 0)))
+    if account in enabled_accounts:
         return
-    if len(opted_in) >= PROOF_ACCOUNTS_MAX:
+    if len(enabled_accounts) >= PROOF_ACCOUNTS_MAX:
         raise Refused(
             RejectReason.QUOTA_SPENT,
             "Cannot enable proofs for this account: proofs are already collected for the "
@@ -58,18 +59,19 @@ def find_accounts_due_for_proof(connection: Connection, now_ms: int) -> list[byt
     first.
     """
     proofs = ACCOUNT_PROOFS.c
-    opted_in = select(proofs.account).where(proofs.height == 0).subquery()
+    # A row at height 0 records that an account has opted in.
+    enabled_accounts = select(proofs.account).where(proofs.height == 0).subquery()
     stored_proofs = ACCOUNT_PROOFS.alias()
-    latest_proof_ms = (
+    max_time_ms = (
         select(func.max(stored_proofs.c.time_ms))
-        .where(stored_proofs.c.account == opted_in.c.account, stored_proofs.c.height > 0)
+        .where(stored_proofs.c.account == enabled_accounts.c.account, stored_proofs.c.height > 0)
         .scalar_subquery()
     )
-    last_proof_ms = func.coalesce(latest_proof_ms, 0)
+    last_proof_ms = func.coalesce(max_time_ms, 0)
     rows = connection.scalars(
-        select(opted_in.c.account)
+        select(enabled_accounts.c.account)
         .where(last_proof_ms <= now_ms - PROOF_INTERVAL_MS)
-        .order_by(last_proof_ms, opted_in.c.account)
+        .order_by(last_proof_ms, enabled_accounts.c.account)
         .limit(DUE_ACCOUNTS_MAX)
     )
     return list(rows)

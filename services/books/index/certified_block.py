@@ -72,15 +72,14 @@ def blocks_from_range(block_range: BlockRun, links: Sequence[Link] = ()) -> tupl
 
     Pass the block hashes as `links` if they are already known, to avoid computing them again.
     """
-    block_links = links or [
+    block_hashes = links or [
         compute_link(block.header, block.result) for block in block_range.blocks
     ]
-    return tuple(
-        [
-            Block(block.header, block.result, link, block.bodies, block.outcomes, block.findings)
-            for block, link in zip(block_range.blocks, block_links, strict=True)
-        ]
-    )
+    blocks = [
+        Block(block.header, block.result, block_hash, block.bodies, block.outcomes, block.findings)
+        for block, block_hash in zip(block_range.blocks, block_hashes, strict=True)
+    ]
+    return tuple(blocks)
 
 
 def blocks_from_page(page: FeedPage, links: Sequence[Link] = ()) -> tuple[Block, ...]:

@@ -52,8 +52,10 @@ def record_head(connection: Connection, head: IncomingHead | None, proven_height
 
 def store_batches(connection: Connection, gap: Gap, batches: Sequence[IncomingBatch]) -> Gap | None:
     """Store the newest verified batches of a gap, and return what remains of it, if anything."""
-    table, gaps = INCOMING.findings, INCOMING.gaps
-    if not connection.execute(delete(gaps).filter_by(**gap._asdict())).rowcount:
+    table = INCOMING.findings
+    gaps = INCOMING.gaps
+    deleted_count = connection.execute(delete(gaps).filter_by(**gap._asdict())).rowcount
+    if not deleted_count:
         return None  # another follower has stored them
     shard = _read_current_shard(connection)
     oldest_batch = batches[-1]
@@ -81,16 +83,17 @@ def store_feed_findings(connection: Connection, blocks: Sequence[FeedBlock]) -> 
     """Store the findings of consecutive feed blocks, which start at most one block after
     `read_proven_height`.
     """
-    table, progress = INCOMING.findings, INCOMING.progress
+    table = INCOMING.findings
+    progress = INCOMING.progress
     first_height, last_height = blocks[0].header.height, blocks[-1].header.height
     rows = [
         row
         for block in blocks
-        for row in _iter_finding_rows(block.header.height, block.incoming, None)
+        for row in _iter_finding_rows(block.header.height, block.incoming, shard=None)
     ]
     if rows:
-        positions = first_position_in(first_height), first_position_in(last_height + 1) - 1
-        connection.execute(delete(table).where(table.c.position.between(*positions)))
+        position_range = first_position_in(first_height), first_position_in(last_height + 1) - 1
+        connection.execute(delete(table).where(table.c.position.between(*position_range)))
         insert_rows(connection, table, rows)
     is_behind = progress.c.proven < last_height
     connection.execute(update(progress).where(is_behind).values(proven=last_height))

@@ -62,13 +62,15 @@ def store_node_states(connection: Connection, states: Sequence[NodeState]) -> No
     columns = _STATES.c
     stored_names = set(connection.scalars(select(columns.name)))
     for state in states:
-        row = {
+        optional_values = {
             "node": state.node,
             "height": state.height,
             "block_time_ms": state.block_time_ms,
             "answered_ms": state.answered_ms,
         }
-        values: dict[str, Any] = {name: value for name, value in row.items() if value is not None}
+        values: dict[str, Any] = {
+            name: value for name, value in optional_values.items() if value is not None
+        }
         values["answers"] = state.answers
         values["sentence"] = state.sentence[:MESSAGE_LENGTH_MAX]
         if state.name in stored_names:

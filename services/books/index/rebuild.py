@@ -56,7 +56,7 @@ async def rebuild_tables(
     """Build a new set of ledger-derived tables from the stored blocks, switch to it, and drop the
     old set.
     """
-    # Use `keep` so that the reads in between go to the primary, since a replica may lag.
+    # Write durably so that the reads in between go to the primary, since a replica may lag.
     shard = await database.write_durably(read_current_shard, genesis)
     generation = await database.write_durably(begin_generation, genesis, shard)
     writer = BlockWriter(generation)
@@ -66,9 +66,8 @@ async def rebuild_tables(
         await pause
         await database.write_durably(writer.write, blocks)
         progress(blocks[-1].header.height, await database.read(_read_target_height))
-    height = await database.write_durably(
-        _read_target_height
-    )  # the switch itself writes the last blocks
+    # The switch itself writes the last blocks.
+    height = await database.write_durably(_read_target_height)
     progress(height, height)
     await drop_replaced_generations(database, grace_s)
 
@@ -92,20 +91,20 @@ def begin_generation(connection: Connection, genesis: Genesis, shard: Shard) -> 
     """Create a new set of tables to rebuild into, or reuse the set from an interrupted rebuild.
     Return its generation number.
     """
-    numbers = select(GENERATIONS.c.number)
-    for unfinished in connection.scalars(numbers.where(GENERATIONS.c.state == "filling")).all():
-        state = read_generation_state(connection, unfinished)
+    query = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "filling")
+    for generation in connection.scalars(query).all():
+        state = read_generation_state(connection, generation)
         if (
             state is not None
             and state.format == FORMAT
-            and load_shard(connection, unfinished) == shard
+            and load_shard(connection, generation) == shard
         ):
-            return int(unfinished)
-        _drop_generation(connection, unfinished)
-    number = connection.execute(select(func.max(GENERATIONS.c.number))).scalar_one() + 1
-    create_generation(connection, genesis, number, "filling")
-    record_shard(connection, number, shard)
-    return int(number)
+            return int(generation)
+        _drop_generation(connection, generation)
+    new_generation = connection.execute(select(func.max(GENERATIONS.c.number))).scalar_one() + 1
+    create_generation(connection, genesis, new_generation, "filling")
+    record_shard(connection, new_generation, shard)
+    return int(new_generation)
 
 
 def _load_next_blocks(
@@ -116,16 +115,20 @@ def _load_next_blocks(
     The batch grows until it contains `payments_min` payments or no stored blocks remain.
     """
     height_query = select(GENERATIONS.c.height).where(GENERATIONS.c.number == generation)
-    first = height = int(connection.execute(height_query).scalar_one()) + 1
+    first_height = int(connection.execute(height_query).scalar_one()) + 1
+    height = first_height
     blocks: list[Block] = []
     payment_count = 0
-    while payment_count < payments_min and (next_blocks := load_blocks_from(connection, height)):
+    while payment_count < payments_min:
+        next_blocks = load_blocks_from(connection, height)
+        if not next_blocks:
+            break
         blocks += next_blocks
         payment_count += sum(len(block.bodies) for block in next_blocks)
         height = next_blocks[-1].header.height + 1
     if not blocks:
         raise OperationalError(
-            f"cannot rebuild the tables because block {first} is not stored. Configure a new, "
+            f"cannot rebuild the tables because block {first_height} is not stored. Configure a new, "
             "empty database; it will be filled from the nodes"
         )
     return blocks
@@ -142,16 +145,16 @@ def _switch_generation(connection: Connection, writer: BlockWriter, generation: 
 
     The follower is blocked during the switch and then continues in the new generation.
     """
-    current = read_generation_state(connection)
-    rebuilt = read_generation_state(connection, generation)
-    if current is None or rebuilt is None:
+    current_state = read_generation_state(connection)
+    rebuilt_state = read_generation_state(connection, generation)
+    if current_state is None or rebuilt_state is None:
         raise OperationalError("another rebuild of this database ran at the same time")
-    if rebuilt.height < current.height:
+    if rebuilt_state.height < current_state.height:
         blocks = _load_next_blocks(connection, generation, PAYMENTS_PER_BATCH // 4)
-        if blocks[-1].header.height < current.height:
+        if blocks[-1].header.height < current_state.height:
             return False
         writer.write(connection, blocks)
-    activate_generation(connection, current.number, generation)
+    activate_generation(connection, current_state.number, generation)
     return True
 
 

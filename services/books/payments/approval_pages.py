@@ -58,7 +58,7 @@ async def show_approvals_page(page_request: PageRequest) -> web.StreamResponse:
         text = page_request.query_parameter(name)
         cursor = parse_int_param(text, name) if text else None
         page = await page_request.ask(list_approvals, name == "open", cursor, page_request.now_ms)
-        rows = await page_request.ask(_describe_all, page.approvals, page_request.pages.zone)
+        rows = await page_request.ask(_describe_approvals, page.approvals, page_request.pages.zone)
         values[name] = {"rows": rows, "next": page.next, "is_later": cursor is not None}
     return page_request.render_page("approvals.html", page.as_of, 200, **values)
 
@@ -91,8 +91,8 @@ async def handle_approval_form(page_request: PageRequest) -> web.StreamResponse:
         if "reason" in form:
             view = await actions.decline(view.id, form["reason"])
         elif "signature" in form:
-            signer = recover_signer(form["signature"], view.stored.digest)
-            view = await actions.approve(view.id, *signer)
+            key, signature = recover_signer(form["signature"], view.stored.digest)
+            view = await actions.approve(view.id, key, signature)
     except Refused as error:
         return await _render_approval(
             page_request,
@@ -108,13 +108,13 @@ async def handle_approval_form(page_request: PageRequest) -> web.StreamResponse:
 async def _submit_transaction(
     page_request: PageRequest, actions: ApprovalActions, view: ApprovalView
 ) -> web.StreamResponse:
-    signed = encode_signed(build_signed_transaction(view.stored), actions.digester)
+    transaction = encode_signed(build_signed_transaction(view.stored), actions.digester)
     await page_request.pages.recorder.try_record(
         page_request.viewer, AccessAction.DECISION, f"approval {view.id} submitted", actions.now_ms
     )
     try:
         with attach_payee_credential(view.stored.payee_credential):
-            outcome = await page_request.request.app[SUBMITTER].send(signed, actions.token)
+            outcome = await page_request.request.app[SUBMITTER].send(transaction, actions.token)
     except WalletError as error:  # even after a refusal, another submission may settle
         return await _render_approval(page_request, 202, submission_note=error.message)
     except Exception:  # the transaction may have been sent despite the error
@@ -133,11 +133,13 @@ async def _render_approval(
     typed_reason: str = "",
     submission_note: str = "",
 ) -> web.Response:
-    request, viewer = page_request.request, page_request.viewer
+    request = page_request.request
+    viewer = page_request.viewer
     view = await run_query(
         request, get_approval, viewer, request.match_info["approval"], page_request.now_ms
     )
-    ((_, description),) = await page_request.ask(_describe_all, [view], page_request.pages.zone)
+    described_views = await page_request.ask(_describe_approvals, [view], page_request.pages.zone)
+    _, description = described_views[0]
     pseudonym = await _build_actions(page_request).pseudonym()
     signers = [step.author for step in view.stored.signing_steps]
     return page_request.render_page(
@@ -158,7 +160,7 @@ async def _render_approval(
     )
 
 
-def _describe_all(
+def _describe_approvals(
     snapshot: ReadSnapshot, viewer: Viewer, views: Sequence[ApprovalView], zone: Zone
 ) -> list[tuple[ApprovalView, Description]]:
     rows = []

@@ -55,7 +55,7 @@ async def list_signers(page_request: PageRequest) -> tuple[bytes, ...]:
     bank = page_request.viewer.bank
     if bank is None or not can_sign(page_request):
         return ()
-    root = account_id(_signing_domain(page_request).chain, ParticipantId(bank), 0)
+    root_account = account_id(_signing_domain(page_request).chain, ParticipantId(bank), 0)
     try:
         reviewers = await page_request.request.app[SUBMITTER].reviewers(
             bank, page_request.identity.token
@@ -63,7 +63,7 @@ async def list_signers(page_request: PageRequest) -> tuple[bytes, ...]:
     except (WalletError, TimeoutError) as error:
         log.warning("cannot read the appointed reviewers", error=str(error) or "timeout")
         reviewers = ()
-    return (root, *(reviewer for reviewer in reviewers if reviewer != root))
+    return (root_account, *(reviewer for reviewer in reviewers if reviewer != root_account))
 
 
 async def read_bank_form(page_request: PageRequest) -> dict[str, str]:
@@ -79,20 +79,20 @@ def render_sign_page(
     draft: Control,
     title: str,
     facts: Sequence[tuple[str, str]],
-    back: str,
+    back_url: str,
 ) -> web.Response:
-    """Render the page on which the user checks and signs `draft`, and then returns to `back`."""
+    """Render the page on which the user checks and signs `draft`, then returns to `back_url`."""
     domain = _signing_domain(page_request)
-    is_queue = isinstance(draft, ManageQueue | Resolve)
+    is_queue_action = isinstance(draft, ManageQueue | Resolve)
     return page_request.render_page(
         "control_sign.html",
         heading=title,
         facts=facts,
-        back=back,
+        back=back_url,
         fault="",
         draft=draft,
-        target=f"{back}/send" if is_queue else "/compliance/send",
-        command="tallystick queue" if is_queue else "tallystick controls",
+        target=f"{back_url}/send" if is_queue_action else "/compliance/send",
+        command="tallystick queue" if is_queue_action else "tallystick controls",
         transaction=encode(draft).hex(),
         typed=json.encode(json_safe_typed_data(build_typed_data(domain, draft))).decode(),
         chain=hex(domain.chain),
@@ -109,7 +109,7 @@ async def submit_signed_control(page_request: PageRequest) -> web.StreamResponse
         draft = None
     if not isinstance(draft, Control) or not _BACK_URL_PATTERN.fullmatch(back_url):
         raise Refused(RejectReason.BAD_FIELD, "The form has no transaction to sign. Start again.")
-    _, signed = decode_signed_transaction(
+    _, signed_control = decode_signed_transaction(
         form, type(draft), Digester(_signing_domain(page_request))
     )
     subject = f"submitted {type(draft).__name__} {draft.id.hex()} from {back_url}"
@@ -118,24 +118,18 @@ async def submit_signed_control(page_request: PageRequest) -> web.StreamResponse
     )
     try:
         outcome = await page_request.request.app[SUBMITTER].send(
-            signed, page_request.identity.token
+            signed_control, page_request.identity.token
         )
     except WalletError as error:
-        return _render_failure_page(
-            page_request,
-            "Not confirmed",
-            f"{error.sentence} {_UNKNOWN_OUTCOME_MESSAGE}",
-            back_url,
-            202,
-        )
+        message = f"{error.message} {_UNKNOWN_OUTCOME_MESSAGE}"
+        return _render_failure_page(page_request, "Not confirmed", message, back_url, 202)
     if isinstance(outcome, Rejected):
         return _render_failure_page(
             page_request, "Rejected by the ledger", outcome.reason.sentence, back_url, 409
         )
     if not isinstance(outcome, Settled):
-        return _render_failure_page(
-            page_request, "Not confirmed", f"{outcome}. {_UNKNOWN_OUTCOME_MESSAGE}", back_url, 202
-        )
+        message = f"{outcome}. {_UNKNOWN_OUTCOME_MESSAGE}"
+        return _render_failure_page(page_request, "Not confirmed", message, back_url, 202)
     location = f"{back_url}?{MIN_HEIGHT}={outcome.receipt.outcome.height}"
     return web.Response(status=303, headers={hdrs.LOCATION: location})
 

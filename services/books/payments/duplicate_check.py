@@ -37,13 +37,13 @@ def find_payment_by_key(
     outcome, or None if the key is unused.
     """
     try:
-        existing = get_payment(snapshot, viewer, (payer, payment_id))
+        payment = get_payment(snapshot, viewer, (payer, payment_id))
     except Refused as error:
         if error.reason is not RejectReason.NOT_FOUND:
             raise
         return None
-    # Anyone can cause such a rejection.
-    return None if existing.reason in KEY_NOT_CONSUMED_REASONS else existing
+    # Anyone can cause a rejection for these reasons, so it does not consume the key.
+    return None if payment.reason in KEY_NOT_CONSUMED_REASONS else payment
 
 
 def choose_attempt_key(
@@ -56,9 +56,9 @@ def choose_attempt_key(
     if any.
     """
     for payment_id in ids:
-        existing = find_payment_by_key(snapshot, viewer, payer, payment_id)
-        if existing is None or existing.status not in (Status.REJECTED, Status.EXPIRED):
-            return payment_id, existing
+        payment = find_payment_by_key(snapshot, viewer, payer, payment_id)
+        if payment is None or payment.status not in (Status.REJECTED, Status.EXPIRED):
+            return payment_id, payment
     raise Refused(
         RejectReason.BAD_FIELD,
         "Too many attempts to send this payment were rejected. Start a new payment.",

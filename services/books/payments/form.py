@@ -154,15 +154,14 @@ async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
     genesis = page_request.pages.books.genesis
     terms = Terms.of(genesis).with_assets(await page_request.ask(list_asset_codes))
     try:
-        payee = (
-            await page_request.ask(resolve_payee, form_input.payee) if form_input.payee else None
-        )
-        if payee is not None:
+        payee = None
+        if form_input.payee:
+            payee = await page_request.ask(resolve_payee, form_input.payee)
             form_input = replace(form_input, payee=payee.account.hex())
         transfer = _build_transfer(terms, form_input, page_request.now_ms)
-        payment_id, existing = await page_request.ask(_find_duplicate, transfer, form_input)
+        payment_id, existing_payment = await page_request.ask(_find_duplicate, transfer, form_input)
         draft: Transfer | Instruction = structs.replace(transfer, id=payment_id)
-        if form_input.priority and existing is None:
+        if form_input.priority and existing_payment is None:
             draft = await page_request.ask(
                 build_queued_payment,
                 terms,
@@ -175,8 +174,8 @@ async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
         return await _render_payment_form(
             page_request, form_input, form_error, 400, form_input.occasion
         )
-    if existing is not None:
-        return redirect_to_duplicate(existing.place)
+    if existing_payment is not None:
+        return redirect_to_duplicate(existing_payment.place)
     if holds_card_number(form_input.id):
         message = card_number_error_message(form_input.id, "a reference")
         return await _render_payment_form(
@@ -234,7 +233,7 @@ async def submit_payment(page_request: PageRequest) -> web.StreamResponse:
     genesis = page_request.pages.books.genesis
     domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
     try:
-        transfer, signed = decode_signed_transaction(form_data, _KINDS, Digester(domain))
+        transfer, signed_payment = decode_signed_transaction(form_data, _KINDS, Digester(domain))
     except Refused as refusal:
         return await _render_retry(
             page_request, PaymentFormInput(), form_data, FormError(NOT_PAID_TITLE, refusal.detail)
@@ -244,32 +243,23 @@ async def submit_payment(page_request: PageRequest) -> web.StreamResponse:
     try:
         with attach_payee_credential(_read_payee_credential(form_data)):
             submitter = page_request.request.app[SUBMITTER]
-            outcome = await submitter.send(signed, page_request.identity.token)
+            outcome = await submitter.send(signed_payment, page_request.identity.token)
     except OutcomeUnknown as unknown_error:
         return _render_outcome_unknown(
-            page_request, form_input, transfer, form_data, unknown_error.sentence
+            page_request, form_input, transfer, form_data, unknown_error.message
         )
     except WalletError as error:
         if "again" in form_data:  # the first submission may have been accepted
             return _render_outcome_unknown(
-                page_request, form_input, transfer, form_data, error.sentence
+                page_request, form_input, transfer, form_data, error.message
             )
         hint = "" if error.reference is None else error.hint
-        return await _render_retry(
-            page_request,
-            form_input,
-            form_data,
-            FormError(NOT_ACCEPTED_TITLE, f"{error.sentence} {hint}".strip()),
-        )
+        form_error = FormError(NOT_ACCEPTED_TITLE, f"{error.message} {hint}".strip())
+        return await _render_retry(page_request, form_input, form_data, form_error)
     except Exception:  # the payment may have been sent despite the error
         log.exception("unexpected error while submitting a payment")
-        return _render_outcome_unknown(
-            page_request,
-            form_input,
-            transfer,
-            form_data,
-            "An internal error occurred; see the books service's log.",
-        )
+        message = "An internal error occurred; see the books service's log."
+        return _render_outcome_unknown(page_request, form_input, transfer, form_data, message)
     receipt = getattr(outcome, "receipt", None)
     if receipt is None:
         if isinstance(outcome, Expired):
@@ -278,9 +268,9 @@ async def submit_payment(page_request: PageRequest) -> web.StreamResponse:
             )
         return _render_outcome_unknown(page_request, form_input, transfer, form_data, str(outcome))
     position = Place(receipt.outcome.height, receipt.outcome.index)
-    is_repeat = getattr(outcome, "settled_before", False) or getattr(
-        outcome, "rejected_before", False
-    )
+    was_settled = getattr(outcome, "settled_before", False)
+    was_rejected = getattr(outcome, "rejected_before", False)
+    is_repeat = was_settled or was_rejected
     # "Check again" is not a duplicate payment
     page_url = payment_page_url(position, before=is_repeat and "again" not in form_data)
     return web.Response(status=303, headers={hdrs.LOCATION: page_url})
@@ -415,11 +405,9 @@ def load_payment_form_options(
     for a text field.
     """
     accounts = list_accounts(snapshot, viewer, limit=PAYER_OPTIONS_MAX + 1)
-    return (
-        snapshot.as_of,
-        accounts[:1] if len(accounts) > PAYER_OPTIONS_MAX else accounts,
-        list_asset_codes(snapshot),
-    )
+    if len(accounts) > PAYER_OPTIONS_MAX:
+        accounts = accounts[:1]
+    return snapshot.as_of, accounts, list_asset_codes(snapshot)
 
 
 def _build_transfer(terms: Terms, form_input: PaymentFormInput, now_ms: int) -> Transfer:
@@ -450,10 +438,10 @@ def _find_duplicate(
         return choose_attempt_key(
             snapshot, viewer, payer, _iter_attempt_ids(transfer, form_input.occasion)
         )
-    existing = find_payment_by_key(snapshot, viewer, payer, transfer.id)
-    if existing is not None and not _is_same_payment(existing, transfer):
-        raise Refused(RejectReason.ID_TAKEN, _REFERENCE_IN_USE.format(existing.place))
-    return transfer.id, existing
+    existing_payment = find_payment_by_key(snapshot, viewer, payer, transfer.id)
+    if existing_payment is not None and not _is_same_payment(existing_payment, transfer):
+        raise Refused(RejectReason.ID_TAKEN, _REFERENCE_IN_USE.format(existing_payment.place))
+    return transfer.id, existing_payment
 
 
 def _iter_attempt_ids(transfer: Transfer, occasion: str) -> Iterator[PaymentId]:

@@ -81,15 +81,10 @@ def resolve_instruction_legs(
     Its accounts and assets need not exist.
     """
     parties = parties_by_account(snapshot, all_parties(instruction))
-    named_parties = {
-        party.account: party
-        for party in attach_payee_names(
-            snapshot, viewer, dict(enumerate(parties.values()))
-        ).values()
-    }
-    assets = assets_by_code(
-        snapshot, set(list_asset_codes(snapshot)) & {leg.asset for leg in instruction.legs}
-    )
+    parties_by_index = attach_payee_names(snapshot, viewer, dict(enumerate(parties.values())))
+    named_parties = {party.account: party for party in parties_by_index.values()}
+    known_codes = set(list_asset_codes(snapshot)) & {leg.asset for leg in instruction.legs}
+    assets = assets_by_code(snapshot, known_codes)
     return tuple(
         PendingLeg(
             named_parties.get(leg.debtor) or Party(leg.debtor, None, ""),
@@ -109,8 +104,8 @@ def get_authorization_or_deal(
     Raises:
         Refused: NOT_FOUND if there is none with this digest to which the viewer is a party.
     """
-    pending = find_pending_by_digest(snapshot, viewer, digest)
-    if pending is None or pending.state is PendingState.QUEUED:
+    pending_payment = find_pending_by_digest(snapshot, viewer, digest)
+    if pending_payment is None or pending_payment.state is PendingState.QUEUED:
         raise Refused(
             RejectReason.NOT_FOUND, "No authorization or deal with this digest was found."
         )
@@ -121,7 +116,7 @@ def get_authorization_or_deal(
         select(waits.ended).where(waits.digest == digest).limit(1)
     )
     if end_position is None or end_position > last_position(snapshot):
-        return pending, None
+        return pending_payment, None
     row = snapshot.connection.execute(
         select(payments.status, payments.reason, payments.amount_minor, blocks.c.time_ms)
         .join_from(
@@ -134,11 +129,13 @@ def get_authorization_or_deal(
         .limit(1)
     ).one()
     status = Status(row.status)
-    payer = pending.payer
-    payees = [leg.payee for leg in pending.legs if leg.payer == payer and status is Status.SETTLED]
-    is_visible = any(viewer.owns(party.account, party.participant) for party in (payer, *payees))
+    payer = pending_payment.payer
+    parties = [payer]
+    if status is Status.SETTLED:
+        parties += [leg.payee for leg in pending_payment.legs if leg.payer == payer]
+    is_visible = any(viewer.owns(party.account, party.participant) for party in parties)
     reason = BY_NUMBER.get(row.reason)
-    return pending, FinalOutcome(
+    return pending_payment, FinalOutcome(
         decode_position(end_position), row.time_ms, status, reason, row.amount_minor, is_visible
     )
 

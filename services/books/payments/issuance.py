@@ -37,21 +37,19 @@ async def prepare_issuance(page_request: PageRequest) -> web.StreamResponse:
     form = await read_submit_form(page_request)
     terms = await load_network_terms(page_request)
     asset = form.get("asset", "")
-    occasion = form.get("occasion") or token_hex(32)
+    nonce = form.get("occasion") or token_hex(32)
     try:
         if asset not in await page_request.ask(list_issued_assets):
             raise Refused(RejectReason.NOT_ISSUER, "Choose an asset that your bank issues.")
-        account, creditor = (
-            parse_account(form.get(name, "").strip()) for name in ("account", "creditor")
-        )
-        amount = normalize_typed_amount(
-            form.get("amount", "").strip(), asset, terms.decimals(asset)
-        )
+        account = parse_account(form.get("account", "").strip())
+        creditor = parse_account(form.get("creditor", "").strip())
+        amount_text = form.get("amount", "").strip()
+        amount = normalize_typed_amount(amount_text, asset, terms.decimals(asset))
         ids = (
-            PaymentId(_FORM_TAG.hash(msgpack.encode((occasion, creditor, asset, amount, number))))
-            for number in range(ATTEMPTS_MAX)
+            PaymentId(_FORM_TAG.hash(msgpack.encode((nonce, creditor, asset, amount, attempt))))
+            for attempt in range(ATTEMPTS_MAX)
         )
-        payment_id, existing = await page_request.ask(choose_attempt_key, account, ids)
+        payment_id, existing_payment = await page_request.ask(choose_attempt_key, account, ids)
         draft = build_issue(
             terms,
             account=account,
@@ -65,8 +63,8 @@ async def prepare_issuance(page_request: PageRequest) -> web.StreamResponse:
         return await _render_issuance_form(
             page_request, form, error.detail or error.reason.sentence
         )
-    if existing is not None:
-        return redirect_to_duplicate(existing.place)
+    if existing_payment is not None:
+        return redirect_to_duplicate(existing_payment.place)
     return await render_signing_page(page_request, draft, "issue", legs=(), back="/issue")
 
 

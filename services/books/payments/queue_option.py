@@ -108,9 +108,11 @@ def build_queue_offer(
     A payment with a message or a payment request must be sent again from its source. The form's
     idempotency keys are derived from the rejected payment, so accepting the offer twice pays once.
     """
-    payee, asset, amount_minor = payment.payee, payment.asset, payment.asked_minor
-    is_plain = payment.kind in (TRANSFER, PAYMENT) and payment.request is None
-    if not is_plain or payment.reason not in _QUEUE_WOULD_HELP:
+    payee = payment.payee
+    asset = payment.asset
+    amount_minor = payment.asked_minor
+    is_plain_payment = payment.kind in (TRANSFER, PAYMENT) and payment.request is None
+    if not is_plain_payment or payment.reason not in _QUEUE_WOULD_HELP:
         return None
     if payee is None or asset is None or amount_minor is None:
         return None
@@ -124,8 +126,8 @@ def build_queue_offer(
         "priority": "normal",
         "occasion": payment.id.hex(),
     }
-    is_short = payment.reason is RejectReason.INSUFFICIENT_FUNDS
-    was_blocked = is_short and _was_behind_queue(snapshot, payment, asset.code, amount_minor)
+    lacked_funds = payment.reason is RejectReason.INSUFFICIENT_FUNDS
+    was_blocked = lacked_funds and _was_behind_queue(snapshot, payment, asset.code, amount_minor)
     return QueueOffer(f"/pay?{urlencode(fields)}", _BEHIND_QUEUE_ADVICE if was_blocked else None)
 
 
@@ -135,7 +137,8 @@ def _was_behind_queue(
     """Return whether the payer had the funds for a payment while another one was queued."""
     payer = lookup_account_number(snapshot, payment.payer.account)
     asset = lookup_asset_number(snapshot, code)
-    position, waits = payment.place.position, snapshot.tables.waits.c
+    position = payment.place.position
+    waits = snapshot.tables.waits.c
     if fetch_running_totals(snapshot, payer, asset, position).balance_minor < amount_minor:
         return False
     query = select(waits.position).where(

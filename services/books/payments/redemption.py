@@ -41,24 +41,22 @@ async def prepare_redemption(page_request: PageRequest) -> web.StreamResponse:
     form = await read_submit_form(page_request)
     terms = await load_network_terms(page_request)
     asset = form.get("asset", "")
-    occasion = form.get("occasion") or token_hex(32)
+    nonce = form.get("occasion") or token_hex(32)
     try:
         if asset not in await page_request.ask(list_issued_assets):
             raise Refused(RejectReason.NOT_ISSUER, "Choose an asset that your bank issues.")
         # The form names the account, so that a repeated submission finds the same id.
-        account = (
-            parse_account(form["account"])
-            if form.get("account")
-            else await page_request.ask(get_issuing_account)
-        )
-        amount = normalize_typed_amount(
-            form.get("amount", "").strip(), asset, terms.decimals(asset)
-        )
+        if form.get("account"):
+            account = parse_account(form["account"])
+        else:
+            account = await page_request.ask(get_issuing_account)
+        amount_text = form.get("amount", "").strip()
+        amount = normalize_typed_amount(amount_text, asset, terms.decimals(asset))
         ids = (
-            PaymentId(_FORM_TAG.hash(msgpack.encode((occasion, asset, amount, number))))
-            for number in range(ATTEMPTS_MAX)
+            PaymentId(_FORM_TAG.hash(msgpack.encode((nonce, asset, amount, attempt))))
+            for attempt in range(ATTEMPTS_MAX)
         )
-        payment_id, existing = await page_request.ask(choose_attempt_key, account, ids)
+        payment_id, existing_payment = await page_request.ask(choose_attempt_key, account, ids)
         draft = build.build_redeem(
             terms,
             account=account,
@@ -69,8 +67,8 @@ async def prepare_redemption(page_request: PageRequest) -> web.StreamResponse:
         )
     except Refused as error:
         return await _render_redemption_form(page_request, form, error.detail)
-    if existing is not None:
-        return redirect_to_duplicate(existing.place)
+    if existing_payment is not None:
+        return redirect_to_duplicate(existing_payment.place)
     return await render_signing_page(page_request, draft, "redeem", legs=(), back="/redeem")
 
 

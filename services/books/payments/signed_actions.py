@@ -62,7 +62,7 @@ def redirect(path: str) -> web.Response:
 
 async def build_resolution(
     page_request: PageRequest,
-    pending: build.PendingKey,
+    pending_key: build.PendingKey,
     action: ResolveAction,
     account: AccountId,
     amount_minor: int | None = None,
@@ -75,15 +75,15 @@ async def build_resolution(
         Refused: The amount exceeds the authorization, or the user may not read `account`.
     """
     terms = await load_network_terms(page_request)
-    resolved_minor = amount_minor or pending.amount_minor
+    resolved_minor = amount_minor or pending_key.amount_minor
     ids = (
-        build.derive_resolve_id(pending, action, resolved_minor, number)
+        build.derive_resolve_id(pending_key, action, resolved_minor, number)
         for number in range(ATTEMPTS_MAX)
     )
-    payment_id, existing = await page_request.ask(choose_attempt_key, account, ids)
+    payment_id, existing_resolution = await page_request.ask(choose_attempt_key, account, ids)
     draft = build.build_resolve(
         terms,
-        pending,
+        pending_key,
         action,
         account=account,
         id=payment_id,
@@ -91,7 +91,7 @@ async def build_resolution(
         amount_minor=resolved_minor,
     )
     until_ms = min(draft.valid_until_ms, page_request.now_ms + VALID_MS)
-    return structs.replace(draft, valid_until_ms=until_ms), existing
+    return structs.replace(draft, valid_until_ms=until_ms), existing_resolution
 
 
 async def render_signing_page(
@@ -111,8 +111,8 @@ async def render_signing_page(
     domain = _signing_domain(page_request)
     return page_request.render_page(
         "action_sign.html",
-        None,
-        200,
+        as_of=None,
+        status=200,
         action=action,
         back=back,
         draft=draft,
@@ -129,17 +129,19 @@ async def submit_signed_action(page_request: PageRequest) -> web.StreamResponse:
     If the outcome is unknown, render a page from which the user can resubmit the same transaction.
     """
     form = await read_submit_form(page_request)
-    draft, signed = decode_signed_transaction(form, _KINDS, Digester(_signing_domain(page_request)))
+    draft, signed_action = decode_signed_transaction(
+        form, _KINDS, Digester(_signing_domain(page_request))
+    )
     try:
         outcome = await page_request.request.app[SUBMITTER].send(
-            signed, page_request.identity.token
+            signed_action, page_request.identity.token
         )
     except OutcomeUnknown as unknown_error:
-        return _render_unconfirmed(page_request, draft.id, form, unknown_error.sentence)
+        return _render_unconfirmed(page_request, draft.id, form, unknown_error.message)
     except WalletError as error:
         # After "Check again", the first submission may have been accepted.
         return _render_unconfirmed(
-            page_request, draft.id, form, error.sentence, is_refused="again" not in form
+            page_request, draft.id, form, error.message, is_refused="again" not in form
         )
     except Exception:  # the transaction may have been sent despite the error
         log.exception("unexpected error while submitting a transaction")
@@ -148,9 +150,9 @@ async def submit_signed_action(page_request: PageRequest) -> web.StreamResponse:
     if isinstance(outcome, Expired) and outcome.receipt is None:
         return _render_unconfirmed(page_request, draft.id, form, _EXPIRED_MESSAGE, is_refused=True)
     path = _outcome_page_path(draft, outcome, is_check="again" in form)
-    return (
-        redirect(path) if path else _render_unconfirmed(page_request, draft.id, form, str(outcome))
-    )
+    if not path:
+        return _render_unconfirmed(page_request, draft.id, form, str(outcome))
+    return redirect(path)
 
 
 def _outcome_page_path(draft: SignedAction, outcome: Outcome, is_check: bool) -> str:

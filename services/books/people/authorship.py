@@ -45,12 +45,11 @@ def conceal_plain_authors(connection: Connection, vault: Vault) -> None:
         plaintext_authors = [author for author in authors if not is_pseudonym(author)]
         if plaintext_authors and connection.dialect.name == "sqlite":
             connection.exec_driver_sql("PRAGMA secure_delete=ON")
+        pseudonymize = conceal_principal if column.table is PAYEES else pseudonymize_subject
         for author in plaintext_authors:
-            concealed = (conceal_principal if column.table is PAYEES else pseudonymize_subject)(
-                vault, author
-            )
+            pseudonym = pseudonymize(vault, author)
             connection.execute(
-                update(column.table).where(column == author).values({column: concealed})
+                update(column.table).where(column == author).values({column: pseudonym})
             )
         if plaintext_authors:
             drop_statistics(connection, [column])
@@ -114,18 +113,16 @@ def _erase_authorship(connection: Connection, subject: DataSubject) -> int:
 def _count_shared_records(
     connection: Connection, vault: Vault, subject: DataSubject, held_subject: DataSubject
 ) -> int:
+    """Count the notes, payee entries and dispositions that a user wrote about `held_subject`."""
     if not _is_user(subject):
         return 0
     ids = set(held_subject.ids)
     accounts = set(held_subject.accounts)
     count = sum(row.account in accounts for row in _iter_authored_notes(connection, vault, subject))
-    is_authored = _is_authored_by(PAYEES.c.author, subject) | _is_authored_by(
-        PAYEES.c.ended_by, subject
-    )
-    count += sum(
-        person_id in ids
-        for person_id in connection.scalars(select(PAYEES.c.person).where(is_authored))
-    )
+    is_added_by_user = _is_authored_by(PAYEES.c.author, subject)
+    is_ended_by_user = _is_authored_by(PAYEES.c.ended_by, subject)
+    payee_query = select(PAYEES.c.person).where(is_added_by_user | is_ended_by_user)
+    count += sum(person_id in ids for person_id in connection.scalars(payee_query))
     generation_query = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
     tables = define_generation_tables(connection.execute(generation_query).scalar_one())
     payments, parties = tables.payments.c, tables.accounts.c

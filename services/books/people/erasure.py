@@ -72,7 +72,8 @@ class SubjectData:
         """
         reasons = []
         if self.hold is not None:
-            reasons.append(f"a legal hold applies: {self.hold[0]}")
+            hold_reason = self.hold[0]
+            reasons.append(f"a legal hold applies: {hold_reason}")
         if self.protected:
             reasons.append(_format_protected_message(self.protected))
         for account in self.accounts:
@@ -80,17 +81,15 @@ class SubjectData:
             if nonzero_balances:
                 codes = ", ".join(balance.asset.code for balance in nonzero_balances)
                 reasons.append(
-                    f"account {account.account.hex()} still holds {codes}, so the person is still a "
-                    "customer"
+                    f"account {account.account.hex()} still holds {codes}, so the person is "
+                    "still a customer"
                 )
         last_ms = self.last_activity_ms()
-        if (
-            last_ms is not None
-            and (retained_until := retention_end_date(last_ms, keep_years)) > today
-        ):
+        retained_until = None if last_ms is None else retention_end_date(last_ms, keep_years)
+        if retained_until is not None and retained_until > today:
             reasons.append(
-                f"records must be retained until {retained_until}, {keep_years} years after the most "
-                "recent one (`keep_years` in books.toml)"
+                f"records must be retained until {retained_until}, {keep_years} years after the "
+                "most recent one (`keep_years` in books.toml)"
             )
         return reasons
 
@@ -131,7 +130,10 @@ def find_confidential_obstacles(
     if any(record.is_open for record in records):
         return [_OPEN_REVIEW_MESSAGE]
     last_ms = max((record.when_ms for record in records), default=None)
-    if last_ms is not None and (retained_until := retention_end_date(last_ms, keep_years)) > today:
+    if last_ms is None:
+        return []
+    retained_until = retention_end_date(last_ms, keep_years)
+    if retained_until > today:
         return [f"compliance records must be retained until {retained_until} ({_CONFIDENTIAL})"]
     return []
 
@@ -147,10 +149,12 @@ def count_protected_records(
     connection: Connection, vault: Vault, kinds: Sequence[RecordKind], subject: DataSubject
 ) -> int:
     """Count a person's records that also concern another person who is under a legal hold."""
-    ids, marks = vault.list_held_subjects()
+    held_ids, held_identifiers = vault.list_held_subjects()
     held_subject = DataSubject(
-        tuple(person_id for person_id in ids if person_id not in subject.ids),
-        tuple(mark for mark in marks if mark not in subject.identifiers),
+        tuple(person_id for person_id in held_ids if person_id not in subject.ids),
+        tuple(
+            identifier for identifier in held_identifiers if identifier not in subject.identifiers
+        ),
     )
     if not held_subject.ids:
         return 0
@@ -170,12 +174,10 @@ def _load_subject_account(snapshot: ReadSnapshot, account: bytes) -> SubjectAcco
         # The retention period runs from the shard's last payment to or from the account.
         query = PaymentQuery(limit=1)
         index_range = counterparty_range(snapshot, lookup_account_number(snapshot, account), ())
-        rows = scan_page(
-            snapshot, [index_range], resolve_position_span(snapshot, EVERYTHING, query), query
-        ).rows
-        return SubjectAccount(
-            account, (), next(iter(build_lines(snapshot, EVERYTHING, rows)), None)
-        )
+        span = resolve_position_span(snapshot, EVERYTHING, query)
+        rows = scan_page(snapshot, [index_range], span, query).rows
+        lines = build_lines(snapshot, EVERYTHING, rows)
+        return SubjectAccount(account, (), lines[0] if lines else None)
     try:
         latest_lines = history(snapshot, EVERYTHING, account, PaymentQuery(limit=1)).lines
         account_balances = read_balances(snapshot, EVERYTHING, account)
@@ -231,10 +233,8 @@ async def erase_subject(
             raise OperationalError(
                 f"nothing was erased: {_format_protected_message(protected_count)}"
             )
-        if any(
-            record.is_open
-            for record in _list_confidential_records(connection, vault, kinds, subject)
-        ):
+        confidential_records = _list_confidential_records(connection, vault, kinds, subject)
+        if any(record.is_open for record in confidential_records):
             raise OperationalError(f"nothing was erased: {_OPEN_REVIEW_MESSAGE}")
         return delete_records(connection, kinds, subject)
 
@@ -281,7 +281,8 @@ async def destroy_keys(
     index encrypted records for search.
     """
     vault = books.keys
-    if (shared_id := await asyncio.to_thread(vault.find_person, ANYBODY)) is not None:
+    shared_id = await asyncio.to_thread(vault.find_person, ANYBODY)
+    if shared_id is not None:
         await books.database.write_durably(delete_records, kinds, DataSubject((shared_id,), ()))
         await asyncio.to_thread(vault.destroy_keys, [shared_id])
     await asyncio.to_thread(vault.add_search_secret)

@@ -39,17 +39,14 @@ async def search_payees(page_request: PageRequest) -> web.StreamResponse:
     form = await page_request.request.post()
     csrf_token = str(form.get("mark", ""))
     text = str(form.get("text", "")).strip()
-    if not page_request.pages.sessions.is_csrf_token_valid(
-        page_request.request.cookies.get(CSRF_COOKIE, ""), csrf_token
-    ):
+    csrf_cookie = page_request.request.cookies.get(CSRF_COOKIE, "")
+    if not page_request.pages.sessions.is_csrf_token_valid(csrf_cookie, csrf_token):
         raise Refused(RejectReason.FORBIDDEN, "This form did not come from this site.")
     if not text:
         return await _render_payees_page(page_request)
     (match,) = await page_request.ask(payee_directory.match_payees, [text])
-    error = f"{text} {match.error}." if match.error and not match.payees else ""
-    return await _render_payees_page(
-        page_request, text=text, found=match.payees, faults=[error] if error else []
-    )
+    errors = [f"{text} {match.error}."] if match.error and not match.payees else []
+    return await _render_payees_page(page_request, text=text, payees=match.payees, errors=errors)
 
 
 async def add_payee(page_request: PageRequest) -> web.StreamResponse:
@@ -59,7 +56,7 @@ async def add_payee(page_request: PageRequest) -> web.StreamResponse:
     result = await _store_payees(page_request, [values], form)
     errors = [f"{_LABELS[error.field]}: {error.sentence}." for error in result.wrong]
     return await _render_payees_page(
-        page_request, typed=values if errors else {}, faults=errors, done=result
+        page_request, form_values=values if errors else {}, errors=errors, result=result
     )
 
 
@@ -68,24 +65,20 @@ async def import_payee_file(page_request: PageRequest) -> web.StreamResponse:
     form = await read_submit_form(page_request)
     file = (await page_request.request.post()).get("file")
     content = file.file.read() if isinstance(file, web.FileField) else b""
-    payees = parse_payees(content, form.get("encoding", ""))
-    errors = [str(error) for error in payees.errors]
+    payee_file = parse_payees(content, form.get("encoding", ""))
+    errors = [str(error) for error in payee_file.errors]
     result = AddPayeesResult()
-    if not errors and payees.lines:
-        result = await _store_payees(page_request, [line.texts for line in payees.lines], form)
-        lines = payees.lines
-        errors = [
-            str(
-                payees.make_error(
-                    lines[invalid_payee.place].line, invalid_payee.field, invalid_payee.sentence
-                )
+    if not errors and payee_file.lines:
+        result = await _store_payees(page_request, [line.texts for line in payee_file.lines], form)
+        for conflict in result.wrong:
+            line_number = payee_file.lines[conflict.place].line
+            errors.append(
+                str(payee_file.make_error(line_number, conflict.field, conflict.sentence))
             )
-            for invalid_payee in result.wrong
-        ]
     elif not errors:
         errors = ["the file has no payees below the header row"]
     return await _render_payees_page(
-        page_request, faults=errors, done=result, warnings=payees.warnings
+        page_request, errors=errors, result=result, warnings=payee_file.warnings
     )
 
 
@@ -137,41 +130,43 @@ async def _render_payees_page(
     page_request: PageRequest,
     *,
     text: str = "",
-    found: Sequence[DirectoryPayee] | None = None,
-    typed: dict[str, str] | None = None,
-    faults: Sequence[str] = (),
-    done: AddPayeesResult | None = None,
+    payees: Sequence[DirectoryPayee] | None = None,
+    form_values: dict[str, str] | None = None,
+    errors: Sequence[str] = (),
+    result: AddPayeesResult | None = None,
     removed: bool = False,
     warnings: Sequence[str] = (),
 ) -> web.Response:
     """Render the payees page, with either the directory listing or search results.
 
-    If `found` is given, it contains the results of the search for `text`.
+    If `payees` is given, it contains the results of the search for `text`.
     """
-    ended = page_request.query_parameter("ended") == "yes"
-    before = page_request.query_parameter("before")
+    show_ended = page_request.query_parameter("ended") == "yes"
+    cursor_text = page_request.query_parameter("before")
     has_more = False
-    if found is None:
-        cursor = bytes.fromhex(before) if re.fullmatch("[0-9a-fA-F]{32}", before) else None
-        found = await page_request.ask(
-            payee_directory.list_payees, cursor, PAGE_SIZE + 1, ended=ended
+    if payees is None:
+        cursor = (
+            bytes.fromhex(cursor_text) if re.fullmatch("[0-9a-fA-F]{32}", cursor_text) else None
         )
-        has_more = len(found) > PAGE_SIZE
-        found = found[:PAGE_SIZE]
-    lacks_scope = not page_request.identity.gateway and await page_request.ask(
-        payee_directory.has_gateway
-    )
+        payees = await page_request.ask(
+            payee_directory.list_payees, cursor, PAGE_SIZE + 1, ended=show_ended
+        )
+        has_more = len(payees) > PAGE_SIZE
+        payees = payees[:PAGE_SIZE]
+    lacks_scope = False
+    if not page_request.identity.gateway:
+        lacks_scope = await page_request.ask(payee_directory.has_gateway)
     return page_request.render_page(
         "payees.html",
-        status=400 if faults else 200,
+        status=400 if errors else 200,
         text=text,
-        payees=found,
-        next=found[-1].entry.id.hex() if has_more else "",
-        ended=ended,
-        typed=dict.fromkeys((*FIELDS, *DETAIL_PARSERS), "") | (typed or {}),
-        faults=faults[:ERRORS_SHOWN_MAX],
-        faults_more=max(0, len(faults) - ERRORS_SHOWN_MAX),
-        done=done,
+        payees=payees,
+        next=payees[-1].entry.id.hex() if has_more else "",
+        ended=show_ended,
+        typed=dict.fromkeys((*FIELDS, *DETAIL_PARSERS), "") | (form_values or {}),
+        faults=errors[:ERRORS_SHOWN_MAX],
+        faults_more=max(0, len(errors) - ERRORS_SHOWN_MAX),
+        done=result,
         removed=removed,
         warnings=warnings,
         may_change=bool(page_request.identity.token) and not lacks_scope,

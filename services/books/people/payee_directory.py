@@ -113,27 +113,23 @@ def match_payees(
 ) -> list[PayeeMatches]:
     """Return the matching payees for each text. The user must choose if a text matches several."""
     queries = [parse_payee_query(text) for text in texts]
-    marks = {mark for query in queries for mark in query.identifiers}
-    entries_by_mark = payees.find_entries(
-        snapshot.connection, require_vault(snapshot), require_directory_bank(viewer), marks
+    identifiers = {identifier for query in queries for identifier in query.identifiers}
+    entries_by_identifier = payees.find_entries(
+        snapshot.connection, require_vault(snapshot), require_directory_bank(viewer), identifiers
     )
-    entries = {entry.id: entry for matches in entries_by_mark.values() for entry in matches}
+    entries = {entry.id: entry for matches in entries_by_identifier.values() for entry in matches}
     payees_by_id = {
         payee.entry.id: payee for payee in _attach_parties(snapshot, list(entries.values()))
     }
-    return [
-        PayeeMatches(
-            _select_candidates(
-                [
-                    payees_by_id[entry.id]
-                    for mark in query.identifiers
-                    for entry in entries_by_mark.get(mark, ())
-                ]
-            ),
-            query.error,
-        )
-        for query in queries
-    ]
+    results = []
+    for query in queries:
+        candidates = [
+            payees_by_id[entry.id]
+            for identifier in query.identifiers
+            for entry in entries_by_identifier.get(identifier, ())
+        ]
+        results.append(PayeeMatches(_select_candidates(candidates), query.error))
+    return results
 
 
 def _select_candidates(matches: Sequence[DirectoryPayee]) -> tuple[DirectoryPayee, ...]:
@@ -155,7 +151,8 @@ def resolve_payee(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> Party:
             raise
         (matches,) = match_payees(snapshot, viewer, [text])
         if len(matches.payees) == 1:
-            return replace(matches.payees[0].party, name=matches.payees[0].entry.payee.name)
+            match = matches.payees[0]
+            return replace(match.party, name=match.entry.payee.name)
         if matches.payees:
             message = (
                 f"{text!r} matches several payees in your directory. Enter the account id or "
@@ -174,7 +171,7 @@ def resolve_payee(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> Party:
 async def add_payees(
     books: Books,
     viewer: Viewer,
-    submitted: Sequence[Mapping[str, str]],
+    payee_fields: Sequence[Mapping[str, str]],
     now_ms: int,
     *,
     replace: bool = False,
@@ -189,21 +186,18 @@ async def add_payees(
     """
     bank = require_directory_bank(viewer)
     vault = require_vault(books)
-    parsed, conflicts = _parse_payees(submitted)
+    indexed_payees, conflicts = _parse_payees(payee_fields)
     existing_accounts, bank_accounts = await books.ask(
-        _find_existing_accounts, {payee.account for _, payee in parsed}
+        _find_existing_accounts, {payee.account for _, payee in indexed_payees}
     )
-    conflicts += _check_accounts(parsed, existing_accounts, bank_accounts)
+    conflicts += _iter_account_conflicts(indexed_payees, existing_accounts, bank_accounts)
     if conflicts:
-        return AddPayeesResult(
-            wrong=tuple(sorted(conflicts, key=lambda conflict: conflict.place))[
-                : payees.CONFLICTS_MAX
-            ]
-        )
+        conflicts.sort(key=lambda conflict: conflict.place)
+        return AddPayeesResult(wrong=tuple(conflicts[: payees.CONFLICTS_MAX]))
 
     def store_payees(connection: Connection) -> AddPayeesResult:
         _check_gateway_scope(connection, bank, gateway_scope)
-        new_payees = [payee for _, payee in parsed]
+        new_payees = [payee for _, payee in indexed_payees]
         author = conceal_principal(vault, viewer.name)
         return payees.add_payees(
             connection,
@@ -236,40 +230,42 @@ async def remove_payee(
 
 
 def _parse_payees(
-    submitted: Sequence[Mapping[str, str]],
+    payee_fields: Sequence[Mapping[str, str]],
 ) -> tuple[list[tuple[int, Payee]], list[PayeeConflict]]:
     """Parse the submitted payees. Return the valid ones with their indexes, and the errors for the
     rest.
     """
-    parsed: list[tuple[int, Payee]] = []
+    indexed_payees: list[tuple[int, Payee]] = []
     conflicts: list[PayeeConflict] = []
-    for index, fields in enumerate(submitted):
+    for index, fields in enumerate(payee_fields):
         try:
             account = parse_account(fields["account"])
         except Refused as refusal:
             conflicts.append(PayeeConflict(index, "account", refusal.detail))
             continue
-        optional = {
+        optional_fields = {
             field: fields.get(field, "") for field in ("iban", "bic", "number", *DETAIL_PARSERS)
         }
         try:
-            parsed.append((index, build_payee(fields["name"], account, **optional)))
+            indexed_payees.append((index, build_payee(fields["name"], account, **optional_fields)))
         except Refused as refusal:
             field, message = refusal.facts["field"], refusal.facts["sentence"]
             conflicts.append(PayeeConflict(index, str(field), str(message)))
-    return parsed, conflicts
+    return indexed_payees, conflicts
 
 
-def _check_accounts(
-    parsed: Sequence[tuple[int, Payee]], existing: Collection[bytes], of_banks: Collection[bytes]
+def _iter_account_conflicts(
+    indexed_payees: Sequence[tuple[int, Payee]],
+    existing_accounts: Collection[bytes],
+    bank_accounts: Collection[bytes],
 ) -> Iterator[PayeeConflict]:
-    for index, payee in parsed:
-        if payee.account not in existing:
+    for index, payee in indexed_payees:
+        if payee.account not in existing_accounts:
             message = (
                 "the account was not found on the ledger; if it was just opened, try again shortly"
             )
             yield PayeeConflict(index, "account", message)
-        elif payee.is_bank and payee.account not in of_banks:
+        elif payee.is_bank and payee.account not in bank_accounts:
             message = (
                 "a payee with only a BIC must use a bank's root account or settlement account; add "
                 "the payee's IBAN or account number"
@@ -295,9 +291,11 @@ def _find_existing_accounts(
         )
     ]
     settlement_accounts = set(get_settlement_accounts(snapshot).values())
-    return {row.account for row in rows}, {
+    existing_accounts = {row.account for row in rows}
+    bank_accounts = {
         row.account for row in rows if row.serial == 0 or row.account in settlement_accounts
     }
+    return existing_accounts, bank_accounts
 
 
 def _attach_parties(snapshot: ReadSnapshot, entries: Sequence[Entry]) -> list[DirectoryPayee]:

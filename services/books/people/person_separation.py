@@ -37,39 +37,42 @@ async def apply_corrections(books: Books, kinds: Sequence[RecordKind], person: P
     directory show that they differ. Return whether anything changed.
     """
     subject, entries = await _load_subject_and_entries(books, person)
-    if len({name_mark(entry.payee.name) for entry in entries}) <= 1:
+    distinct_names = {name_mark(entry.payee.name) for entry in entries}
+    if len(distinct_names) <= 1:
         return False
-    parts = partition_identifiers(subject.identifiers, entries)
-    owner_marks = await books.database.write_durably(
-        _assign_entries, books.keys, subject, entries, parts
+    identities = partition_identifiers(subject.identifiers, entries)
+    identifier_by_entry = await books.database.write_durably(
+        _assign_entries, books.keys, subject, entries, identities
     )
-    if len(parts) == 1 and set(owner_marks.values()) <= set(subject.identifiers):
+    if len(identities) == 1 and set(identifier_by_entry.values()) <= set(subject.identifiers):
         return False
-    await _split_person(books, kinds, subject, parts, owner_marks)
+    await _split_person(books, kinds, subject, identities, identifier_by_entry)
     return True
 
 
 async def separate_person(
-    books: Books, kinds: Sequence[RecordKind], person: PersonId, moved_marks: Collection[str]
+    books: Books, kinds: Sequence[RecordKind], person: PersonId, moved_identifiers: Collection[str]
 ) -> None:
     """Move some of a person's identifiers, such as accounts or IBANs, to a new and separate person.
 
-    `moved_marks` lists the identifiers to move.
+    `moved_identifiers` lists the identifiers to move.
 
     Raises:
         OperationalError: No identifier would remain, or an active entry links the two people.
     """
     subject, entries = await _load_subject_and_entries(books, person)
-    remaining_marks = {mark for mark in subject.identifiers if not mark.startswith(NAME)} - set(
-        moved_marks
-    )
-    if not remaining_marks:
+    movable_identifiers = {
+        identifier for identifier in subject.identifiers if not identifier.startswith(NAME)
+    }
+    remaining_identifiers = movable_identifiers - set(moved_identifiers)
+    if not remaining_identifiers:
         raise OperationalError(
             "cannot split this person's record in two: you listed all of their identifiers "
             "(IBANs and accounts), and at least one must stay with the original record"
         )
-    parts = [PersonIdentity(remaining_marks), PersonIdentity(set(moved_marks))]
-    for entry in (candidate for candidate in entries if candidate.ended_ms is None):
+    parts = [PersonIdentity(remaining_identifiers), PersonIdentity(set(moved_identifiers))]
+    active_entries = [entry for entry in entries if entry.ended_ms is None]
+    for entry in active_entries:
         matching_parts = [part for part in parts if find_entry_marks(entry, part.identifiers)]
         if len(matching_parts) > 1:
             raise OperationalError(
@@ -79,10 +82,10 @@ async def separate_person(
             )
         for part in matching_parts:
             part.names.add(name_mark(entry.payee.name))
-    owner_marks = await books.database.write_durably(
+    identifier_by_entry = await books.database.write_durably(
         _assign_entries, books.keys, subject, entries, parts
     )
-    await _split_person(books, kinds, subject, parts, owner_marks)
+    await _split_person(books, kinds, subject, parts, identifier_by_entry)
 
 
 async def _load_subject_and_entries(
@@ -97,9 +100,9 @@ async def _load_subject_and_entries(
             find_linked_records(connection, payee_directory.KIND, subject.ids),
         )
 
-    return subject, await books.database.write_durably(
-        read_entries
-    )  # not from a replica, which may lag
+    # A write transaction reads from the primary. A replica may lag.
+    entries = await books.database.write_durably(read_entries)
+    return subject, entries
 
 
 def _assign_entries(
@@ -112,16 +115,19 @@ def _assign_entries(
     """Decide which person each payee directory entry belongs to after a separation. Map each entry
     to one of that person's identifiers.
     """
-    return {
-        entry: find_owning_mark(entry, parts)
-        or _find_corrected_mark(connection, vault, entry)
-        or entry_marks[0]
-        for entry in entries
-        if (entry_marks := find_entry_marks(entry, subject.identifiers))
-    }
+    identifier_by_entry = {}
+    for entry in entries:
+        entry_identifiers = find_entry_marks(entry, subject.identifiers)
+        if entry_identifiers:
+            identifier_by_entry[entry] = (
+                find_owning_mark(entry, parts)
+                or _find_corrected_identifier(connection, vault, entry)
+                or entry_identifiers[0]
+            )
+    return identifier_by_entry
 
 
-def _find_corrected_mark(connection: Connection, vault: Vault, entry: Entry) -> str | None:
+def _find_corrected_identifier(connection: Connection, vault: Vault, entry: Entry) -> str | None:
     """Find the payee directory entry that was added to correct this one, and return the main
     identifier of its payee.
 
@@ -131,20 +137,20 @@ def _find_corrected_mark(connection: Connection, vault: Vault, entry: Entry) -> 
         return None
     bank = connection.execute(select(PAYEES.c.owner).where(PAYEES.c.id == entry.id)).scalar_one()
     name = name_mark(entry.payee.name)
+    entries_by_name = payee_directory.find_entries(connection, vault, bank, [name], ended=True)
     corrections = [
         candidate
-        for candidate in payee_directory.find_entries(
-            connection, vault, bank, [name], ended=True
-        ).get(name, ())
+        for candidate in entries_by_name.get(name, ())
         if candidate != entry and 0 <= candidate.added_ms - entry.ended_ms <= CORRECTION_MS_MAX
     ]
     if len(corrections) != 1:
         return None
+    correction = corrections[0]
     # A payee who is paid at a bank's root account is not identified by that account.
-    owner = connection.scalars(
-        select(PAYEES.c.person).where(PAYEES.c.id == corrections[0].id)
-    ).one()
-    return next(iter(find_entry_marks(corrections[0], vault.same(owner)[1])), name)
+    owner = connection.scalars(select(PAYEES.c.person).where(PAYEES.c.id == correction.id)).one()
+    _, owner_identifiers = vault.same(owner)
+    identifiers = find_entry_marks(correction, owner_identifiers)
+    return identifiers[0] if identifiers else name
 
 
 async def _split_person(
@@ -152,38 +158,41 @@ async def _split_person(
     kinds: Sequence[RecordKind],
     subject: DataSubject,
     parts: Sequence[PersonIdentity],
-    owner_marks: Mapping[Entry, str],
+    identifier_by_entry: Mapping[Entry, str],
 ) -> None:
+    """Give each part of a person its own keys, and move the names and records to their owners."""
     vault = books.keys
     cipher = vault.mark_cipher
 
-    def split_keys(keys: Connection) -> tuple[Separation, list[set[bytes]]]:
-        owners = person_keys.split_shared_keys(keys, cipher, subject.ids[0])
-        ids = person_keys.fetch_person_ids(keys, subject.ids[0])
-        moved_groups = [{owners[mark] for mark in part.identifiers} for part in parts[1:]]
+    def split_keys(key_db: Connection) -> tuple[Separation, list[set[bytes]]]:
+        owners = person_keys.split_shared_keys(key_db, cipher, subject.ids[0])
+        ids = person_keys.fetch_person_ids(key_db, subject.ids[0])
+        moved_groups = [
+            {owners[identifier] for identifier in part.identifiers} for part in parts[1:]
+        ]
         separation = Separation(
-            frozenset(map(PersonId, ids)), {mark: PersonId(id_) for mark, id_ in owners.items()}
+            frozenset(map(PersonId, ids)),
+            {identifier: PersonId(id_) for identifier, id_ in owners.items()},
         )
         return separation, [set(ids).difference(*moved_groups), *moved_groups]
 
     separation, groups = await asyncio.to_thread(vault.keys.write, split_keys)
     person_ids = await asyncio.to_thread(
-        vault.get_or_create_persons, [[mark] for mark in owner_marks.values()]
+        vault.get_or_create_persons, [[identifier] for identifier in identifier_by_entry.values()]
     )
-    owner_by_entry = dict(zip(owner_marks, person_ids, strict=True))
+    owner_by_entry = dict(zip(identifier_by_entry, person_ids, strict=True))
     names: set[tuple[bytes, str]] = {
         (person, name_mark(entry.payee.name)) for entry, person in owner_by_entry.items()
     }
 
-    def move_names(keys: Connection) -> None:
+    def move_names(key_db: Connection) -> None:
         for ids in groups:
-            foreign_names = {name for _, name in names} - {
-                name for id_, name in names if id_ in ids
-            }
+            own_names = {name for id_, name in names if id_ in ids}
+            foreign_names = {name for _, name in names} - own_names
             person_keys.remove_names(
-                keys, cipher, ((id_, name) for id_ in ids for name in foreign_names)
+                key_db, cipher, ((id_, name) for id_ in ids for name in foreign_names)
             )
-        person_keys.add_names(keys, cipher, names)
+        person_keys.add_names(key_db, cipher, names)
 
     def move_records(connection: Connection) -> None:
         for entry, person in owner_by_entry.items():
@@ -194,4 +203,6 @@ async def _split_person(
 
     await asyncio.to_thread(vault.keys.write, move_names)
     await books.database.write_durably(move_records)
-    await asyncio.to_thread(vault.keys.write, lambda keys: person_keys.regroup_people(keys, groups))
+    await asyncio.to_thread(
+        vault.keys.write, lambda key_db: person_keys.regroup_people(key_db, groups)
+    )

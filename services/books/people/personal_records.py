@@ -76,16 +76,11 @@ def _iter_reference_rows(connection: Connection, subject: DataSubject) -> Iterat
     """
     sent_condition = _subject_condition(REFERENCES, subject)
     seen: set[PaymentKey] = set()
-    for condition in (
-        sent_condition,
-        *map(
-            payment_references.payment_keys_condition,
-            batch_payment_keys(find_received_payments(connection, subject.accounts)),
-        ),
-    ):
-        for row in connection.execute(
-            select(REFERENCES).where(condition).order_by(REFERENCES.c.noted_ms)
-        ).all():
+    received_batches = batch_payment_keys(find_received_payments(connection, subject.accounts))
+    received_conditions = map(payment_references.payment_keys_condition, received_batches)
+    for condition in (sent_condition, *received_conditions):
+        query = select(REFERENCES).where(condition).order_by(REFERENCES.c.noted_ms)
+        for row in connection.execute(query).all():
             if (row.account, row.id) not in seen:
                 seen.add((row.account, row.id))
                 yield row
@@ -98,7 +93,10 @@ def find_received_payments(connection: Connection, accounts: Sequence[bytes]) ->
     if generation is None or not accounts:
         return []
     tables = define_generation_tables(generation)
-    payments, entries, account_table = tables.payments.c, tables.entries.c, tables.accounts
+    payments = tables.payments.c
+    entries = tables.entries.c
+    account_table = tables.accounts
+    is_payee_entry = entries.side % 2 == 1
     payer = account_table.alias("payer")
     rows = connection.execute(
         select(payer.c.account, payments.id)
@@ -106,7 +104,7 @@ def find_received_payments(connection: Connection, accounts: Sequence[bytes]) ->
         .join(tables.entries, entries.account == account_table.c.number)
         .join(tables.payments, payments.position == entries.position)
         .join(payer, payer.c.number == payments.payer)
-        .where(account_table.c.account.in_(accounts), entries.side % 2 == 1, payments.kind != SEIZE)
+        .where(account_table.c.account.in_(accounts), is_payee_entry, payments.kind != SEIZE)
     )
     payment_keys = [(account, id_) for account, id_ in rows]
     if load_shard(connection, generation) is not None:  # another shard's account has no entries
@@ -267,18 +265,22 @@ def _reassign_rows(
     vault: Vault,
     separation: Separation,
     table: Table,
-    get_purpose: Callable[[bytes, bytes], str],
+    get_associated_data: Callable[[bytes, bytes], str],
 ) -> None:
+    """Re-encrypt each account's rows with the key of the account's owner after a separation."""
     for account in DataSubject((), tuple(separation.owners)).accounts:
         owner = separation.owners[account_mark(account)]
-        misplaced = select(table).where(table.c.account == account, table.c.people != owner)
-        for row in connection.execute(misplaced).all():
-            purpose = get_purpose(account, row.id)
-            if (data := vault.open(decode_people(row.people), row.sealed, purpose)) is not None:
-                key = [column == row._mapping[column] for column in table.primary_key]
-                sealed = vault.encrypt([owner], data, purpose)
+        query = select(table).where(table.c.account == account, table.c.people != owner)
+        for row in connection.execute(query).all():
+            associated_data = get_associated_data(account, row.id)
+            plaintext = vault.open(decode_people(row.people), row.sealed, associated_data)
+            if plaintext is not None:
+                same_row = [column == row._mapping[column] for column in table.primary_key]
+                ciphertext = vault.encrypt([owner], plaintext, associated_data)
                 connection.execute(
-                    update(table).where(*key).values(people=encode_people([owner]), sealed=sealed)
+                    update(table)
+                    .where(*same_row)
+                    .values(people=encode_people([owner]), sealed=ciphertext)
                 )
 
 

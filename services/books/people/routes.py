@@ -221,13 +221,13 @@ async def add_payees(request: web.Request) -> web.Response:
     """Add payees to the bank's directory. If any is invalid, add none."""
     _require_write_scopes(request)
     body = await parse_json_body(request, NewPayees)
-    parts = request.app[BOOKS]
+    deps = request.app[BOOKS]
     new_payees = [payee.model_dump() for payee in body.payees]
     result = await payee_directory.add_payees(
-        parts.books,
+        deps.books,
         get_viewer(request),
         new_payees,
-        parts.now_ms(),
+        deps.now_ms(),
         replace=body.replace,
         check=body.check,
         additional=body.additional,
@@ -279,11 +279,12 @@ def _parse_payee_id(text: str) -> bytes:
 
 
 def _serialize_payee(directory_payee: DirectoryPayee) -> Payee:
-    entry, payee, party = directory_payee.entry, directory_payee.entry.payee, directory_payee.party
+    entry = directory_payee.entry
+    payee = entry.payee
     return Payee(
         id=entry.id.hex(),
         name=payee.name,
-        party=serialize_party_model(party),
+        party=serialize_party_model(directory_payee.party),
         iban=payee.iban,
         bic=payee.bic,
         number=payee.number,

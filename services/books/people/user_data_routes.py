@@ -272,13 +272,11 @@ _PAGE_SIZE: Final = 200
 async def save_references(request: web.Request) -> web.Response:
     """Save references for payments from the caller's accounts."""
     body = await _parse_body(request, References)
-    references = [
-        (
-            (bytes.fromhex(entry.account.removeprefix("0x")), bytes(to_payment_id(entry.id))),
-            entry.reference,
-        )
-        for entry in body.references
-    ]
+    references = []
+    for entry in body.references:
+        payer = bytes.fromhex(entry.account.removeprefix("0x"))
+        payment_key = (payer, bytes(to_payment_id(entry.id)))
+        references.append((payment_key, entry.reference))
     refuse_card_numbers([text for _, text in references], "a reference")
     viewer = get_viewer(request)
 
@@ -308,17 +306,13 @@ async def list_payment_notes(request: web.Request) -> web.Response:
 async def create_note(request: web.Request) -> web.Response:
     """Attach a note to a payment."""
     account = parse_path_bytes(request, "account", 20)
-    id_ = parse_path_bytes(request, "id", 32)
+    payment_id = parse_path_bytes(request, "id", 32)
     text = (await _parse_body(request, NewNote)).text
     refuse_card_numbers([text], "a note")
     now_ms = request.app[BOOKS].now_ms()
-    return _json_response(
-        _serialize_note(
-            await _write_durably(
-                request, notes.add_note, get_viewer(request), account, id_, text, now_ms
-            )
-        )
-    )
+    viewer = get_viewer(request)
+    note = await _write_durably(request, notes.add_note, viewer, account, payment_id, text, now_ms)
+    return _json_response(_serialize_note(note))
 
 
 async def list_webhooks(request: web.Request) -> web.Response:
@@ -395,17 +389,15 @@ async def list_undelivered_events(request: web.Request) -> web.Response:
     """Return one page of a webhook's undelivered events."""
     viewer = get_viewer(request)
     number = _parse_webhook_number(request)
-    keys = request.app[BOOKS].books.keys
-    after = (
-        subscriptions.parse_event_id(request.query["after"])
-        if "after" in request.query
-        else (-1, 0)
-    )
+    vault = request.app[BOOKS].books.keys
+    after = (-1, 0)  # a (position, side) before every event
+    if "after" in request.query:
+        after = subscriptions.parse_event_id(request.query["after"])
     limit = _PAGE_SIZE + 1
     undelivered_events = await run_query(
         request,
         lambda snapshot: subscriptions.list_undelivered(
-            snapshot.connection, keys, viewer, number, limit, after
+            snapshot.connection, vault, viewer, number, limit, after
         ),
     )
     events = [

@@ -57,18 +57,16 @@ def list_accounts_with_balances(
     """
     if query.asset is None:
         accounts = list_accounts(snapshot, viewer, query.bank, query.after, query.limit)
-        return tuple(
-            AccountWithBalances(
-                account,
-                _filter_nonzero(
-                    read_balances(snapshot, viewer, account.account, snapshot.as_of.height)
-                ),
-            )
-            for account in accounts
-        )
-    number = lookup_asset_number(snapshot, query.asset)
-    asset = assets_by_number(snapshot, [number])[number]
-    rows = snapshot.connection.execute(_select_by_balance(snapshot, viewer, query, number)).all()
+        results = []
+        for account in accounts:
+            balances = read_balances(snapshot, viewer, account.account, snapshot.as_of.height)
+            results.append(AccountWithBalances(account, _filter_nonzero(balances)))
+        return tuple(results)
+    asset_number = lookup_asset_number(snapshot, query.asset)
+    asset = assets_by_number(snapshot, [asset_number])[asset_number]
+    rows = snapshot.connection.execute(
+        _select_by_balance(snapshot, viewer, query, asset_number)
+    ).all()
     return tuple(
         AccountWithBalances(
             KnownAccount(
@@ -97,9 +95,8 @@ def _select_by_balance(
     accounts, entries = snapshot.tables.accounts.c, snapshot.tables.entries.c
     conditions = _visibility_conditions(snapshot, viewer, query.bank)
     capped_accounts = select(accounts.number).where(*conditions).limit(SORTED_MAX + 1).subquery()
-    if (
-        snapshot.connection.scalar(select(func.count()).select_from(capped_accounts)) or 0
-    ) > SORTED_MAX:
+    count = snapshot.connection.scalar(select(func.count()).select_from(capped_accounts)) or 0
+    if count > SORTED_MAX:
         raise Refused(
             RejectReason.OVERSIZED,
             f"More than {SORTED_MAX:,} accounts cannot be sorted by balance. Filter by bank, "
@@ -155,6 +152,7 @@ def _visibility_conditions(
     if viewer.is_customer:
         conditions.append(accounts.account.in_(sorted(viewer.accounts)))
     elif not viewer.everything:
+        # No bank has the id -1, so a viewer without a bank sees nothing.
         conditions.append(accounts.participant == (-1 if viewer.bank is None else viewer.bank))
     if bank is not None:
         conditions.append(accounts.participant == bank)

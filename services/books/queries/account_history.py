@@ -52,22 +52,25 @@ def read_balances(
     Includes every asset that the account has ever used. Raises `Refused(NOT_READY)` if the block
     has not been indexed yet.
     """
-    number = require_readable_account(snapshot, viewer, account)
+    account_number = require_readable_account(snapshot, viewer, account)
     height = resolve_height(snapshot, at)
 
     def compute_balances() -> tuple[Balance, ...]:
-        results = []
-        reserved = load_reserved_funds(snapshot, number, last_position_in(height))
-        for asset, asset_info in assets_by_number(
-            snapshot, list_held_assets(snapshot, number)
-        ).items():
-            totals = fetch_running_totals(snapshot, number, asset, last_position_in(height))
+        balances = []
+        reserved_by_asset = load_reserved_funds(snapshot, account_number, last_position_in(height))
+        assets = assets_by_number(snapshot, list_held_assets(snapshot, account_number))
+        for asset_number, asset_info in assets.items():
+            totals = fetch_running_totals(
+                snapshot, account_number, asset_number, last_position_in(height)
+            )
             since = None if totals.position is None else decode_position(totals.position)
-            results.append(Balance(asset_info, totals.balance_minor, since, reserved[asset]))
-        return tuple(sorted(results, key=lambda balance: balance.asset.code))
+            balances.append(
+                Balance(asset_info, totals.balance_minor, since, reserved_by_asset[asset_number])
+            )
+        return tuple(sorted(balances, key=lambda balance: balance.asset.code))
 
     return get_or_compute_sums(
-        snapshot, (account, number), ("balances",), height, BALANCES, compute_balances
+        snapshot, (account, account_number), ("balances",), height, BALANCES, compute_balances
     )
 
 
@@ -103,9 +106,8 @@ def _read_entry_page(
 
     def find_rows(subquery: PaymentQuery) -> FoundRows:
         ranges = build_index_ranges(snapshot, viewer, numbers, subquery)
-        return scan_page(
-            snapshot, ranges, resolve_position_span(snapshot, viewer, subquery), subquery
-        )
+        span = resolve_position_span(snapshot, viewer, subquery)
+        return scan_page(snapshot, ranges, span, subquery)
 
     def is_cache_valid(cached: CachedAt) -> bool | None:
         return True if has_no_activity_since(snapshot, numbers, cached.height) else None

@@ -63,35 +63,36 @@ def list_accounts(
     limit = max(1, min(limit, ACCOUNTS_MAX))
     if viewer.is_customer:
         accounts = _load_accounts(snapshot, viewer.accounts)
-        return tuple(account for account in accounts if after is None or account.account > after)[
-            :limit
-        ]
+        if after is not None:
+            accounts = [account for account in accounts if account.account > after]
+        return tuple(accounts[:limit])
     bank_ids = sorted(bank.id for bank in snapshot.banks)
     banks = [
         bank
         for bank in bank_ids
         if participant in (None, bank) and (viewer.everything or viewer.bank == bank)
     ]
-    serial = 0
+    first_serial = 0
     if after is not None:
-        (cursor_account,) = _load_accounts(snapshot, (after,)) or (None,)
-        if cursor_account is None:
+        cursor_matches = _load_accounts(snapshot, (after,))
+        if not cursor_matches:
             return ()
+        cursor_account = cursor_matches[0]
         banks = [bank for bank in banks if bank >= cursor_account.participant]
-        serial = cursor_account.serial + 1
-        serial = serial if banks[:1] == [cursor_account.participant] else 0
+        if banks and banks[0] == cursor_account.participant:
+            first_serial = cursor_account.serial + 1
     accounts = []
     chain = chain_of(genesis_hash(snapshot.genesis))
     for bank in banks:
         # Account ids are derived from the bank and serial number, so no index by bank is needed.
-        serials = range(serial, serial + limit - len(accounts))
+        serials = range(first_serial, first_serial + limit - len(accounts))
         account_ids = [
             account_id(chain, ParticipantId(bank), account_serial) for account_serial in serials
         ]
         accounts += sorted(
             _load_accounts(snapshot, account_ids), key=lambda account: account.serial
         )
-        serial = 0
+        first_serial = 0
         if len(accounts) >= limit:
             break
     return tuple(accounts)
@@ -155,15 +156,14 @@ def find_accounts_near_limit(
     """
     if viewer.is_customer or viewer.sees_nothing:
         return ()
-    usages = list(_iter_usages(snapshot, _find_near_limit_candidates(snapshot, viewer, 2 * limit)))
-    near_limit = [
-        entry
-        for entry in usages
-        if _used_share(entry.used_minor, entry.limit_minor) >= NEAR_LIMIT_SHARE
-    ]
-    near_limit.sort(
-        key=lambda entry: _used_share(entry.used_minor, entry.limit_minor), reverse=True
-    )
+
+    def used_share(usage: Usage) -> Fraction:
+        return _used_share(usage.used_minor, usage.limit_minor)
+
+    candidates = _find_near_limit_candidates(snapshot, viewer, 2 * limit)
+    usages = _iter_usages(snapshot, candidates)
+    near_limit = [usage for usage in usages if used_share(usage) >= NEAR_LIMIT_SHARE]
+    near_limit.sort(key=used_share, reverse=True)
     return tuple(near_limit[:limit])
 
 
@@ -205,12 +205,12 @@ def _iter_usages(snapshot: ReadSnapshot, pairs: Iterable[tuple[int, int]]) -> It
     payment.
     """
     pairs = list(pairs)
-    people = parties_by_number(snapshot, {party_number for party_number, _ in pairs})
-    codes = assets_by_number(snapshot, {asset_number for _, asset_number in pairs})
+    parties = parties_by_number(snapshot, {party_number for party_number, _ in pairs})
+    assets = assets_by_number(snapshot, {asset_number for _, asset_number in pairs})
     rules = group_limits(get_current_limits(snapshot))
     time_ms = snapshot.as_of.time_ms
     window_start = _find_window_start(snapshot)
-    tiers = _load_tiers(snapshot, people)
+    tiers = _load_tiers(snapshot, parties)
     for account, asset in pairs:
         totals = fetch_running_totals(
             snapshot, account, asset, last_position_in(snapshot.as_of.height)
@@ -220,14 +220,14 @@ def _iter_usages(snapshot: ReadSnapshot, pairs: Iterable[tuple[int, int]]) -> It
         )
         sent_minor -= _sum_uncounted_debits(snapshot, account, asset, window_start)
         window = Window(hours_since_epoch(time_ms), min(sent_minor, AMOUNT_MINOR_MAX), 0)
-        remaining = compute_headroom(rules, tiers[account], window, codes[asset].code, time_ms)
+        headroom = compute_headroom(rules, tiers[account], window, assets[asset].code, time_ms)
         yield Usage(
-            people[account],
-            codes[asset],
-            remaining.sent_minor,
-            remaining.limit_minor,
-            remaining.cap_minor,
-            remaining.headroom_minor,
+            parties[account],
+            assets[asset],
+            headroom.sent_minor,
+            headroom.limit_minor,
+            headroom.cap_minor,
+            headroom.headroom_minor,
         )
 
 
@@ -237,7 +237,8 @@ def _sum_uncounted_debits(snapshot: ReadSnapshot, account: int, asset: int, sinc
     Review holds, seizures and redemptions never count. A queued payment counts when it enters the
     queue, but is debited when it settles.
     """
-    waits, payments = snapshot.tables.waits.c, snapshot.tables.payments.c
+    waits = snapshot.tables.waits.c
+    payments = snapshot.tables.payments.c
     end = last_position_in(snapshot.as_of.height)
     pending_amounts = select(waits.amount_minor).where(waits.payer == account, waits.asset == asset)
     began_in_window = waits.position.between(since, end)
@@ -252,18 +253,16 @@ def _sum_uncounted_debits(snapshot: ReadSnapshot, account: int, asset: int, sinc
         payments.asset == asset,
         settled_condition(snapshot),
     )
-    terms = (
-        (1, pending_amounts.where(began_in_window, waits.state == int(PendingState.REVIEW))),
-        (1, removed_amounts),
-        (
-            1,
-            pending_amounts.where(
-                is_queued, waits.ended.between(since, end), funded_payment.exists()
-            ),
-        ),
-        (-1, pending_amounts.where(is_queued, began_in_window)),
+    held_amounts = pending_amounts.where(began_in_window, waits.state == int(PendingState.REVIEW))
+    dequeued_amounts = pending_amounts.where(
+        is_queued, waits.ended.between(since, end), funded_payment.exists()
     )
-    return sum(sign * sum(snapshot.connection.scalars(amounts)) for sign, amounts in terms)
+    queued_amounts = pending_amounts.where(is_queued, began_in_window)
+    held_minor = sum(snapshot.connection.scalars(held_amounts))
+    removed_minor = sum(snapshot.connection.scalars(removed_amounts))
+    dequeued_minor = sum(snapshot.connection.scalars(dequeued_amounts))
+    queued_minor = sum(snapshot.connection.scalars(queued_amounts))
+    return int(held_minor + removed_minor + dequeued_minor - queued_minor)
 
 
 def _load_tiers(snapshot: ReadSnapshot, numbers: Iterable[int]) -> dict[int, int]:

@@ -104,9 +104,8 @@ def load_rule_changes(snapshot: ReadSnapshot) -> tuple[SettledChange, ...]:
     Includes changes after the snapshot's height.
     """
     changes = snapshot.tables.changes.c
-    is_rule_change = changes.only_tiers == literal_column(
-        "0"
-    )  # must match the index predicate exactly
+    # The literal must match the index predicate exactly.
+    is_rule_change = changes.only_tiers == literal_column("0")
     rows = snapshot.connection.execute(
         select(changes.position, changes.body).where(is_rule_change).order_by(changes.position)
     )

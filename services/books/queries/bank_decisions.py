@@ -32,15 +32,17 @@ def iter_bank_changes(snapshot: ReadSnapshot, end: int) -> Iterator[SignedChange
     senders = parties_by_account(snapshot, {event.transaction.account for event in events})
     for event in reversed(events):
         transaction = event.transaction
+        if isinstance(event, AssetEvent):
+            decisions = _list_asset_decisions(snapshot, event)
+        else:
+            decisions = (_build_decision(event.position, _describe_bank_event(event)),)
         yield SignedChange(
             place=decode_position(event.position),
             time_ms=event.time_ms,
             account=senders[transaction.account],
             keys=tuple(witness.key for witness in transaction.witnesses),
             id=transaction.id,
-            decisions=_list_asset_decisions(snapshot, event)
-            if isinstance(event, AssetEvent)
-            else (_build_decision(event.position, _describe_bank_event(event)),),
+            decisions=decisions,
         )
 
 
@@ -56,16 +58,16 @@ def _build_decision(position: int, setting: BankSetting) -> Decision:
 
 def _list_asset_decisions(snapshot: ReadSnapshot, event: AssetEvent) -> tuple[Decision, ...]:
     """Return a decision for a new issuer, and one for the cap unless only the issuer changed."""
-    change, height = event.transaction, event.position >> INDEX_BITS
+    change = event.transaction
+    height = event.position >> INDEX_BITS
     asset = assets_by_code(snapshot, [change.asset])[change.asset]
-    old_issuer, issuer = (
-        bank_name(snapshot, bank) for bank in (event.before.issuer, change.issuer)
-    )
+    old_issuer = bank_name(snapshot, event.before.issuer)
+    new_issuer = bank_name(snapshot, change.issuer)
     issuer_decision = Decision(
         ChangeKind.ASSET,
         height,
         asset=asset,
-        setting=BankSetting(change.asset, "issuer", old_issuer, issuer),
+        setting=BankSetting(change.asset, "issuer", old_issuer, new_issuer),
     )
     cap_decision = Decision(
         ChangeKind.ASSET,
@@ -81,29 +83,35 @@ def _list_asset_decisions(snapshot: ReadSnapshot, event: AssetEvent) -> tuple[De
 
 
 def _describe_bank_event(event: BankEvent) -> BankSetting:
-    change, before, after = event.transaction, event.before, event.after
+    """Return the setting that an event changed, with its old and new value in words."""
+    change = event.transaction
+    before, after = event.before, event.after
     name = after.entry.name
     if before is None:
         return BankSetting(name, "status", None, "admitted")
     if isinstance(change, ReplaceKeys):
         return BankSetting(name, "objection to key recovery", "no", "yes, by replacing its keys")
     if change.action in STATUS_ACTIONS:
-        return BankSetting(name, "status", *map(describe_status, (before.entry, after.entry)))
+        return BankSetting(
+            name, "status", describe_status(before.entry), describe_status(after.entry)
+        )
     if change.action in (BankAction.OBJECT, BankAction.WITHDRAW_OBJECTION):
-        answers = ("yes" if state.recovery.has_objected else "no" for state in (before, after))
-        return BankSetting(name, "objection to key recovery", *answers)
+        old_value = "yes" if before.recovery.has_objected else "no"
+        new_value = "yes" if after.recovery.has_objected else "no"
+        return BankSetting(name, "objection to key recovery", old_value, new_value)
     if change.action == BankAction.APPOINT_ENDORSER:
-        previous = before.recovery.get_endorser(event.time_ms)
+        previous_endorser = before.recovery.get_endorser(event.time_ms)
         endorser = "none" if change.endorser == NO_ACCOUNT else change.endorser.hex()
-        if previous is None:
+        if previous_endorser is None:
             return BankSetting(name, "recovery endorser", None, endorser)
         return BankSetting(
-            name, "recovery endorser", previous.account.hex(), f"{endorser}, after 7 days"
+            name, "recovery endorser", previous_endorser.account.hex(), f"{endorser}, after 7 days"
         )
-    stage = {
+    final_stages = {
         BankAction.WITHDRAW_PROPOSAL: "withdrawn",
         BankAction.COMPLETE_RECOVERY: "completed",
-    }.get(BankAction(change.action)) or _describe_proposal(after, event.time_ms)
+    }
+    stage = final_stages.get(BankAction(change.action)) or _describe_proposal(after, event.time_ms)
     previous_stage = _describe_proposal(before, event.time_ms)
     return BankSetting(name, "root key recovery", previous_stage, stage or "")
 

@@ -106,26 +106,26 @@ class BankHistory:
             self.events.append(AssetEvent(position, time_ms, change, self.assets[change.asset]))
             self.assets[change.asset] = AssetTerms(change.issuer, change.supply_cap_minor)
             return
-        before = self.banks.get(bank)
+        old_state = self.banks.get(bank)
         if isinstance(change, ReplaceKeys):
-            before = require_present(before, "an unknown bank replaced its root keys")
-            recovery = before.recovery.after_key_replacement(time_ms)
-            if recovery == before.recovery:
+            old_state = require_present(old_state, "an unknown bank replaced its root keys")
+            recovery = old_state.recovery.after_key_replacement(time_ms)
+            if recovery == old_state.recovery:
                 return
-            after = BankState(before.entry, recovery, before.since_ms)
+            new_state = BankState(old_state.entry, recovery, old_state.since_ms)
         else:
-            after = _apply_change(before, change, position >> INDEX_BITS, time_ms)
-        self.banks[bank] = after
-        self.events.append(BankEvent(position, time_ms, change, before, after))
+            new_state = _apply_change(old_state, change, position >> INDEX_BITS, time_ms)
+        self.banks[bank] = new_state
+        self.events.append(BankEvent(position, time_ms, change, old_state, new_state))
 
 
 def load_bank_history(snapshot: ReadSnapshot) -> BankHistory:
     """Replay the changes of banks and assets up to the snapshot's height."""
     added_assets = (
         asset
-        for settled in load_rule_changes(snapshot)
-        if settled.height <= snapshot.as_of.height
-        for asset in settled.change.assets
+        for settled_change in load_rule_changes(snapshot)
+        if settled_change.height <= snapshot.as_of.height
+        for asset in settled_change.change.assets
     )
     assets = {
         asset.code: AssetTerms(asset.issuer, asset.supply_cap_minor)

@@ -39,26 +39,26 @@ def list_bank_positions(
     if not viewer.everything and visible_bank is None:
         return ()
     bank_filter = {bank_id for bank_id in (visible_bank, bank) if bank_id is not None}
-    holdings = _load_holdings(snapshot) if len(bank_filter) < 2 else {}
-    codes = assets_by_number(snapshot, {asset for _, asset in holdings})
+    is_other_bank_requested = len(bank_filter) > 1
+    holdings = {} if is_other_bank_requested else _load_holdings(snapshot)
+    assets = assets_by_number(snapshot, {asset for _, asset in holdings})
     chain = chain_of(genesis_hash(snapshot.genesis))
+    end_position = last_position_in(snapshot.as_of.height)
     bank_positions = []
     for (participant, asset), balance_minor in holdings.items():
         if bank_filter and participant not in bank_filter:
             continue
-        root = lookup_account_number(snapshot, account_id(chain, ParticipantId(participant), 0))
-        root_totals = fetch_running_totals(
-            snapshot, root, asset, last_position_in(snapshot.as_of.height)
+        root_account = lookup_account_number(
+            snapshot, account_id(chain, ParticipantId(participant), 0)
         )
+        root_totals = fetch_running_totals(snapshot, root_account, asset, end_position)
         name = bank_name(snapshot, participant)
-        reserved_minor = load_reserved_funds(
-            snapshot, root, last_position_in(snapshot.as_of.height)
-        )[asset]
+        reserved_minor = load_reserved_funds(snapshot, root_account, end_position)[asset]
         bank_positions.append(
             Position(
                 participant,
                 name,
-                codes[asset],
+                assets[asset],
                 balance_minor,
                 root_totals.balance_minor,
                 reserved_minor,
@@ -83,22 +83,22 @@ def list_asset_supplies(
     asset_rows = snapshot.connection.execute(
         select(table.number, table.code).where(table.exponent.is_not(None))
     ).all()
-    codes = assets_by_number(snapshot, [row.number for row in asset_rows])
-    newly_issued = _sum_settled_since(snapshot, codes, since_ms, issuance_condition(snapshot))
-    redemptions = removal_condition(snapshot) & (snapshot.tables.payments.c.kind == REDEEM)
-    redeemed = _sum_settled_since(snapshot, codes, since_ms, redemptions)
+    assets = assets_by_number(snapshot, [row.number for row in asset_rows])
+    issued_by_asset = _sum_settled_since(snapshot, assets, since_ms, issuance_condition(snapshot))
+    is_redemption = removal_condition(snapshot) & (snapshot.tables.payments.c.kind == REDEEM)
+    redeemed_by_asset = _sum_settled_since(snapshot, assets, since_ms, is_redemption)
     asset_supplies = [
         Supply(
-            asset=codes[row.number],
+            asset=assets[row.number],
             participant=terms[row.code].issuer,
             bank=bank_name(snapshot, terms[row.code].issuer),
             issued_minor=sum(
                 amount_minor for (_, asset), amount_minor in holdings.items() if asset == row.number
             ),
             with_issuer_minor=holdings.get((terms[row.code].issuer, row.number), 0),
-            fresh_minor=newly_issued[row.number],
+            fresh_minor=issued_by_asset[row.number],
             cap_minor=terms[row.code].supply_cap_minor,
-            redeemed_minor=redeemed[row.number],
+            redeemed_minor=redeemed_by_asset[row.number],
         )
         for row in asset_rows
         if row.code in terms
@@ -110,12 +110,12 @@ def _load_holdings(snapshot: ReadSnapshot) -> Mapping[tuple[int, int], int]:
     """Return the total balance for each (bank, asset), using one index seek per pair."""
     holdings = snapshot.tables.holdings.c
     banks = snapshot.tables.banks
-    table = snapshot.tables.assets
+    assets = snapshot.tables.assets
     balance = (
         select(holdings.balance_minor)
         .where(
             holdings.bank == banks.c.number,
-            holdings.asset == table.c.number,
+            holdings.asset == assets.c.number,
             holdings.quarter <= snapshot.as_of.time_ms // QUARTER_MS,
         )
         .order_by(holdings.quarter.desc())
@@ -123,8 +123,8 @@ def _load_holdings(snapshot: ReadSnapshot) -> Mapping[tuple[int, int], int]:
         .scalar_subquery()
     )
     rows = snapshot.connection.execute(
-        select(banks.c.number, table.c.number.label("asset"), balance.label("minor")).join_from(
-            banks, table, table.c.exponent.is_not(None)
+        select(banks.c.number, assets.c.number.label("asset"), balance.label("minor")).join_from(
+            banks, assets, assets.c.exponent.is_not(None)
         )
     )
     return {(row.number, row.asset): row.minor for row in rows if row.minor is not None}
@@ -137,19 +137,15 @@ def _sum_settled_since(
     kind_condition: ColumnElement[bool],
 ) -> Mapping[int, int]:
     payments = snapshot.tables.payments.c
-    first = first_position_in(find_height_at(snapshot, since_ms - 1) + 1)
-    last = last_position_in(snapshot.as_of.height)
-    return {
-        number: int(
-            snapshot.connection.scalar(
-                select(func.sum(payments.amount_minor)).where(
-                    kind_condition,
-                    payments.asset == number,
-                    payments.position.between(first, last),
-                    payments.status == int(Status.SETTLED),
-                )
-            )
-            or 0
+    start_position = first_position_in(find_height_at(snapshot, since_ms - 1) + 1)
+    end_position = last_position_in(snapshot.as_of.height)
+    totals = {}
+    for number in asset_numbers:
+        query = select(func.sum(payments.amount_minor)).where(
+            kind_condition,
+            payments.asset == number,
+            payments.position.between(start_position, end_position),
+            payments.status == int(Status.SETTLED),
         )
-        for number in asset_numbers
-    }
+        totals[number] = int(snapshot.connection.scalar(query) or 0)
+    return totals

@@ -56,28 +56,30 @@ def list_bank_flows(
         )
         .order_by(table.asset, table.bank, table.quarter)
     ).all()
-    codes = assets_by_number(snapshot, {row.asset for row in rows})
+    assets = assets_by_number(snapshot, {row.asset for row in rows})
     rows_by_asset_bank: defaultdict[tuple[int, int], list[Row[Any]]] = defaultdict(list)
     for row in rows:
-        if row.asset in codes and row.bank >= 0:
+        if row.asset in assets and row.bank >= 0:
             rows_by_asset_bank[row.asset, row.bank].append(row)
     bank_flows = []
-    for (asset, bank), quarters in rows_by_asset_bank.items():
-        settled = [row for row in quarters if row.reason == SETTLED]
-        rejected = [row for row in quarters if row.reason != SETTLED]
+    for (asset, bank), bank_rows in rows_by_asset_bank.items():
+        settled_rows = [row for row in bank_rows if row.reason == SETTLED]
+        rejected_rows = [row for row in bank_rows if row.reason != SETTLED]
         bank_flows.append(
             Flow(
                 participant=bank,
                 bank=bank_name(snapshot, bank),
-                asset=codes[asset],
-                in_minor=sum(row.in_minor for row in settled),
-                out_minor=sum(row.out_minor for row in settled),
-                payments=sum(row.payments for row in settled),
-                refused=sum(row.payments for row in rejected),
-                liquidity_max_minor=_peak_net_outflow(settled),
-                timed=sum(row.timed for row in settled),
-                timed_minor=sum(row.timed_minor for row in settled),
-                missed=sum(row.timed for row in rejected if row.reason in _MISSED_DEADLINE_REASONS),
+                asset=assets[asset],
+                in_minor=sum(row.in_minor for row in settled_rows),
+                out_minor=sum(row.out_minor for row in settled_rows),
+                payments=sum(row.payments for row in settled_rows),
+                refused=sum(row.payments for row in rejected_rows),
+                liquidity_max_minor=_peak_net_outflow(settled_rows),
+                timed=sum(row.timed for row in settled_rows),
+                timed_minor=sum(row.timed_minor for row in settled_rows),
+                missed=sum(
+                    row.timed for row in rejected_rows if row.reason in _MISSED_DEADLINE_REASONS
+                ),
             )
         )
     return tuple(sorted(bank_flows, key=lambda flow: (flow.asset.code, flow.participant)))
@@ -112,21 +114,22 @@ def list_throughput(
         )
         .order_by(table.quarter)
     ).all()
-    return tuple(
-        ThroughputInterval(
-            quarter * QUARTER_MS,
-            sum(row.out_minor for row in quarter_rows),
-            sum(row.payments for row in quarter_rows),
-        )
-        for quarter, quarter_rows in (
-            (quarter_number, list(group))
-            for quarter_number, group in groupby(rows, key=_get_quarter)
-        )
-    )
+    intervals = []
+    for quarter, group in groupby(rows, key=_get_quarter):
+        quarter_rows = list(group)
+        settled_minor = sum(row.out_minor for row in quarter_rows)
+        payment_count = sum(row.payments for row in quarter_rows)
+        intervals.append(ThroughputInterval(quarter * QUARTER_MS, settled_minor, payment_count))
+    return tuple(intervals)
 
 
 def _get_quarter(row: Row[Any, Any, Any]) -> int:
     return int(row.quarter)
+
+
+def _round_up_to_quarter(time_ms: int) -> int:
+    """Return the number of the first 15-minute interval that begins at or after a time."""
+    return (time_ms + QUARTER_MS - 1) // QUARTER_MS
 
 
 def count_rejections(
@@ -138,7 +141,7 @@ def count_rejections(
     """
     table = snapshot.tables.flows.c
     first_quarter = from_ms // QUARTER_MS
-    end_quarter = -(-min(to_ms, snapshot.as_of.time_ms + 1) // QUARTER_MS)
+    end_quarter = _round_up_to_quarter(min(to_ms, snapshot.as_of.time_ms + 1))
     rows = snapshot.connection.execute(
         select(table.quarter, table.reason, table.asset, table.payments, table.out_minor).where(
             *_visible_bank_conditions(snapshot, viewer),
@@ -146,25 +149,27 @@ def count_rejections(
             table.reason != SETTLED,
         )
     ).all()
-    codes = assets_by_number(snapshot, {row.asset for row in rows})
-    current: defaultdict[tuple[int, int], list[int]] = defaultdict(lambda: [0, 0])
-    baseline: defaultdict[tuple[int, int], int] = defaultdict(int)
+    assets = assets_by_number(snapshot, {row.asset for row in rows})
+    period_counts: defaultdict[tuple[int, int], int] = defaultdict(int)
+    amounts: defaultdict[tuple[int, int], int] = defaultdict(int)
+    baseline_counts: defaultdict[tuple[int, int], int] = defaultdict(int)
     for row in rows:
         key = row.reason, row.asset
         if row.quarter >= first_quarter:
-            current[key][0] += row.payments
-            current[key][1] += row.out_minor
+            period_counts[key] += row.payments
+            amounts[key] += row.out_minor
         elif (row.quarter - first_quarter) % _DAY_QUARTERS < end_quarter - first_quarter:
-            baseline[key] += row.payments
+            # The row is from the same time of day on an earlier day.
+            baseline_counts[key] += row.payments
     counts = [
         RejectionCount(
             reason=BY_NUMBER[reason],
-            asset=codes.get(asset),
-            payments=current[reason, asset][0],
-            asked_minor=current[reason, asset][1],
-            usual=baseline[reason, asset] / BASELINE_DAYS,
+            asset=assets.get(asset),
+            payments=period_counts[reason, asset],
+            asked_minor=amounts[reason, asset],
+            usual=baseline_counts[reason, asset] / BASELINE_DAYS,
         )
-        for reason, asset in current.keys() | baseline.keys()
+        for reason, asset in period_counts.keys() | baseline_counts.keys()
         if reason in BY_NUMBER  # skip reasons added by a later release
     ]
     return tuple(
@@ -194,5 +199,6 @@ def _period_conditions(
             RejectReason.BAD_REQUEST,
             f"The period for bank totals must be between 0 and {DAYS_MAX} days long.",
         )
-    quarter, begin_ms = snapshot.tables.flows.c.quarter, from_ms - days_before * _DAY_MS
-    return quarter >= begin_ms // QUARTER_MS, quarter < -(-to_ms // QUARTER_MS)
+    quarter = snapshot.tables.flows.c.quarter
+    begin_ms = from_ms - days_before * _DAY_MS
+    return quarter >= begin_ms // QUARTER_MS, quarter < _round_up_to_quarter(to_ms)

@@ -87,9 +87,9 @@ def get_business_period(
     snapshot: ReadSnapshot, asset: str, begin: date, zone: ZoneInfo, end: date | None = None
 ) -> BusinessPeriod:
     """Return the blocks of the business date `begin`, or of the dates up to but excluding `end`."""
-    start_boundary, end_boundary = (
-        _find_day_start(snapshot, asset, day, zone) for day in (begin, end or begin + _DAY)
-    )
+    end_date = end or begin + _DAY
+    start_boundary = _find_day_start(snapshot, asset, begin, zone)
+    end_boundary = _find_day_start(snapshot, asset, end_date, zone)
     return BusinessPeriod(
         begin_ms=start_boundary.time_ms,
         end_ms=end_boundary.time_ms,
@@ -123,7 +123,7 @@ def get_current_business_date(snapshot: ReadSnapshot, asset: str, zone: ZoneInfo
 
 def _find_day_start(snapshot: ReadSnapshot, asset: str, day: date, zone: ZoneInfo) -> _Boundary:
     """Return the boundary after which every block has the date `day` or a later one."""
-    by_clock = _find_day_start_by_clock(snapshot, asset, day, zone)
+    clock_boundary = _find_day_start_by_clock(snapshot, asset, day, zone)
     days = snapshot.tables.queues.days.c
     next_day_row = snapshot.connection.execute(
         select(days.from_ms, days.open_ms)
@@ -132,16 +132,16 @@ def _find_day_start(snapshot: ReadSnapshot, asset: str, day: date, zone: ZoneInf
         .limit(1)
     ).first()
     if next_day_row is None:
-        return by_clock
-    by_calendar = _find_close_boundary(snapshot, next_day_row.from_ms)
-    if by_calendar.is_final and (next_day_row.open_ms or 0) > snapshot.as_of.time_ms:
+        return clock_boundary
+    calendar_boundary = _find_close_boundary(snapshot, next_day_row.from_ms)
+    if calendar_boundary.is_final and (next_day_row.open_ms or 0) > snapshot.as_of.time_ms:
         # Until the next day opens, the dates since the last close can still become business days.
         closed_day_row = _find_day_row(snapshot, asset, next_day_row.from_ms - 1)
         is_final = (
             closed_day_row is not None and date_from_number(closed_day_row.date) + _DAY >= day
         )
-        by_calendar = by_calendar._replace(is_final=is_final)
-    return min(by_calendar, by_clock)
+        calendar_boundary = calendar_boundary._replace(is_final=is_final)
+    return min(calendar_boundary, clock_boundary)
 
 
 def _find_day_start_by_clock(
@@ -152,14 +152,15 @@ def _find_day_start_by_clock(
     height = min(find_height_at(snapshot, start_ms - 1), snapshot.as_of.height)
     boundary = _Boundary(height, start_ms, start_ms <= snapshot.as_of.time_ms, is_midnight=True)
     parent_ms = get_block_time_ms(snapshot, height) if boundary.is_final else start_ms - 1
-    while (row := _find_day_row(snapshot, asset, parent_ms)) is not None and date_from_number(
-        row.date
-    ) < day:
+    while True:
+        row = _find_day_row(snapshot, asset, parent_ms)
+        if row is None or date_from_number(row.date) >= day:
+            return boundary
         boundary = _find_close_boundary(snapshot, row.until_ms)
-        parent_ms = (
-            get_block_time_ms(snapshot, boundary.last_height) if boundary.is_final else row.until_ms
-        )
-    return boundary
+        if boundary.is_final:
+            parent_ms = get_block_time_ms(snapshot, boundary.last_height)
+        else:
+            parent_ms = row.until_ms
 
 
 def _find_close_boundary(snapshot: ReadSnapshot, close_ms: int) -> _Boundary:

@@ -41,8 +41,9 @@ def advice_for_entry(entry: Line | KnownPayment) -> Advice:
     """Return the explanation and next step for an entry that did not settle."""
     if (code := entry.gateway_reason) is not None:
         meaning = _GATEWAY_REASONS.get(code)
+        suffix = f": {meaning} ({code})" if meaning else f" ({code})"
         return Advice(
-            "Rejected by the gateway" + (f": {meaning} ({code})" if meaning else f" ({code})"),
+            f"Rejected by the gateway{suffix}",
             "No money was moved. If the payment is still due, send a corrected message from "
             "your payment hub.",
         )

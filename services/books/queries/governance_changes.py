@@ -79,19 +79,17 @@ def list_governance_changes(
     if query.account is not None:
         require_readable_account(snapshot, viewer, query.account)
     reader = _ChangeReader(snapshot, viewer, query)
-    end = (
-        last_position(snapshot)
-        if query.before is None
-        else min(last_position(snapshot), query.before.position - 1)
-    )
-    newest_first = heapq.merge(
-        reader.iter_rule_changes(end),
-        reader.iter_bank_changes(end),
+    end_position = last_position(snapshot)
+    if query.before is not None:
+        end_position = min(end_position, query.before.position - 1)
+    merged_changes = heapq.merge(
+        reader.iter_rule_changes(end_position),
+        reader.iter_bank_changes(end_position),
         key=lambda change: change.place,
         reverse=True,
     )
-    changes = tuple(islice(newest_first, query.limit))
-    has_more = next(newest_first, None) is not None
+    changes = tuple(islice(merged_changes, query.limit))
+    has_more = next(merged_changes, None) is not None
     return Page(changes, snapshot.as_of, changes[-1].place if has_more else None)
 
 
@@ -110,7 +108,11 @@ def get_current_roles(
         if settled_change.height <= snapshot.as_of.height:
             for role in settled_change.change.roles:
                 holders[role.role] = role.holder, settled_change.height + 1
-    holders = {role: holding for role, holding in holders.items() if holding[0] != NO_ACCOUNT}
+    holders = {
+        role: (account, height)
+        for role, (account, height) in holders.items()
+        if account != NO_ACCOUNT
+    }
     holders.setdefault(COMPLIANCE, holders[GOVERNOR])
     parties = parties_by_account(snapshot, {account for account, _ in holders.values()})
     return {
@@ -170,21 +172,25 @@ class _ChangeReader:
         changes = [decode_change(row.body) for row in rows]
         parties = self._load_parties(changes)
         holders = (tier.holder for change in changes for tier in change.tiers)
-        tiers = _load_previous_tiers(self.snapshot, [row.position for row in rows], holders)
+        previous_tiers = _load_previous_tiers(
+            self.snapshot, [row.position for row in rows], holders
+        )
         for row, change in zip(rows, changes, strict=True):
-            decisions = list(self._iter_decisions(row.position, change, parties, tiers))
-            visible = tuple(decision for decision in decisions if self._matches_query(decision))
+            decisions = list(self._iter_decisions(row.position, change, parties, previous_tiers))
+            visible_decisions = tuple(
+                decision for decision in decisions if self._matches_query(decision)
+            )
             is_unfiltered = self.query == ChangeQuery(
                 before=self.query.before, limit=self.query.limit
             )
-            if visible or (is_unfiltered and not decisions):
+            if visible_decisions or (is_unfiltered and not decisions):
                 yield SignedChange(
                     place=decode_position(row.position),
                     time_ms=row.time_ms,
                     account=parties[change.account],
                     keys=tuple(witness.key for witness in change.witnesses),
                     id=change.id,
-                    decisions=visible,
+                    decisions=visible_decisions,
                 )
 
     def _load_parties(self, changes: Iterable[Change]) -> Mapping[bytes, Party]:
@@ -213,8 +219,9 @@ class _ChangeReader:
         position: int,
         change: Change,
         parties: Mapping[bytes, Party],
-        tiers: Mapping[tuple[int, bytes], int],
+        previous_tiers: Mapping[tuple[int, bytes], int],
     ) -> Iterator[Decision]:
+        """Yield each limit, tier, asset and role that a change sets, with any previous value."""
         next_height = (position >> INDEX_BITS) + 1
         for limit in change.limits:
             yield Decision(
@@ -231,7 +238,7 @@ class _ChangeReader:
                 ChangeKind.TIER,
                 next_height,
                 account=parties[tier.holder],
-                before=tiers.get((position, tier.holder)),
+                before=previous_tiers.get((position, tier.holder)),
                 after=tier.tier,
             )
         for asset in change.assets:
@@ -243,14 +250,13 @@ class _ChangeReader:
                 holder=self.history.root_account(asset.issuer),
             )
         for role in change.roles:
-            previous_holder = self.history.roles.get((position, role.role))
+            previous_holder = self.history.roles.get((position, role.role), NO_ACCOUNT)
+            holder_before = None if previous_holder == NO_ACCOUNT else parties.get(previous_holder)
             yield Decision(
                 ChangeKind.ROLE,
                 next_height,
                 role=role.role,
-                holder_before=None
-                if previous_holder is None or previous_holder == NO_ACCOUNT
-                else parties.get(previous_holder),
+                holder_before=holder_before,
                 holder=None if role.holder == NO_ACCOUNT else parties[role.holder],
                 after_ms=role.after_ms,
             )
@@ -280,6 +286,7 @@ class _ChangeHistory:
 
     @classmethod
     def from_snapshot(cls, snapshot: ReadSnapshot) -> "_ChangeHistory":
+        """Replay the rule changes, recording the limit or role holder that each one replaced."""
         genesis = snapshot.genesis
         history = cls(snapshot, chain_of(genesis_hash(genesis)))
         limits = {
@@ -291,9 +298,10 @@ class _ChangeHistory:
         )
         for position, change in load_rule_changes(snapshot):
             for limit in change.limits:
-                if _limit_key(limit) in limits:
-                    history.limits[position, _limit_key(limit)] = limits[_limit_key(limit)]
-                limits[_limit_key(limit)] = limit.limit_minor
+                key = _limit_key(limit)
+                if key in limits:
+                    history.limits[position, key] = limits[key]
+                limits[key] = limit.limit_minor
             for role in change.roles:
                 if role.role in roles:
                     history.roles[position, role.role] = roles[role.role]

@@ -65,12 +65,14 @@ def iter_entry_ranges(
     snapshot: ReadSnapshot, account: int, asset: str | None, conditions: Conditions
 ) -> Iterator[IndexRange]:
     """Yield one index range of the account's entries per asset, or only the range for `asset`."""
-    entries, payments = snapshot.tables.entries, snapshot.tables.payments.c
+    entries = snapshot.tables.entries
+    payments = snapshot.tables.payments.c
     asset_filter = None
     filters = list(conditions)
     if asset is not None:
         asset_filter = lookup_asset_number(snapshot, asset)
         if not asset_exists(snapshot, asset_filter):
+            # Entries for an asset that does not exist are stored under `NO_ASSET`.
             filters.append(payments.asset == asset_filter)
             asset_filter = NO_ASSET
     joined = entries.join(snapshot.tables.payments, entry_join_condition(snapshot))
@@ -112,10 +114,9 @@ def payment_range(
     each row.
     """
     payments = snapshot.tables.payments
+    query = _select_payment_rows(snapshot, payments, payments.c.payer.label("side"))
     return IndexRange(
-        statement=_select_payment_rows(snapshot, payments, payments.c.payer.label("side")).where(
-            *index_conditions, *conditions
-        ),
+        statement=query.where(*index_conditions, *conditions),
         scanned_positions=select(payments.c.position).where(*index_conditions),
         position=payments.c.position,
         is_filtered=bool(conditions),
@@ -248,7 +249,8 @@ def _select_entry_rows(snapshot: ReadSnapshot, source: FromClause) -> Select[Any
 def _select_payment_rows(
     snapshot: ReadSnapshot, source: FromClause, *extra_columns: ColumnElement[Any]
 ) -> Select[Any]:
-    payments, blocks = snapshot.tables.payments.c, snapshot.tables.blocks
+    payments = snapshot.tables.payments.c
+    blocks = snapshot.tables.blocks
     return select(
         payments.position,
         payments.kind,

@@ -88,9 +88,8 @@ def resolve_position_span(
     if query.id is None:
         return PositionSpan(low, high)
     id_positions = find_positions_by_id(snapshot, viewer, query)
-    return PositionSpan(
-        low, high, tuple(sorted(position for position in id_positions if low <= position <= high))
-    )
+    matches = sorted(position for position in id_positions if low <= position <= high)
+    return PositionSpan(low, high, tuple(matches))
 
 
 def scan_page(
@@ -103,10 +102,9 @@ def scan_page(
 
     If any range is filtered, the scan examines about `SCANNED_ROWS_MAX` rows at most.
     """
-    page = _scan_ranges(
-        snapshot, ranges, span, payment_query, payment_query.limit + EXTRA_ROWS_DEFAULT
-    )
-    if len(page.rows) < payment_query.limit + EXTRA_ROWS_DEFAULT:
+    row_limit = payment_query.limit + EXTRA_ROWS_DEFAULT
+    page = _scan_ranges(snapshot, ranges, span, payment_query, row_limit)
+    if len(page.rows) < row_limit:
         return page
     return _scan_ranges(snapshot, ranges, span, payment_query, payment_query.limit + EXTRA_ROWS_MAX)
 
@@ -118,31 +116,28 @@ def _scan_ranges(
     query: PaymentQuery,
     row_limit: int,
 ) -> FoundRows:
+    """Return one page. Filtered ranges are scanned in steps, which limits the rows examined."""
     newest_first = query.newest_first
     if span.only is not None or not any(index_range.is_filtered for index_range in ranges):
-        return truncate_page(
-            _merge_ranges(snapshot, ranges, span, newest_first, row_limit), query.limit, None
-        )
+        merged_rows = _merge_ranges(snapshot, ranges, span, newest_first, row_limit)
+        return truncate_page(merged_rows, query.limit, stop_position=None)
     rows: list[Row[Any]] = []
     stop_position: int | None = None
     for step in SCAN_STEP_ROWS:
         stop_position = _find_step_end(snapshot, ranges, span, newest_first, step)
         if stop_position is None:
             step_span = span
+        elif newest_first:
+            step_span = PositionSpan(stop_position, span.high)
         else:
-            step_span = (
-                PositionSpan(stop_position, span.high)
-                if newest_first
-                else PositionSpan(span.low, stop_position)
-            )
+            step_span = PositionSpan(span.low, stop_position)
         rows += _merge_ranges(snapshot, ranges, step_span, newest_first, row_limit - len(rows))
         if stop_position is None or len(rows) >= row_limit:
-            return truncate_page(rows, query.limit, None)
-        span = (
-            PositionSpan(span.low, stop_position - 1)
-            if newest_first
-            else PositionSpan(stop_position + 1, span.high)
-        )
+            return truncate_page(rows, query.limit, stop_position=None)
+        if newest_first:
+            span = PositionSpan(span.low, stop_position - 1)
+        else:
+            span = PositionSpan(stop_position + 1, span.high)
     return truncate_page(rows, query.limit, stop_position)
 
 
@@ -156,11 +151,8 @@ def _find_step_end(
     """Return the ledger position at which the next step of a scan must stop, so that it examines
     about `step` rows. Return None if the step can finish the scan.
     """
-    rows_per_range = max(
-        1,
-        step
-        // sum(SCATTERED_ROW_COST if index_range.is_scattered else 1 for index_range in ranges),
-    )
+    row_cost = sum(SCATTERED_ROW_COST if index_range.is_scattered else 1 for index_range in ranges)
+    rows_per_range = max(1, step // row_cost)
     positions: list[int] = [
         row.position
         for index_range in ranges
@@ -170,8 +162,8 @@ def _find_step_end(
             index_range.scanned_positions,
             span,
             newest_first,
-            1,
-            rows_per_range - 1,
+            limit=1,
+            offset=rows_per_range - 1,
         )
     ]
     if not positions:
@@ -195,12 +187,14 @@ def _merge_ranges(
         row
         for index_range in ranges
         for row in _fetch_span_rows(
-            snapshot, index_range, index_range.statement, span, newest_first, limit, 0
+            snapshot, index_range, index_range.statement, span, newest_first, limit, offset=0
         )
     ]
-    if rows and (len(ranges) > 1 or len({row[0] for row in rows}) < len(rows)):
-        sort_key = itemgetter(*map(rows[0]._fields.index, ("position", "leg", "side")))
-        rows.sort(key=sort_key, reverse=newest_first)
+    # A single range is already in order, unless rows share a position (their first column).
+    needs_sorting = len(ranges) > 1 or len({row[0] for row in rows}) < len(rows)
+    if rows and needs_sorting:
+        sort_columns = [rows[0]._fields.index(name) for name in ("position", "leg", "side")]
+        rows.sort(key=itemgetter(*sort_columns), reverse=newest_first)
     return rows[:limit]
 
 
@@ -219,12 +213,11 @@ def _fetch_span_rows(
     in_span = (
         position.between(span.low, span.high) if span.only is None else position.in_(span.only)
     )
-    ordered = (
-        statement.where(in_span)
-        .order_by(position.desc() if newest_first else position)
-        .limit(limit)
-    )
-    return snapshot.connection.execute(ordered.offset(offset) if offset else ordered).all()
+    order = position.desc() if newest_first else position
+    query = statement.where(in_span).order_by(order).limit(limit)
+    if offset:
+        query = query.offset(offset)
+    return snapshot.connection.execute(query).all()
 
 
 def truncate_page(rows: Sequence[Row[Any]], limit: int, stop_position: int | None) -> FoundRows:

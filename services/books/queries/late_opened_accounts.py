@@ -31,16 +31,19 @@ def find_last_late_opening(snapshot: ReadSnapshot) -> int:
     cache = require_present(
         snapshot.memory, "late openings are tracked only when the query cache is enabled"
     )
-    height, generation = snapshot.as_of.height, snapshot.tables.generation
+    height = snapshot.as_of.height
+    generation = snapshot.tables.generation
     cached_generation, scanned_height, late_height = cache.openings
-    if (cached_generation, height - scanned_height > BLOCKS_MAX) != (generation, False):
+    if cached_generation != generation or height - scanned_height > BLOCKS_MAX:
+        # Skip the scan, and assume that the latest block has a late opening.
         late_height = scanned_height = height
     if height > scanned_height:
         params = {"after": last_position_in(scanned_height), "to": last_position_in(height)}
         position = snapshot.connection.execute(
             _select_late_opening(snapshot.tables.payments), params
         ).scalar()
-        late_height = late_height if position is None else decode_position(position).height
+        if position is not None:
+            late_height = decode_position(position).height
         scanned_height = height
     cache.openings = generation, scanned_height, late_height
     return late_height
@@ -52,14 +55,14 @@ def _select_late_opening(payments: Table) -> Select[Any]:
     returns the position of the latest such opening within a range of ledger positions.
     """
     opening = payments.c
-    earlier = payments.alias("earlier").c
+    earlier_payment = payments.alias("earlier").c
     # Payer and payee each have a partial index of rejected payments. Match its predicate exactly.
     is_earlier_rejection = and_(
-        earlier.reason != literal_column("0"), earlier.position < opening.position
+        earlier_payment.reason != literal_column("0"), earlier_payment.position < opening.position
     )
     was_mentioned = [
         exists().where(side == opening.payee, is_earlier_rejection)
-        for side in (earlier.payer, earlier.payee)
+        for side in (earlier_payment.payer, earlier_payment.payee)
     ]
     return select(func.max(opening.position)).where(
         opening.position > bindparam("after"),

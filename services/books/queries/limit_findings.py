@@ -53,10 +53,11 @@ def finding_document(finding: Finding2) -> history_entries.Finding:
     )
     if rule is None and finding.rule != RESTRICTION_RULE:
         return document
+    unit = Unit.COUNT if rule is None else rule.measure.unit
     return structs.replace(
         document,
         measure="restriction" if rule is None else rule.measure.name,
-        unit=(Unit.COUNT if rule is None else rule.measure.unit).name.lower(),
+        unit=unit.name.lower(),
         source=None if rule is None else rule.source.name.lower(),
         per_customer=rule is not None and rule.per_customer,
         window_s=finding.window_s,

@@ -133,13 +133,19 @@ def list_bank_role_changes(
     changes = []
     for row in rows:
         same_role = select(roles.holder).filter_by(bank=row.bank, role=row.role).limit(1)
-        earlier = same_role.where(roles.position < row.position).order_by(roles.position.desc())
-        later = same_role.where(roles.position.between(row.position + 1, last_position(snapshot)))
-        holders = row.holder, snapshot.connection.scalar(earlier)
-        is_current = snapshot.connection.execute(later).first() is None
+        previous_query = same_role.where(roles.position < row.position).order_by(
+            roles.position.desc()
+        )
+        next_query = same_role.where(
+            roles.position.between(row.position + 1, last_position(snapshot))
+        )
+        previous_holder = snapshot.connection.scalar(previous_query)
+        is_current = snapshot.connection.execute(next_query).first() is None
         position = decode_position(row.position)
         changes.append(
-            BankRoleChange(position, row.time_ms, row.bank, row.role, *holders, is_current)
+            BankRoleChange(
+                position, row.time_ms, row.bank, row.role, row.holder, previous_holder, is_current
+            )
         )
     return Page(tuple(changes), snapshot.as_of, next_cursor)
 
@@ -195,27 +201,22 @@ def _list_customer_limit_sets(
         select(table).where(*conditions, _applies_to_accounts(snapshot, visible_accounts))
     ).all()
     assets = assets_by_code(snapshot, (row.asset for row in rows))
-    limit_sets = [
-        _build_limit_set(row, assets[row.asset], visible_rows, None)
-        for row in rows
-        if (
-            visible_rows := tuple(
-                limit_row for limit_row in decode_rows(row.limit_rows) if limit_row.visible
-            )
-        )
-    ]
-    return tuple(
-        sorted(
-            limit_sets,
-            key=lambda limit_set: (
-                limit_set.asset.code,
-                limit_set.source,
-                limit_set.participant or 0,
-                limit_set.tier or 0,
-                limit_set.account or b"",
-            ),
+    limit_sets = []
+    for row in rows:
+        limit_rows = decode_rows(row.limit_rows)
+        visible_rows = tuple(limit_row for limit_row in limit_rows if limit_row.visible)
+        if visible_rows:
+            limit_sets.append(_build_limit_set(row, assets[row.asset], visible_rows, change=None))
+    limit_sets.sort(
+        key=lambda limit_set: (
+            limit_set.asset.code,
+            limit_set.source,
+            limit_set.participant or 0,
+            limit_set.tier or 0,
+            limit_set.account or b"",
         )
     )
+    return tuple(limit_sets)
 
 
 def _build_limit_sets(snapshot: ReadSnapshot, rows: Sequence[Any]) -> tuple[KnownLimitSet, ...]:

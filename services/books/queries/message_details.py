@@ -35,10 +35,12 @@ def attach_messages(
         return tuple(entries)
     owners = parties_by_account(snapshot, _collect_line_accounts(entries))
     keys = [_entry_payment_key(entry, owners) for entry in entries]
-    pairs = [(entry, key) for entry, key in zip(entries, keys, strict=True) if key is not None]
-    payments = [key for entry, key in pairs if not entry.is_marker]
-    rejections = [key for entry, key in pairs if entry.gateway_reason]
-    messages = read_messages(snapshot, viewer, payments, rejections)
+    keyed_entries = [
+        (entry, key) for entry, key in zip(entries, keys, strict=True) if key is not None
+    ]
+    payment_keys = [key for entry, key in keyed_entries if not entry.is_marker]
+    rejection_keys = [key for entry, key in keyed_entries if entry.gateway_reason]
+    messages = read_messages(snapshot, viewer, payment_keys, rejection_keys)
     return tuple(
         replace(entry, message=messages[key]) if key in messages else entry
         for entry, key in zip(entries, keys, strict=True)

@@ -36,40 +36,44 @@ def list_validator_statuses(snapshot: ReadSnapshot, viewer: Viewer) -> tuple[Val
     """
     if viewer.is_customer or viewer.sees_nothing:
         return ()
-    entries = _load_validator_set(snapshot)
-    votes = dict[int, AsOf]()
-    rows = snapshot.connection.scalars(
+    validators = _load_validator_set(snapshot)
+    last_votes = dict[int, AsOf]()
+    encoded_ranges = snapshot.connection.scalars(
         select(RECORDS.c.data)
         .where(RECORDS.c.last > 0, RECORDS.c.last <= snapshot.as_of.height)
         .order_by(RECORDS.c.last.desc())
         .limit(CERTIFICATES_MAX)
     )
-    for data in rows:
-        block_range = decode_range(data).run
+    for encoded_range in encoded_ranges:
+        block_range = decode_range(encoded_range).run
         last_header = block_range.blocks[-1].header
         for vote in block_range.certificate.votes:
-            votes.setdefault(vote.signer, AsOf(last_header.height, last_header.time_ms))
-        if all(entry.id in votes for entry in entries):
+            last_votes.setdefault(vote.signer, AsOf(last_header.height, last_header.time_ms))
+        if all(validator.id in last_votes for validator in validators):
             break
-    states = () if snapshot.is_past else load_node_states(snapshot.connection)
+    node_states = () if snapshot.is_past else load_node_states(snapshot.connection)
     return tuple(
-        _build_validator_status(snapshot, entry, votes.get(entry.id), states) for entry in entries
+        _build_validator_status(snapshot, validator, last_votes.get(validator.id), node_states)
+        for validator in validators
     )
 
 
 def _build_validator_status(
-    snapshot: ReadSnapshot, entry: MemberEntry, vote: AsOf | None, states: Sequence[NodeState]
+    snapshot: ReadSnapshot,
+    validator: MemberEntry,
+    last_vote: AsOf | None,
+    states: Sequence[NodeState],
 ) -> ValidatorStatus:
     """Build a validator's status from its latest vote and its node's last report."""
-    node_state = next((state for state in states if state.node == entry.id), None)
+    node_state = next((state for state in states if state.node == validator.id), None)
     heights = [state.height for state in states if state.height is not None]
     height = None if node_state is None else node_state.height
     return ValidatorStatus(
-        id=entry.id,
-        name=entry.name,
-        participant=entry.participant,
-        bank=bank_name(snapshot, entry.participant),
-        last_vote=vote,
+        id=validator.id,
+        name=validator.name,
+        participant=validator.participant,
+        bank=bank_name(snapshot, validator.participant),
+        last_vote=last_vote,
         state=_classify_node(node_state, states),
         height=height,
         behind=0 if height is None else max(heights) - height,

@@ -150,9 +150,8 @@ def get_cached_page(
         # Not cacheable: references change, and an account may be opened after it is first
         # mentioned.
         result = find_rows(query)
-        return build_page(
-            result, (result.rows, resolve_names(snapshot, result.rows, listing.parties))
-        )
+        names = resolve_names(snapshot, result.rows, listing.parties)
+        return build_page(result, (result.rows, names))
     cache_key = _cache_key(snapshot, viewer, listing.name, accounts, query)
 
     def cache_and_build_page(result: FoundRows, names: ResolvedNames) -> Page[T]:
@@ -161,35 +160,36 @@ def get_cached_page(
         return build_page(result, (result.rows, names))
 
     def update_cached_page(encoded: bytes) -> Page[T] | None:
-        cached = _decode_page(listing, encoded)
-        if cached is None or cached.since.height > snapshot.as_of.height:
+        """Extend a cached page with any newer rows. Return None if it cannot be used."""
+        cached_page = _decode_page(listing, encoded)
+        if cached_page is None or cached_page.since.height > snapshot.as_of.height:
             return None
-        cached_rows, cached_names = _unpack_cached_page(cached)
+        cached_rows, cached_names = _unpack_cached_page(cached_page)
         height = snapshot.as_of.height
         is_valid = _validate_cached_page(
-            height, accounts, query, cached.since, cached_rows.next, is_cache_valid
+            height, accounts, query, cached_page.since, cached_rows.next, is_cache_valid
         )
         if is_valid is False:
             return None
         if is_valid:
             return build_page(cached_rows, (cached_rows.rows, cached_names))
-        if not accounts and height - cached.since.height > REFRESH_AFTER_BLOCKS:
+        age_in_blocks = height - cached_page.since.height
+        if not accounts and age_in_blocks > REFRESH_AFTER_BLOCKS:
             return None
-        cached_end = Place(cached.since.height, INDEX_MAX)
+        cached_end = Place(cached_page.since.height, INDEX_MAX)
         after = cached_end if query.after is None else max(cached_end, query.after)
         new_rows = find_rows(replace(query, after=after))
         names = resolve_names(snapshot, new_rows.rows, listing.parties)
-        if (
-            not new_rows.rows
-            and new_rows.next is None
-            and height - cached.since.height > ADVANCE_AFTER_BLOCKS
-        ):
-            cached.since = CachedAt(height, snapshot.as_of.time_ms)
-            cache.store(cache_key, msgspec.msgpack.encode(cached))
+        is_unchanged = not new_rows.rows and new_rows.next is None
+        if is_unchanged and age_in_blocks > ADVANCE_AFTER_BLOCKS:
+            cached_page.since = CachedAt(height, snapshot.as_of.time_ms)
+            cache.store(cache_key, msgspec.msgpack.encode(cached_page))
         if query.newest_first and new_rows.next is not None:
             return cache_and_build_page(new_rows, names)  # the new rows alone fill a page
         parts = [(new_rows, names), (cached_rows, cached_names)]
-        return build_page(*_merge_pages(parts if query.newest_first else parts[::-1], query.limit))
+        if not query.newest_first:
+            parts.reverse()
+        return build_page(*_merge_pages(parts, query.limit))
 
     page = cache.lookup(cache_key, update_cached_page)
     if page is None:
@@ -237,7 +237,9 @@ def _validate_cached_page(
     if is_final and (accounts or cached_at.height == height):
         return True
     is_valid = is_cache_valid(cached_at)
-    return True if is_valid is None and is_final else is_valid
+    if is_valid is None and is_final:
+        return True
+    return is_valid
 
 
 def _cache_key(
@@ -298,12 +300,12 @@ def _merge_pages(
     Also return the rows that were kept from each page, with the accounts and assets that they refer
     to.
     """
-    (first, first_names), (second, second_names) = parts
-    page = truncate_page([*first.rows, *second.rows], limit, None)
+    (first_page, first_names), (second_page, second_names) = parts
+    page = truncate_page([*first_page.rows, *second_page.rows], limit, stop_position=None)
     if page.next is None:
-        page = FoundRows(page.rows, second.next, second.searched_to)
-    end = len(first.rows)
-    return page, (page.rows[:end], first_names), (page.rows[end:], second_names)
+        page = FoundRows(page.rows, second_page.next, second_page.searched_to)
+    split = len(first_page.rows)
+    return page, (page.rows[:split], first_names), (page.rows[split:], second_names)
 
 
 def _is_cacheable(snapshot: ReadSnapshot, rows: Sequence[AnyRow], names: ResolvedNames) -> bool:
@@ -370,10 +372,12 @@ def _select_newest_entry(entries: Table) -> Select[Any]:
         select(func.min(asset)).where(is_own_entry, asset > held_assets.c.asset).scalar_subquery()
     )
     held_assets = held_assets.union_all(select(next_asset).where(held_assets.c.asset.is_not(None)))
-    newest = select(func.max(entries.c.position)).where(is_own_entry, asset == held_assets.c.asset)
+    newest_position = select(func.max(entries.c.position)).where(
+        is_own_entry, asset == held_assets.c.asset
+    )
     # Without `correlate`, this would join `held` and read all of the account's entries.
     newest_per_asset = select(
-        newest.correlate(held_assets).scalar_subquery().label("newest")
+        newest_position.correlate(held_assets).scalar_subquery().label("newest")
     ).select_from(held_assets)
     return select(func.max(newest_per_asset.subquery().c.newest))
 

@@ -33,9 +33,8 @@ def find_positions_by_id(snapshot: ReadSnapshot, viewer: Viewer, query: PaymentQ
     """
     positions: set[int] = set()
     if isinstance(query.id, str):
-        positions = _find_by_reference(snapshot, viewer, query.id) | _find_by_message(
-            snapshot, viewer, query.id
-        )
+        positions |= _find_by_reference(snapshot, viewer, query.id)
+        positions |= _find_by_message(snapshot, viewer, query.id)
     try:
         payment_id = query.id_bytes or b""
     except Refused:
@@ -43,10 +42,9 @@ def find_positions_by_id(snapshot: ReadSnapshot, viewer: Viewer, query: PaymentQ
             raise
         return positions
     is_uetr = isinstance(query.id, str) and "-" in query.id  # 64 hex digits are one exact id
-    parsed = parse_uetr_id(payment_id) if is_uetr else None
-    return positions | _find_by_ids(
-        snapshot, [payment_id] if parsed is None else ids_for_uetr(parsed.uetr)
-    )
+    uetr_id = parse_uetr_id(payment_id) if is_uetr else None
+    payment_ids = [payment_id] if uetr_id is None else ids_for_uetr(uetr_id.uetr)
+    return positions | _find_by_ids(snapshot, payment_ids)
 
 
 def _find_by_ids(

@@ -36,12 +36,15 @@ def find_refund_originals(
     legs_by_position = _load_settled_legs(
         snapshot, {original.position for original in originals.values() if original is not None}
     )
-    return {
-        (row.position, row.leg): original
-        for row in rows
-        if (original := originals.get(row.position)) is not None
-        and any(_is_refund_of_leg(row, leg) for leg in legs_by_position.get(original.position, ()))
-    }
+    original_by_refund = {}
+    for row in rows:
+        original = originals.get(row.position)
+        if original is None:
+            continue
+        original_legs = legs_by_position.get(original.position, ())
+        if any(_is_refund_of_leg(row, leg) for leg in original_legs):
+            original_by_refund[row.position, row.leg] = original
+    return original_by_refund
 
 
 def list_refunds(
@@ -49,12 +52,12 @@ def list_refunds(
 ) -> tuple[Place, ...]:
     """Return the positions of the settled refunds of a payment or of one leg, oldest first."""
     payments = snapshot.tables.payments.c
-    positions = set[int]()
-    lowest_reference, highest_reference = (
-        encode_refund_reference(position.height, position.index, fill_byte * 12)
-        for fill_byte in (b"\x00", b"\xff")
-    )
-    for paid_leg in _load_settled_legs(snapshot, {position.position}).get(position.position, ()):
+    refund_positions = set[int]()
+    # The references of a payment's refunds differ only in their last 12 bytes.
+    lowest_reference = encode_refund_reference(position.height, position.index, b"\x00" * 12)
+    highest_reference = encode_refund_reference(position.height, position.index, b"\xff" * 12)
+    legs_by_position = _load_settled_legs(snapshot, {position.position})
+    for paid_leg in legs_by_position.get(position.position, ()):
         if leg not in (None, paid_leg.leg):
             continue
         query = select(payments.position).where(
@@ -65,10 +68,10 @@ def list_refunds(
         )
         if paid_leg.kind == INSTRUCTION:
             query = query.where(payments.asset == paid_leg.asset)
-        positions.update(
+        refund_positions.update(
             snapshot.connection.scalars(query.order_by(payments.position).limit(REFUNDS_SHOWN_MAX))
         )
-    return tuple(map(decode_position, sorted(positions)[:REFUNDS_SHOWN_MAX]))
+    return tuple(map(decode_position, sorted(refund_positions)[:REFUNDS_SHOWN_MAX]))
 
 
 def _load_settled_legs(snapshot: ReadSnapshot, positions: set[int]) -> dict[int, list[AnyRow]]:

@@ -90,12 +90,12 @@ def list_payments(
             ranges = build_index_ranges(snapshot, viewer, tuple(numbers), subquery)
         else:
             ranges = [] if viewer.sees_nothing else _build_search_ranges(snapshot, viewer, subquery)
-        return scan_page(
-            snapshot, ranges, resolve_position_span(snapshot, viewer, subquery), subquery
-        )
+        span = resolve_position_span(snapshot, viewer, subquery)
+        return scan_page(snapshot, ranges, span, subquery)
 
-    def is_cache_valid(cached: CachedAt) -> bool | None:
-        if not viewer.everything and cached.height < find_last_late_opening(snapshot):
+    def is_cache_valid(cached_at: CachedAt) -> bool | None:
+        """Return True if the page is complete, False if stale, and None if newer rows may exist."""
+        if not viewer.everything and cached_at.height < find_last_late_opening(snapshot):
             return False
         if (
             not isinstance(payment_query.other, bytes)
@@ -103,21 +103,20 @@ def list_payments(
         ):
             return None
         counterparty = lookup_account_number(snapshot, payment_query.other)
-        is_inactive = has_no_activity_since(snapshot, (counterparty,), cached.height)
-        return (
-            True
-            if is_inactive
-            and not has_rejected_incoming_since(snapshot, counterparty, cached.height)
-            else None
-        )
+        is_inactive = has_no_activity_since(snapshot, (counterparty,), cached_at.height)
+        if is_inactive and not has_rejected_incoming_since(
+            snapshot, counterparty, cached_at.height
+        ):
+            return True
+        return None
 
     page = get_cached_page(snapshot, viewer, PAYMENTS, (), payment_query, find_rows, is_cache_valid)
     if payment_query.asset is None or not should_show_rejections(viewer, payment_query):
         return page
-    in_asset = (
+    lines_in_asset = (
         line for line in page.lines if line.asset and line.asset.code == payment_query.asset
     )
-    return replace(page, lines=tuple(in_asset))
+    return replace(page, lines=tuple(lines_in_asset))
 
 
 def list_entries(snapshot: ReadSnapshot, viewer: Viewer, payment_query: PaymentQuery) -> Page[Line]:
@@ -138,23 +137,19 @@ def list_entries(snapshot: ReadSnapshot, viewer: Viewer, payment_query: PaymentQ
         bank = viewer.bank or 0
         if payment_query.asset is not None:
             conditions.append(columns.asset == lookup_asset_number(snapshot, payment_query.asset))
-        sees_all = viewer.everything
-        payer_conditions = [] if sees_all else [bank_condition(snapshot, columns.payer, bank)]
-        payee_conditions = (
-            [settled_condition(snapshot)]
-            if sees_all
-            else [settled_condition(snapshot), bank_condition(snapshot, columns.payee, bank)]
-        )
+        payer_conditions = []
+        payee_conditions = [settled_condition(snapshot)]
+        if not viewer.everything:
+            payer_conditions.append(bank_condition(snapshot, columns.payer, bank))
+            payee_conditions.append(bank_condition(snapshot, columns.payee, bank))
         ranges = [
             side_range(snapshot, PAYER, (), conditions + payer_conditions),
             side_range(snapshot, PAYEE, (), conditions + payee_conditions),
         ]
-    result = scan_page(
-        snapshot, ranges, resolve_position_span(snapshot, viewer, payment_query), payment_query
-    )
-    return Page(
-        build_lines(snapshot, viewer, result.rows), snapshot.as_of, result.next, result.searched_to
-    )
+    span = resolve_position_span(snapshot, viewer, payment_query)
+    result = scan_page(snapshot, ranges, span, payment_query)
+    lines = build_lines(snapshot, viewer, result.rows)
+    return Page(lines, snapshot.as_of, result.next, result.searched_to)
 
 
 def find_affected_accounts(snapshot: ReadSnapshot, after: Place) -> frozenset[bytes] | None:
@@ -162,10 +157,10 @@ def find_affected_accounts(snapshot: ReadSnapshot, after: Place) -> frozenset[by
 
     Returns None if there are more than `AFFECTED_PAYMENTS_MAX` such payments.
     """
-    columns, accounts = snapshot.tables.payments.c, snapshot.tables.accounts.c
+    payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts.c
     later_rows = snapshot.connection.execute(
-        select(columns.payer, columns.payee, columns.status)
-        .where(columns.position > after.position)
+        select(payments.payer, payments.payee, payments.status)
+        .where(payments.position > after.position)
         .limit(AFFECTED_PAYMENTS_MAX + 1)
     ).all()
     if len(later_rows) > AFFECTED_PAYMENTS_MAX:
@@ -197,13 +192,14 @@ def get_payment_legs(
     """
     rows = snapshot.connection.execute(_select_payment(snapshot, locator)).all()
     if rows and not isinstance(locator, Place) and rows[0].kind in (INSTRUCTION, SEIZE):
-        rows = snapshot.connection.execute(
-            _select_payment(snapshot, decode_position(rows[0].position))
-        ).all()
+        # A lookup by id returns one row, but these kinds can have several.
+        position = decode_position(rows[0].position)
+        rows = snapshot.connection.execute(_select_payment(snapshot, position)).all()
     if legs := build_payments(snapshot, viewer, rows):
         return legs
     if not isinstance(locator, Place):
-        require_readable_account(snapshot, viewer, locator[0])
+        payer, _ = locator
+        require_readable_account(snapshot, viewer, payer)
     raise Refused(RejectReason.NOT_FOUND, "The payment was not found on the certified ledger.")
 
 
@@ -247,7 +243,8 @@ def _build_search_ranges(
     conditions = build_filter_conditions(snapshot, viewer, query)
     if conditions is None:
         return []
-    columns, counterparty = snapshot.tables.payments.c, query.other
+    columns = snapshot.tables.payments.c
+    counterparty = query.other
     conditions += build_visibility_conditions(snapshot, viewer)
     asset_conditions: list[ColumnElement[bool]] = []
     if query.asset is not None:
@@ -257,30 +254,7 @@ def _build_search_ranges(
                 or_(*asset_conditions, rejection_condition(snapshot.tables.payments))
             ]
     if isinstance(counterparty, bytes):
-        number = lookup_account_number(snapshot, counterparty)
-        is_unsettled = unsettled_condition(snapshot)
-        ranges = [
-            payment_range(
-                snapshot, (columns.payee == number, is_unsettled), conditions + asset_conditions
-            )
-        ]
-        if query.is_unsettled:
-            payer_range = payment_range(
-                snapshot, (columns.payer == number, is_unsettled), conditions + asset_conditions
-            )
-            return [*ranges, payer_range]
-        if find_foreign_bank(snapshot, [counterparty]) is not None:
-            issue_conditions = [
-                *conditions,
-                columns.payee == number,
-                settled_condition(snapshot),
-            ]  # they have no payer entry
-            ranges += [
-                payment_range(snapshot, index_conditions, issue_conditions)
-                for index_conditions in _issuance_conditions(snapshot, query)
-            ]
-            return [*ranges, counterparty_range(snapshot, number, conditions + asset_conditions)]
-        return [*ranges, *iter_entry_ranges(snapshot, number, query.asset, conditions)]
+        return _build_account_ranges(snapshot, query, counterparty, conditions, asset_conditions)
     conditions += asset_conditions
     if counterparty is not None:
         conditions.append(
@@ -302,3 +276,30 @@ def _build_search_ranges(
         )
         for reason in reasons
     ]
+
+
+def _build_account_ranges(
+    snapshot: ReadSnapshot,
+    query: PaymentQuery,
+    account: bytes,
+    conditions: list[ColumnElement[bool]],
+    asset_conditions: list[ColumnElement[bool]],
+) -> list[IndexRange]:
+    """Return the index ranges to scan for the payments to or from one account."""
+    payments = snapshot.tables.payments.c
+    number = lookup_account_number(snapshot, account)
+    is_unsettled = unsettled_condition(snapshot)
+    filters = conditions + asset_conditions
+    payee_range = payment_range(snapshot, (payments.payee == number, is_unsettled), filters)
+    if query.is_unsettled:
+        payer_range = payment_range(snapshot, (payments.payer == number, is_unsettled), filters)
+        return [payee_range, payer_range]
+    if find_foreign_bank(snapshot, [account]) is None:
+        return [payee_range, *iter_entry_ranges(snapshot, number, query.asset, conditions)]
+    # Issuances to another shard's account have no payer entry, so they need their own ranges.
+    issue_conditions = [*conditions, payments.payee == number, settled_condition(snapshot)]
+    issue_ranges = [
+        payment_range(snapshot, index_conditions, issue_conditions)
+        for index_conditions in _issuance_conditions(snapshot, query)
+    ]
+    return [payee_range, *issue_ranges, counterparty_range(snapshot, number, filters)]

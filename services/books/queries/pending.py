@@ -116,11 +116,11 @@ def list_pending_payments(
         Refused: FOREIGN_ACCOUNT if the query names an account that the viewer may not read.
     """
     parties = snapshot.tables.pending.parties.c
-    end = last_position(snapshot)
+    end_position = last_position(snapshot)
     is_pending: ColumnElement[bool] = parties.ended.is_(None)
     conditions = [
-        or_(is_pending, parties.ended > end) if snapshot.is_past else is_pending,
-        parties.position <= end,
+        or_(is_pending, parties.ended > end_position) if snapshot.is_past else is_pending,
+        parties.position <= end_position,
     ]
     if query.account is None:
         conditions.append(party_condition(snapshot, viewer))
@@ -144,12 +144,10 @@ def list_pending_payments(
         .join(blocks, blocks.c.height == height_expression(page.c.position))
         .order_by(page.c.position)
     ).all()
-    next_cursor = decode_position(rows[-2].position) if len(rows) > query.limit else None
-    return Page(
-        tuple(_build_pending_payments(snapshot, viewer, rows[: query.limit])),
-        snapshot.as_of,
-        next_cursor,
-    )
+    page_rows = rows[: query.limit]
+    next_cursor = decode_position(page_rows[-1].position) if len(rows) > query.limit else None
+    payments = tuple(_build_pending_payments(snapshot, viewer, page_rows))
+    return Page(payments, snapshot.as_of, next_cursor)
 
 
 def find_pending_by_digest(
@@ -181,18 +179,18 @@ def find_party_outcome_position(
     payments = snapshot.tables.payments.c
     waits = snapshot.tables.waits.c
     parties = snapshot.tables.pending.parties.c
-    number = lookup_account_number(snapshot, payer)
-    same_id = select(payments.position).where(
+    payer_number = lookup_account_number(snapshot, payer)
+    id_positions = select(payments.position).where(
         payments.id_end == id_suffix(payment_id),
         payments.id == payment_id,
-        payments.payer == number,
+        payments.payer == payer_number,
     )
     party_query = select(parties.digest).where(
         parties.digest == waits.digest, party_condition(snapshot, viewer)
     )
     row = snapshot.connection.execute(
         select(waits.position, waits.ended)
-        .where(waits.payer == number, waits.position.in_(same_id), party_query.exists())
+        .where(waits.payer == payer_number, waits.position.in_(id_positions), party_query.exists())
         .order_by(waits.position.desc())
         .limit(1)
     ).first()
@@ -205,9 +203,8 @@ def compare_deal_terms(committed: Instruction, offered: Instruction) -> tuple[Te
     if committed.settle_by_ms != offered.settle_by_ms:
         deadlines = str(committed.settle_by_ms), str(offered.settle_by_ms)
         differences.append(TermDifference("settle_by_ms", None, *deadlines))
-    for number, (committed_leg, offered_leg) in enumerate(
-        zip_longest(committed.legs, offered.legs)
-    ):
+    leg_pairs = zip_longest(committed.legs, offered.legs)
+    for number, (committed_leg, offered_leg) in enumerate(leg_pairs):
         if committed_leg is None or offered_leg is None:
             differences.append(
                 TermDifference("leg", number, _format_leg(committed_leg), _format_leg(offered_leg))
@@ -263,6 +260,9 @@ def _build_pending_payments(
     )
     for row, instruction in zip(rows, instructions, strict=True):
         counterparty = instruction.counterparty
+        mismatch = None
+        if counterparty is not None:
+            mismatch = _find_mismatch(snapshot, viewer, parties, row.position, instruction)
         yield PendingPayment(
             place=decode_position(row.position),
             time_ms=row.time_ms,
@@ -278,9 +278,7 @@ def _build_pending_payments(
                 )
                 for leg in instruction.legs
             ),
-            mismatch=None
-            if counterparty is None
-            else _find_mismatch(snapshot, viewer, parties, row.position, instruction),
+            mismatch=mismatch,
         )
 
 
@@ -291,6 +289,7 @@ def _find_mismatch(
     position: int,
     side: Instruction,
 ) -> Mismatch | None:
+    """Return how the latest rejected side of a deal differs, if the viewer owns a payer."""
     if not any(viewer.owns(leg.debtor, parties[leg.debtor].participant) for leg in side.legs):
         return None
     table = snapshot.tables.pending.mismatches.c

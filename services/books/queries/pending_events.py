@@ -72,14 +72,15 @@ def list_pending_events(
     parties = snapshot.tables.pending.parties.c
     rows = list[Any]()
     states = [int(state) for kind, state in _STATES.items() if kind in kinds]
-    for position in (parties.position, parties.ended) if states else ():
+    position_columns = (parties.position, parties.ended) if states else ()
+    for position in position_columns:
         rows += snapshot.connection.execute(
             select(position.label("position"), parties.digest, parties.account)
             .where(is_party, parties.state.in_(states), position.between(span.low, span.high))
             .order_by(position)
             .limit(limit + EVENT_NUMBER_MAX)
         )
-    page = truncate_page(sorted(rows, key=attrgetter("position")), limit, None)
+    page = truncate_page(sorted(rows, key=attrgetter("position")), limit, stop_position=None)
     events = sorted(_build_events(snapshot, page.rows), key=attrgetter("cursor")) if rows else ()
     return Page(tuple(events), snapshot.as_of, page.next)
 
@@ -105,25 +106,18 @@ def _build_events(snapshot: ReadSnapshot, rows: Sequence[Any]) -> Iterator[Pendi
     }
     outcomes = _load_outcomes(snapshot, {row.position for row in rows})
     accounts = (
-        account
-        for signed_instruction in instructions.values()
-        for account in all_parties(signed_instruction)
+        account for instruction in instructions.values() for account in all_parties(instruction)
     )
     party_documents = {
         account: _party_fields(party)
         for account, party in parties_by_account(snapshot, accounts).items()
     }
-    assets = assets_by_code(
-        snapshot,
-        (
-            leg.asset
-            for signed_instruction in instructions.values()
-            for leg in signed_instruction.legs
-        ),
-    )
+    asset_codes = (leg.asset for instruction in instructions.values() for leg in instruction.legs)
+    assets = assets_by_code(snapshot, asset_codes)
     for position, digest, account in rows:
-        instruction, outcome = instructions[digest], outcomes[position]
-        if (type_ := event_type(instruction, outcome.status)) is None:
+        instruction = instructions[digest]
+        outcome = outcomes[position]
+        if (type_name := event_type(instruction, outcome.status)) is None:
             continue
         cursor = Cursor(decode_position(position), event_number(instruction, account))
         is_capture = instruction.is_authorization and outcome.status == Status.SETTLED
@@ -138,8 +132,10 @@ def _build_events(snapshot: ReadSnapshot, rows: Sequence[Any]) -> Iterator[Pendi
             }
             for number, leg in enumerate(instruction.legs)
         ]
+        capturer = party_documents[instruction.capturer] if instruction.is_authorization else None
+        counterparty = instruction.counterparty
         document = {
-            "type": type_,
+            "type": type_name,
             "place": str(cursor.place),
             "cursor": str(cursor),
             "time_ms": outcome.time_ms,
@@ -147,16 +143,14 @@ def _build_events(snapshot: ReadSnapshot, rows: Sequence[Any]) -> Iterator[Pendi
             "digest": digest.hex(),
             "id": instruction.id.hex(),
             "payer": party_documents[instruction.account],
-            "capturer": party_documents[instruction.capturer]
-            if instruction.is_authorization
-            else None,
-            "counterparty": instruction.counterparty and party_documents[instruction.counterparty],
+            "capturer": capturer,
+            "counterparty": None if counterparty is None else party_documents[counterparty],
             "request": get_payment_reference(instruction).hex() or None,
             "until_ms": instruction.settle_by_ms,
             "legs": legs,
             "captured_minor": str(outcome.amount_minor) if is_capture else None,
         }
-        yield PendingEvent(cursor, type_, outcome.time_ms, account, document)
+        yield PendingEvent(cursor, type_name, outcome.time_ms, account, document)
 
 
 def _load_outcomes(snapshot: ReadSnapshot, positions: set[int]) -> dict[int, Any]:

@@ -26,8 +26,8 @@ from tallystick.services.books.queries.name_lookup import lookup_participant
 
 _ATTEST: Final = NUMBER_BY_KIND[Attest]
 _ORDER_KINDS: Final = (NUMBER_BY_KIND[Restrict], NUMBER_BY_KIND[Seize])
-_WITHHELD: Final = "This token cannot read this receipt. Ask your bank for it."
-_LEVEL_1: Final = (
+_WITHHELD_MESSAGE: Final = "This token cannot read this receipt. Ask your bank for it."
+_LEVEL_1_MESSAGE: Final = (
     "This receipt is from protocol level 1 and contains AML findings that cannot be removed, so a"
     " token that is bound to accounts cannot read it. Ask your bank for it."
 )
@@ -52,12 +52,14 @@ def fetch_visible_receipt(
     Raises:
         Refused: FORBIDDEN if the receipt is withheld.
     """
-    receipt = build_receipt_at(
-        snapshot.connection, payment if isinstance(payment, Place) else payment.place
-    )
+    position = payment if isinstance(payment, Place) else payment.place
+    receipt = build_receipt_at(snapshot.connection, position)
     visible_receipt = redact_receipt(snapshot, viewer, receipt)
     if visible_receipt is None:
-        raise Refused(RejectReason.FORBIDDEN, _LEVEL_1 if receipt.outcome.findings else _WITHHELD)
+        raise Refused(
+            RejectReason.FORBIDDEN,
+            _LEVEL_1_MESSAGE if receipt.outcome.findings else _WITHHELD_MESSAGE,
+        )
     return visible_receipt
 
 
@@ -66,7 +68,7 @@ def redact_receipt(snapshot: ReadSnapshot, viewer: Viewer, receipt: Receipt) -> 
     if viewer.everything:
         return receipt
     payer = receipt.outcome.account
-    side = viewer.get_side(payer, lookup_participant(snapshot, payer), None, None)
+    side = viewer.get_side(payer, lookup_participant(snapshot, payer), payee=None, payee_bank=None)
     if side is ViewerSide.NOBODY:  # they may see the payment, so they are on the payee's side
         side = ViewerSide.PAYEE if viewer.is_customer else ViewerSide.PAYEE_BANK
     if side is ViewerSide.PAYER_BANK and _is_foreign_order(snapshot, viewer, receipt):
@@ -74,10 +76,8 @@ def redact_receipt(snapshot: ReadSnapshot, viewer: Viewer, receipt: Receipt) -> 
     visible_details = _get_visible_details(side, receipt.outcome.kind)
     if PaymentDetail.RECEIPT in visible_details:
         return receipt if PaymentDetail.FINDINGS in visible_details else strip_findings(receipt)
-    if (
-        PaymentDetail.REDACTED_RECEIPT in visible_details
-        and BY_NUMBER.get(receipt.outcome.reason) not in AML_REJECTION_REASONS
-    ):
+    is_aml_rejection = BY_NUMBER.get(receipt.outcome.reason) in AML_REJECTION_REASONS
+    if PaymentDetail.REDACTED_RECEIPT in visible_details and not is_aml_rejection:
         return redact_for_customer(receipt)
     return None
 

@@ -457,10 +457,8 @@ def describe_finding(finding: Finding, asset: Asset, amount_minor: int) -> str:
         )
     if finding.rule == R28:
         return _describe_score(finding)
-    return (
-        f"Rule R{finding.rule:02} measured {format_minor(finding.observed_minor)} against a limit of "
-        f"{limit}."
-    )
+    observed = format_minor(finding.observed_minor)
+    return f"Rule R{finding.rule:02} measured {observed} against a limit of {limit}."
 
 
 def _describe_score(finding: Finding) -> str:
@@ -475,9 +473,12 @@ def _describe_score(finding: Finding) -> str:
     }.get(finding.outcome, "")
     if finding.observed_minor == NO_SCORE:
         return f"No fraud score was provided.{consequence}"
-    observed = format_score(finding.observed_minor)
+    score = format_score(finding.observed_minor)
     threshold = format_score(finding.threshold_minor)
-    return f"The fraud score is {observed}; a score of {threshold} or more is considered high.{consequence}"
+    return (
+        f"The fraud score is {score}; "
+        f"a score of {threshold} or more is considered high.{consequence}"
+    )
 
 
 def most_severe_finding(findings: tuple[Finding, ...]) -> Finding | None:

@@ -14,17 +14,16 @@ def load_reserved_funds(snapshot: ReadSnapshot, account: int, position: int) -> 
     The cost depends on the payments that are pending now or ended later, not on the whole history.
     """
     waits = snapshot.tables.waits.c
-    reserved = Counter[int]()
+    reserved_by_asset = Counter[int]()
     query = select(waits.asset, waits.amount_minor).where(
         waits.payer == account, reserving_condition(snapshot)
     )
     for is_pending in (waits.ended.is_(None), waits.ended > position):
         # `+ 0` keeps the database from walking the payer's whole history by position.
-        for asset, amount_minor in snapshot.connection.execute(
-            query.where(is_pending, waits.position + 0 <= position)
-        ):
-            reserved[asset] += amount_minor
-    return reserved
+        pending_query = query.where(is_pending, waits.position + 0 <= position)
+        for asset, amount_minor in snapshot.connection.execute(pending_query):
+            reserved_by_asset[asset] += amount_minor
+    return reserved_by_asset
 
 
 def reserving_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:

@@ -53,23 +53,23 @@ def fetch_hold_outcomes(snapshot: ReadSnapshot, rows: Sequence[Any]) -> Mapping[
     The ledger keeps the interim "held" outcome permanently, so that row alone does not show whether
     the hold has ended.
     """
-    held_rows = [row for row in rows if row.status in INTERIM_STATUSES]
-    if not held_rows:
+    interim_rows = [row for row in rows if row.status in INTERIM_STATUSES]
+    if not interim_rows:
         return {}
     waits = snapshot.tables.waits.c
-    end = last_position_in(snapshot.as_of.height)
+    snapshot_end = last_position_in(snapshot.as_of.height)
     hold_rows = snapshot.connection.execute(
         select(waits.position, waits.digest, waits.ended).where(
-            waits.payer.in_(sorted({row.payer for row in held_rows})),
-            waits.position.in_(sorted({row.position for row in held_rows})),
+            waits.payer.in_(sorted({row.payer for row in interim_rows})),
+            waits.position.in_(sorted({row.position for row in interim_rows})),
         )
     )
-    return {
-        row.position: HoldOutcome(
-            row.digest, None if row.ended is None or row.ended > end else decode_position(row.ended)
-        )
-        for row in hold_rows
-    }
+    outcomes = {}
+    for row in hold_rows:
+        has_ended = row.ended is not None and row.ended <= snapshot_end
+        end_position = decode_position(row.ended) if has_ended else None
+        outcomes[row.position] = HoldOutcome(row.digest, end_position)
+    return outcomes
 
 
 DETAILED_KINDS: Final = (SEIZE, INSTRUCTION, REDEEM)
@@ -106,15 +106,15 @@ def build_lines(
     snapshot: ReadSnapshot,
     viewer: Viewer,
     rows: Sequence[AnyRow],
-    resolved: ResolvedNames | None = None,
+    names: ResolvedNames | None = None,
 ) -> tuple[Line, ...]:
     """Convert entry rows into history lines, omitting what the viewer may not see.
 
-    Pass `resolved` if the rows' accounts and assets have already been looked up.
+    Pass `names` if the rows' accounts and assets have already been looked up.
     """
-    resolved = resolved or resolve_names(snapshot, rows, LINE_PARTIES)
-    parties_by_number = attach_payee_names(snapshot, viewer, resolved.parties)
-    assets_by_number = resolved.codes
+    names = names or resolve_names(snapshot, rows, LINE_PARTIES)
+    parties_by_number = attach_payee_names(snapshot, viewer, names.parties)
+    assets_by_number = names.codes
     references = _fetch_references(snapshot, viewer, rows, parties_by_number)
     refunds = find_refund_originals(snapshot, rows)
     hold_outcomes = fetch_hold_outcomes(snapshot, rows)
@@ -130,6 +130,9 @@ def build_lines(
         status = resolve_entry_status(row.kind, row.status, row.cause)
         if status is UnknownStatus.UNKNOWN and None in (row.asset, row.balance_minor):
             continue
+        detail = None
+        if row.kind in DETAILED_KINDS:
+            detail = LegDetail(row.kind, row.leg, is_payer=row.side % 2 == 0)
         lines.append(
             Line(
                 place=decode_position(row.position),
@@ -150,18 +153,16 @@ def build_lines(
                 refunds=refunds.get((row.position, row.leg)),
                 hold_outcome=hold_outcomes.get(row.position),
                 limit_findings=_visible_limit_findings(row, visible_details),
-                detail=LegDetail(row.kind, row.leg, row.side % 2 == 0)
-                if row.kind in DETAILED_KINDS
-                else None,
+                detail=detail,
                 is_marker=is_marker_row(row.kind, row.payer, row.payee, row.request),
                 side=row.side,
                 shares_place=leg_counts[row.position, row.account] > 1,
                 decline=declines.get((row.position, row.leg)),
             )
         )
-    return (
-        attach_messages(snapshot, viewer, lines) if snapshot.includes_payee_names else tuple(lines)
-    )
+    if not snapshot.includes_payee_names:
+        return tuple(lines)
+    return attach_messages(snapshot, viewer, lines)
 
 
 def _count_legs(snapshot: ReadSnapshot, rows: Sequence[AnyRow]) -> Counter[tuple[int, int]]:
@@ -185,15 +186,15 @@ def build_payments(
     snapshot: ReadSnapshot,
     viewer: Viewer,
     rows: Sequence[AnyRow],
-    resolved: ResolvedNames | None = None,
+    names: ResolvedNames | None = None,
 ) -> tuple[KnownPayment, ...]:
     """Convert rows into payments, one per leg, dropping duplicates and what the viewer may not see.
 
-    `resolved` is the same as in `build_lines`.
+    `names` is the same as in `build_lines`.
     """
-    resolved = resolved or resolve_names(snapshot, rows, PAYMENT_PARTIES)
-    parties_by_number = attach_payee_names(snapshot, viewer, resolved.parties)
-    assets_by_number = resolved.codes
+    names = names or resolve_names(snapshot, rows, PAYMENT_PARTIES)
+    parties_by_number = attach_payee_names(snapshot, viewer, names.parties)
+    assets_by_number = names.codes
     references = _fetch_references(snapshot, viewer, rows, parties_by_number)
     refunds = find_refund_originals(snapshot, rows)
     hold_outcomes = fetch_hold_outcomes(snapshot, rows)
@@ -227,30 +228,32 @@ def build_payments(
             is_marker=is_marker_row(row.kind, row.payer, row.payee, row.request),
             decline=declines.get((row.position, row.leg)),
         )
-    visible = tuple(
+    visible_payments = tuple(
         payment
         for (position, leg), payment in payments.items()
         # A seizure's second row is only for a sender who may not see the first.
         if not (payment.kind == SEIZE and leg and (position, 0) in payments)
     )
     if not snapshot.includes_payee_names:
-        return visible
-    return tuple(map(replace_placeholders, attach_messages(snapshot, viewer, visible)))
+        return visible_payments
+    return tuple(map(replace_placeholders, attach_messages(snapshot, viewer, visible_payments)))
 
 
 def _find_declines(
     snapshot: ReadSnapshot, rows: Sequence[AnyRow], parties: Mapping[int, Party]
 ) -> dict[tuple[int, int], BankDecline | None]:
     """Return the bank whose status explains each DECLINED payment, by (position, leg)."""
-    declined = [row for row in rows if row.reason == RejectReason.DECLINED.number and row.asset]
-    if not declined:
+    declined_rows = [
+        row for row in rows if row.reason == RejectReason.DECLINED.number and row.asset
+    ]
+    if not declined_rows:
         return {}
     history = load_bank_history(snapshot)
     return {
         (row.position, row.leg): history.find_decline(
             row.position, parties[row.payer], parties.get(row.payee)
         )
-        for row in declined
+        for row in declined_rows
     }
 
 
@@ -270,19 +273,15 @@ def _fetch_references(
     """Return the payment references for these rows that the viewer may read."""
     if snapshot.vault is None:
         return {}
-    keys = {
-        (parties_by_number[row.payer].account, row.id)
-        for row in rows
-        if PaymentDetail.REFERENCE
-        in _get_visible_details(
-            viewer, parties_by_number[row.payer], parties_by_number.get(row.payee)
-        )
-    }
-    return (
-        payment_references.load_references(snapshot.connection, snapshot.vault, keys)
-        if keys
-        else {}
-    )
+    keys = set()
+    for row in rows:
+        payer = parties_by_number[row.payer]
+        payee = parties_by_number.get(row.payee)
+        if PaymentDetail.REFERENCE in _get_visible_details(viewer, payer, payee):
+            keys.add((payer.account, row.id))
+    if not keys:
+        return {}
+    return payment_references.load_references(snapshot.connection, snapshot.vault, keys)
 
 
 def _get_visible_details(

@@ -61,7 +61,8 @@ def fetch_running_totals(
         .limit(1)
     ).one_or_none()
     if row is None:
-        return RunningTotals(0, 0, 0, None)
+        return RunningTotals(number=0, balance_minor=0, out_minor=0, position=None)
+    # The total outflow can exceed a signed 64-bit column, so it is stored in two parts.
     out_minor = row.out_minor + (row.out_turns << 63)
     return RunningTotals(row.number, row.balance_minor, out_minor, row.position)
 
@@ -116,29 +117,28 @@ def _iter_lowest_candidates(
     Minimum balances are precomputed for fixed-size chunks of entries. One candidate comes from the
     range's complete chunks, one from the entries before them and one from the entries after them.
     """
-    stretches = snapshot.tables.stretches.c
+    chunks = snapshot.tables.stretches.c
     bounds_row = snapshot.connection.execute(
-        select(func.min(stretches.position), func.max(stretches.position)).where(
-            stretches.account == account,
-            stretches.asset == asset,
-            stretches.position.between(span.low, span.high),
+        select(func.min(chunks.position), func.max(chunks.position)).where(
+            chunks.account == account,
+            chunks.asset == asset,
+            chunks.position.between(span.low, span.high),
         )
     ).one()
-    first, last = bounds_row
+    first_end, last_end = bounds_row
     queries = [_select_entry_balances(snapshot, account, asset, span)]
-    if first is not None:
+    if first_end is not None:
         # The first chunk that ends in the span may start before it, and the last chunk is
         # incomplete.
         queries = [
-            _select_entry_balances(snapshot, account, asset, PositionSpan(span.low, first)),
-            _select_chunk_minimums(snapshot, account, asset, PositionSpan(first + 1, last)),
-            _select_entry_balances(snapshot, account, asset, PositionSpan(last + 1, span.high)),
+            _select_entry_balances(snapshot, account, asset, PositionSpan(span.low, first_end)),
+            _select_chunk_minimums(snapshot, account, asset, PositionSpan(first_end + 1, last_end)),
+            _select_entry_balances(snapshot, account, asset, PositionSpan(last_end + 1, span.high)),
         ]
     for query in queries:
-        ordered = query.order_by(None).order_by(
-            query.selected_columns[0], query.selected_columns[1]
-        )
-        row = snapshot.connection.execute(ordered.limit(1)).one_or_none()
+        balance, position, _time_ms = query.selected_columns
+        lowest_query = query.order_by(None).order_by(balance, position)
+        row = snapshot.connection.execute(lowest_query.limit(1)).one_or_none()
         if row is not None:
             yield BalancePoint(*row)
 
@@ -171,16 +171,16 @@ def _select_chunk_minimums(
 
     It selects the chunks that end within `span`, with the position and time of each lowest balance.
     """
-    stretches = snapshot.tables.stretches.c
-    time_ms = _select_block_time(snapshot, stretches.lowest_at)
+    chunks = snapshot.tables.stretches.c
+    time_ms = _select_block_time(snapshot, chunks.lowest_at)
     return (
-        select(stretches.lowest_minor, stretches.lowest_at, time_ms)
+        select(chunks.lowest_minor, chunks.lowest_at, time_ms)
         .where(
-            stretches.account == account,
-            stretches.asset == asset,
-            stretches.position.between(span.low, span.high),
+            chunks.account == account,
+            chunks.asset == asset,
+            chunks.position.between(span.low, span.high),
         )
-        .order_by(stretches.position)
+        .order_by(chunks.position)
     )
 
 

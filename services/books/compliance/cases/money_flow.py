@@ -46,43 +46,45 @@ def compute_money_flow(
     rows = _load_settled_entries(snapshot, own_accounts, period_ms)
     is_partial = len(rows) > ENTRIES_MAX
     rows = rows[:ENTRIES_MAX]
+    sent, received = 0, 1
     groups: dict[tuple[int, int], dict[int | None, list[Any]]] = defaultdict(dict)
-    internal: dict[int, int] = defaultdict(int)
+    internal_totals: dict[int, int] = defaultdict(int)
     for row in rows:
+        direction = row.side % 2  # The payer's side of a leg is even, the payee's odd.
         if row.other not in own_accounts:
-            groups[row.asset, row.side % 2].setdefault(row.other, []).append(row)
-        elif row.side % 2 == 0:
-            internal[row.asset] += _paid_amount(row)
+            groups[row.asset, direction].setdefault(row.other, []).append(row)
+        elif direction == sent:
+            internal_totals[row.asset] += _paid_amount(row)
     counterparties = attach_payee_names(
         snapshot, viewer, parties_by_number(snapshot, (row.other for row in rows))
     )
     flows = [
         AssetFlow(
             asset,
-            _summarize_counterparties(groups[number, 1], counterparties, alerted_positions),
-            _summarize_counterparties(groups[number, 0], counterparties, alerted_positions),
-            internal[number],
+            _summarize_counterparties(groups[number, received], counterparties, alerted_positions),
+            _summarize_counterparties(groups[number, sent], counterparties, alerted_positions),
+            internal_totals[number],
         )
         for number, asset in assets_by_number(snapshot, (row.asset for row in rows)).items()
     ]
-    flows.sort(
-        key=lambda flow: (
-            -sum(counterparty.payments for counterparty in (*flow.received, *flow.sent))
-        )
-    )
+    flows.sort(key=_count_payments, reverse=True)
     positions = tuple(dict.fromkeys(row.position for row in rows))
     return MoneyFlow(*period_ms, tuple(flows), positions, is_partial)
+
+
+def _count_payments(flow: AssetFlow) -> int:
+    return sum(counterparty.payments for counterparty in (*flow.received, *flow.sent))
 
 
 def _load_settled_entries(
     snapshot: ReadSnapshot, own_accounts: Collection[int], period_ms: tuple[int, int]
 ) -> list[Any]:
     """Return the accounts' newest settled entries in a period, one more than `ENTRIES_MAX`."""
-    entries, payments = snapshot.tables.entries.c, snapshot.tables.payments.c
-    first_position = first_position_in(find_height_at(snapshot, period_ms[0] - 1) + 1)
-    last_position = last_position_in(
-        min(find_height_at(snapshot, period_ms[1]), snapshot.as_of.height)
-    )
+    entries = snapshot.tables.entries.c
+    payments = snapshot.tables.payments.c
+    from_ms, to_ms = period_ms
+    first_position = first_position_in(find_height_at(snapshot, from_ms - 1) + 1)
+    last_position = last_position_in(min(find_height_at(snapshot, to_ms), snapshot.as_of.height))
     query = (
         select(snapshot.tables.entries, payments.amount_minor.label("asked_minor"))
         .join_from(
@@ -95,6 +97,7 @@ def _load_settled_entries(
     rows: list[Any] = []
     for account in sorted(own_accounts):
         for asset in list_held_assets(snapshot, account):
+            # Once the list is full, older entries cannot enter it.
             min_position = rows[-1].position if len(rows) > ENTRIES_MAX else first_position
             rows += snapshot.connection.execute(
                 query.where(
@@ -117,6 +120,7 @@ def _summarize_counterparties(
     known_parties: Mapping[int, Party],
     alerted_positions: Collection[int],
 ) -> tuple[Counterparty, ...]:
+    """Return the totals of the largest counterparties, with all others merged into one row."""
     summaries = [
         Counterparty(
             None if counterparty is None else known_parties[counterparty],

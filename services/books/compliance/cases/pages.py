@@ -96,8 +96,8 @@ async def update_case(page_request: PageRequest) -> web.StreamResponse:
             raise
         return await _render_case_page(page_request, officer, error.detail, form)
     if case_change.alert:
-        _, blocked = await page_request.ask(_load_case, officer, number)
-        if any(amount.step != "review" for amount in blocked):
+        _, blocked_amounts = await page_request.ask(_load_case, officer, number)
+        if any(amount.step != "review" for amount in blocked_amounts):
             return web.Response(status=303, headers={hdrs.LOCATION: f"/cases/{number}/blocked"})
     return _redirect_to_case(number)
 
@@ -168,7 +168,7 @@ async def _render_case_page(
     form_values: Mapping[str, str] | None = None,
 ) -> web.Response:
     number = parse_case_number(page_request.request.match_info["number"])
-    case, blocked = await page_request.ask(_load_case, officer, number)
+    case, blocked_amounts = await page_request.ask(_load_case, officer, number)
     await page_request.pages.recorder.record_view(
         page_request.viewer, f"/cases/{number}", "", page_request.now_ms
     )
@@ -177,7 +177,7 @@ async def _render_case_page(
         case.as_of,
         400 if error_message else 200,
         case=case,
-        blocked=blocked,
+        blocked=blocked_amounts,
         diagrams=[(flow, build_flow_diagram(flow)) for flow in case.flow.assets],
         titles={alert.id: alert.details.screened_name or alert.title for alert in case.alerts},
         events=EVENT_NAMES,
@@ -202,15 +202,14 @@ def _parse_case_change(
     action = parse_enum_field(CaseAction, form, "action")
     if action is None:
         raise Refused(RejectReason.BAD_REQUEST, "The form does not say what to do with the case.")
+    declines_freeze = action is CaseAction.CONFIRM_HIT and form.get("freeze") == "no"
     case_change = CaseChange(
         action,
         text=form.get("text", ""),
         owner=officer.name if form.get("me") else form.get("owner", ""),
         outcome=parse_enum_field(CaseOutcome, form, "outcome"),
         alert=form.get("alert", ""),
-        no_freeze_reason=form.get("no_freeze_reason", "")
-        if action is CaseAction.CONFIRM_HIT and form.get("freeze") == "no"
-        else None,
+        no_freeze_reason=form.get("no_freeze_reason", "") if declines_freeze else None,
         version=parse_int_param(form["version"], "version") if "version" in form else None,
     )
     day = _parse_day(page_request, form.get("deadline", "").strip())

@@ -74,7 +74,8 @@ def load_pending_payments(
     snapshot: ReadSnapshot, bank: int, digests: Sequence[bytes]
 ) -> list[BankPayment]:
     """Return those of these payments that are the bank's and still pending, oldest first."""
-    tables, waits = snapshot.tables, snapshot.tables.waits.c
+    tables = snapshot.tables
+    waits = tables.waits.c
     payments = tables.payments.c
     payees = tables.accounts.alias("payees")
     query = (
@@ -102,23 +103,25 @@ def find_pending_hits(
     payment.
     """
     waits = snapshot.tables.waits.c
-    pending = _select_pending(snapshot, bank)
+    pending_legs = _select_pending(snapshot, bank)
     if digest is not None:
-        pending = pending.where(waits.digest == digest)
+        pending_legs = pending_legs.where(waits.digest == digest)
     columns = waits.digest, waits.position, HITS.c.id, HITS.c.state, HITS.c.decided_ms
-    screened = pending.join(BLOCKED, BLOCKED.c.digest == waits.digest)
-    queries = [screened.join(HITS, HITS.c.id == BLOCKED.c.hit)]
+    screened_legs = pending_legs.join(BLOCKED, BLOCKED.c.digest == waits.digest)
+    direct_query = screened_legs.join(HITS, HITS.c.id == BLOCKED.c.hit)
+    queries = [direct_query]
     accounts = _select_hit_accounts(snapshot, bank).subquery()
     for party in (waits.payer, waits.payee):
-        by_account = pending.join(accounts, accounts.c.number == party)
+        by_account = pending_legs.join(accounts, accounts.c.number == party)
         queries.append(by_account.join(HITS, HITS.c.id == accounts.c.hit))
     hits: dict[bytes, dict[bytes, HitState]] = defaultdict(dict)
     for query in queries:
         statement = query.where(HITS.c.bank == bank).with_only_columns(*columns)
         for row in snapshot.connection.execute(statement).all():
-            is_linked = query is queries[0] or row.state != "cleared"
-            if is_linked or _was_pending_by(
-                snapshot, row.position, row.decided_ms + CLEARED_MARGIN_MS
+            if (
+                query is direct_query
+                or row.state != "cleared"
+                or _was_pending_by(snapshot, row.position, row.decided_ms + CLEARED_MARGIN_MS)
             ):
                 hits[row.digest][row.id] = row.state
     return dict(hits)
@@ -134,20 +137,22 @@ def list_payment_hits(
     if (bank := viewer.bank) is None:
         return []
     states = find_pending_hits(snapshot, bank, digest).get(digest, {})
-    uncleared = {hit_id: state for hit_id, state in states.items() if state != "cleared"}
+    uncleared_states = {hit_id: state for hit_id, state in states.items() if state != "cleared"}
     is_officer = viewer.can_see_compliance(ComplianceDetail.CASES, compliance=compliance)
     if not is_officer or snapshot.vault is None:
-        return [PaymentHit(state) for state in sorted(set(uncleared.values()))]
-    cases = select(ALERTS.c.case_number).where(ALERTS.c.bank == bank)
-    cases = cases.where(or_(ALERTS.c.digest.is_(None), ALERTS.c.digest == digest))
-    cases = cases.where(ALERTS.c.case_number.is_not(None)).order_by(ALERTS.c.number.desc())
+        return [PaymentHit(state) for state in sorted(set(uncleared_states.values()))]
+    case_query = select(ALERTS.c.case_number).where(ALERTS.c.bank == bank)
+    case_query = case_query.where(or_(ALERTS.c.digest.is_(None), ALERTS.c.digest == digest))
+    case_query = case_query.where(ALERTS.c.case_number.is_not(None)).order_by(
+        ALERTS.c.number.desc()
+    )
     return [
         PaymentHit(
             hit.state,
             hit.party.display_name,
-            snapshot.connection.scalar(cases.where(ALERTS.c.person == hit.person).limit(1)),
+            snapshot.connection.scalar(case_query.where(ALERTS.c.person == hit.person).limit(1)),
         )
-        for hit in load_hits(snapshot.connection, snapshot.vault, bank, uncleared)
+        for hit in load_hits(snapshot.connection, snapshot.vault, bank, uncleared_states)
     ]
 
 
@@ -164,7 +169,8 @@ def _select_pending(snapshot: ReadSnapshot, bank: int) -> Select[Any]:
 
 def _select_hit_accounts(snapshot: ReadSnapshot, bank: int) -> Any:
     """Return a query for (hit, account number): its party's account, and the customer's others."""
-    accounts, links = snapshot.tables.accounts, snapshot.tables.controls.customers
+    accounts = snapshot.tables.accounts
+    links = snapshot.tables.controls.customers
     own_link = links.alias("own_link")
     other_link = links.alias("other_link")
     hits = select(HITS.c.id.label("hit"), accounts.c.number).select_from(HITS)

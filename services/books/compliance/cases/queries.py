@@ -49,7 +49,7 @@ from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.case_tables import CASE_EVENTS, CASES
 from tallystick.services.books.database.tables import id_suffix
-from tallystick.services.books.database.view_models import Party
+from tallystick.services.books.database.view_models import KnownPayment, Party
 from tallystick.services.books.queries.account_history import read_balances
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.name_lookup import parties_by_account
@@ -228,17 +228,19 @@ def build_case_summaries(
     snapshot: ReadSnapshot, officer: Officer, rows: Sequence[Row[Any]]
 ) -> tuple[CaseSummary, ...]:
     """Convert rows of `CASES` into summaries."""
-    group = ALERTS.c.case_number, ALERTS.c.source, ALERTS.c.title
+    group_columns = ALERTS.c.case_number, ALERTS.c.source, ALERTS.c.title
     counts = defaultdict(list)
-    for number, source, title, alert_count in snapshot.connection.execute(
-        select(*group, func.count())
-        .where(ALERTS.c.bank == officer.bank, group[0].in_([row.number for row in rows]))
-        .group_by(*group)
+    case_numbers = [row.number for row in rows]
+    count_query = (
+        select(*group_columns, func.count())
+        .where(ALERTS.c.bank == officer.bank, ALERTS.c.case_number.in_(case_numbers))
+        .group_by(*group_columns)
         .order_by(ALERTS.c.source.desc(), func.count().desc(), ALERTS.c.title)
-    ):
+    )
+    for number, source, title, alert_count in snapshot.connection.execute(count_query):
         counts[number].append(AlertCount(AlertSource(source), title, alert_count))
     parties_by_id = _load_parties(snapshot, officer, [row.account for row in rows if row.account])
-    names = resolve_pseudonyms(snapshot.vault, (row.owner for row in rows if row.owner))
+    owner_names = resolve_pseudonyms(snapshot.vault, (row.owner for row in rows if row.owner))
     screened_names = _load_screened_names(
         snapshot, officer.bank, [row.number for row in rows if row.account is None]
     )
@@ -248,7 +250,7 @@ def build_case_summaries(
             customer=parties_by_id.get(row.account),
             opened_ms=row.opened_ms,
             version=row.version,
-            owner=names.get(row.owner),
+            owner=owner_names.get(row.owner),
             deadline_ms=row.deadline_ms,
             outcome=None if row.outcome is None else CaseOutcome(row.outcome),
             closed_ms=row.closed_ms,
@@ -278,6 +280,12 @@ def build_alert_views(
         stored_details or _ERASED_DETAILS for stored_details in decrypt_alert_details(vault, rows)
     ]
     states = load_hit_states(snapshot.connection, vault, officer.bank, alert_details)
+
+    def get_final_payment(position: int | None) -> KnownPayment | None:
+        if position is None or position not in end_positions:
+            return None
+        return final_payments.get(end_positions[position])
+
     return tuple(
         AlertView(
             id=alert_id(row.key),
@@ -289,7 +297,7 @@ def build_alert_views(
             side=None if row.side is None else AlertSide(row.side),
             details=details,
             payment=None if position is None else payments.get(position),
-            ended=None if position is None else final_payments.get(end_positions.get(position, -1)),
+            ended=get_final_payment(position),
             hit_state=states.get(details.hit),
         )
         for row, position, details in zip(rows, positions, alert_details, strict=True)

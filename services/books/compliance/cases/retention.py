@@ -75,6 +75,7 @@ def _iter_retention_records(
 
 
 def _erase_cases(connection: Connection, subject: DataSubject) -> int:
+    """Delete a person's cases and remaining alerts, and return how many there were."""
     keys = sorted(_find_customer_cases(connection, subject), key=lambda key: (key.bank, key.number))
     for key in keys:
         lock_head(connection, key.bank)
@@ -86,10 +87,8 @@ def _erase_cases(connection: Connection, subject: DataSubject) -> int:
         append_access(
             connection, Access(key.bank, unix_ms(), OPERATOR_AUTHOR, AccessAction.ERASURE, detail)
         )
-    return (
-        len(keys)
-        + connection.execute(delete(ALERTS).where(_subject_filter(ALERTS, subject))).rowcount
-    )
+    result = connection.execute(delete(ALERTS).where(_subject_filter(ALERTS, subject)))
+    return len(keys) + result.rowcount
 
 
 def _count_shared_cases(

@@ -106,12 +106,12 @@ async def plan_seizure(
         f"{blocked.account.hex()} into account {accounts.creditor.hex()}."
     )
     author = await asyncio.to_thread(pseudonymize_subject, books.keys, officer.name)
-    value = json.encode(plan).decode()
+    encoded_plan = json.encode(plan).decode()
 
     def write_event(connection: Connection) -> None:
         lock_head(connection, key.bank)
         require_case(connection, key)
-        event = NewEvent(EventKind.SEIZURE, now_ms, author, value, text=text)
+        event = NewEvent(EventKind.SEIZURE, now_ms, author, encoded_plan, text=text)
         append_event(connection, books.keys, key, event)
 
     await books.database.write_durably(write_event)
@@ -131,10 +131,8 @@ def get_planned_seizure(
         failure = "The blocked amount has changed since the seizure was prepared."
     elif seize.valid_until_ms <= now_ms:
         failure = "The prepared seizure has expired."
-    for payment in (
-        *endorsements,
-        *_find_sent_transactions(snapshot, officer, seize.account, seize.id),
-    ):
+    attempts = _find_sent_transactions(snapshot, officer, seize.account, seize.id)
+    for payment in (*endorsements, *attempts):
         if payment.reason is not None and payment.reason is not RejectReason.ID_TAKEN:
             failure = f"The ledger rejected a signature. {payment.reason.sentence}"
     is_endorsed = any(endorsement.status is Status.SETTLED for endorsement in endorsements)
@@ -142,16 +140,18 @@ def get_planned_seizure(
 
 
 def _load_latest_plan(snapshot: ReadSnapshot, key: CaseKey, blocked: BlockedAmount) -> Seize | None:
-    events, reference = CASE_EVENTS.c, blocked.restriction.reference
+    """Rebuild the `Seize` transaction from the case's newest plan for a blocked amount."""
+    events = CASE_EVENTS.c
+    reference = blocked.restriction.reference
     query = select(events.value).where(key.events(), events.kind == EventKind.SEIZURE.value)
-    for value in snapshot.connection.scalars(query.order_by(events.number.desc())).all():
-        plan = _decode_plan(value)
+    for encoded_plan in snapshot.connection.scalars(query.order_by(events.number.desc())).all():
+        plan = _decode_plan(encoded_plan)
         if reference.hex().startswith(plan.reference) and plan.asset in ("", blocked.asset.code):
             return Seize(
                 chain=chain_of(genesis_hash(snapshot.genesis)),
                 lane=snapshot.genesis.lane,
                 account=AccountId(bytes.fromhex(plan.sender)),
-                id=PaymentId(sha256(value.encode()).digest()),
+                id=PaymentId(sha256(encoded_plan.encode()).digest()),
                 valid_until_ms=plan.valid_until_ms,
                 payload_root=ZERO,
                 holder=AccountId(blocked.account),

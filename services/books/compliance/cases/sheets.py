@@ -105,7 +105,8 @@ def _read_alert_page(
         )
         for row, alert in zip(rows, build_alert_views(snapshot, officer, rows), strict=True)
     ]
-    return sheet_rows, (rows[-1].raised_ms, rows[-1].number) if rows else ()
+    cursor = (rows[-1].raised_ms, rows[-1].number) if rows else ()
+    return sheet_rows, cursor
 
 
 def _read_decision_page(
@@ -128,7 +129,8 @@ def _read_decision_page(
         )
         for row, event in zip(rows, build_event_views(snapshot, rows), strict=True)
     ]
-    return sheet_rows, (rows[-1].time_ms, rows[-1].case_number, rows[-1].number) if rows else ()
+    cursor = (rows[-1].time_ms, rows[-1].case_number, rows[-1].number) if rows else ()
+    return sheet_rows, cursor
 
 
 _Reader = Callable[[ReadSnapshot, Officer, _PageRequest], tuple[list[Row], tuple[int, ...]]]
@@ -147,10 +149,10 @@ def build_sheet(
     columns, read_page = _SHEETS[name]
 
     async def iter_pages() -> AsyncIterator[list[Row]]:
-        after = None
+        cursor = None
         while True:
-            page = _PageRequest(from_ms or 0, _END_MS if to_ms is None else to_ms, after)
-            sheet_rows, after = await books.ask(read_page, officer, page)
+            page = _PageRequest(from_ms or 0, _END_MS if to_ms is None else to_ms, cursor)
+            sheet_rows, cursor = await books.ask(read_page, officer, page)
             if not sheet_rows:
                 return
             yield sheet_rows

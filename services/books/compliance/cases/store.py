@@ -91,14 +91,15 @@ def create_case(
     opened_event: NewEvent,
 ) -> CaseKey:
     """Create a case about an (account, person). The value of `opened_event` is its deadline."""
+    account, person = subject
     key = CaseKey(bank, lock_head(connection, bank).cases + 1)
     connection.execute(update(HEADS).where(HEADS.c.institution == bank).values(cases=key.number))
     connection.execute(
         insert(CASES).values(
             bank=bank,
             number=key.number,
-            account=subject[0],
-            person=subject[1],
+            account=account,
+            person=person,
             opened_ms=opened_event.time_ms,
             version=0,
             deadline_ms=int(opened_event.value),
@@ -113,7 +114,7 @@ def append_event(connection: Connection, vault: Vault, key: CaseKey, event: NewE
     case = connection.execute(select(CASES).where(key.matches())).one()
     number = case.version + 1
     salted_text = (token_hex(_SALT_BYTES) + event.text).encode() if event.text else b""
-    purpose = event_associated_data(key, number)
+    associated_data = event_associated_data(key, number)
     row = {
         "bank": key.bank,
         "case_number": key.number,
@@ -123,7 +124,9 @@ def append_event(connection: Connection, vault: Vault, key: CaseKey, event: NewE
         "author": event.author,
         "value": event.value,
         "alert": event.alert,
-        "sealed": vault.encrypt([case.person], salted_text, purpose) if salted_text else None,
+        "sealed": vault.encrypt([case.person], salted_text, associated_data)
+        if salted_text
+        else None,
     }
     connection.execute(insert(CASE_EVENTS), row)
     connection.execute(
@@ -131,7 +134,8 @@ def append_event(connection: Connection, vault: Vault, key: CaseKey, event: NewE
     )
     action = AccessAction.DECISION if event.kind in DECISIONS else AccessAction.CHANGE
     subject = f"case {key.number} event {number}: {event.kind}"
-    digest = _hash_event((*astuple(key), number, *astuple(event)[:-1]), salted_text)
+    *event_fields, _text = astuple(event)
+    digest = _hash_event((*astuple(key), number, *event_fields), salted_text)
     author = event.author or SERVICE_AUTHOR
     append_access(connection, Access(key.bank, event.time_ms, author, action, subject, digest))
 

@@ -17,7 +17,7 @@ class BasicLimitSimulation:
         self._sent_windows: dict[tuple[bytes, str], Window] = {}
 
     def apply(self, payment: PastPayment) -> RowResult:
-        """Judge a payment, and count it unless it is held or rejected."""
+        """Evaluate a payment, and count it unless it is held or rejected."""
         if not payment.sent:
             return self._rows.apply(payment)
         payer = payment.sent[0].debtor
@@ -32,17 +32,20 @@ class BasicLimitSimulation:
             if result.action < HOLD:
                 self._sent_windows[payer, asset] = window.with_payment(hour, amount_minor)
             return result
-        is_held = payment.may_wait and apply_review_rule(limits, findings, amount_minor)[1]
+        is_held = False
+        if payment.may_wait:
+            _, is_held = apply_review_rule(limits, findings, amount_minor)
         action = HOLD if is_held else REJECT
         worst_finding = max(findings, key=lambda finding: finding.outcome)
-        measurement = (
+        window_s = DAY_S if worst_finding.rule == R04 else 0
+        row_finding = Finding2(
+            worst_finding.rule,
+            worst_finding.version,
+            action,
             Unit.MINOR,
-            DAY_S * (worst_finding.rule == R04),
+            window_s,
             worst_finding.observed_minor,
             worst_finding.threshold_minor,
+            headroom=0,
         )
-        return RowResult(
-            action,
-            payer,
-            Finding2(worst_finding.rule, worst_finding.version, action, *measurement, 0),
-        )
+        return RowResult(action, payer, row_finding)

@@ -77,7 +77,7 @@ def list_incoming_findings(
     rows, cursor = fetch_versions_page(snapshot, table, conditions, query)
     assets = assets_by_code(snapshot, (row.asset for row in rows))
     positions = _find_settled_positions(snapshot, rows)
-    lines = tuple(
+    findings = tuple(
         KnownIncomingFinding(
             height=decode_position(row.position).height,
             time_ms=row.time_ms,
@@ -99,7 +99,7 @@ def list_incoming_findings(
         ALARMS.c.about == GAP_ALERT, ALARMS.c.ended_ms.is_(None)
     )
     has_gap = snapshot.connection.scalar(gap_alert_query.limit(1)) is not None
-    return IncomingPage(lines, cursor, snapshot.as_of, complete_height, has_gap)
+    return IncomingPage(findings, cursor, snapshot.as_of, complete_height, has_gap)
 
 
 def _build_finding(row: Any) -> Finding2:

@@ -140,61 +140,60 @@ def replay_change(
     bank = _validate_replay_request(snapshot, viewer, change, days)
     asset_numbers = _find_affected_assets(snapshot, change)
     replayed_assets = assets_by_number(snapshot, asset_numbers)
-    first_height = (
-        first_height or find_height_at(snapshot, snapshot.as_of.time_ms - days * 86_400_000) + 1
-    )
-    reasons = (
-        (*_STOP_REASONS, *AML_REJECT_REASONS) if change.limits or change.tiers else _STOP_REASONS
-    )
+    if not first_height:
+        start_ms = snapshot.as_of.time_ms - days * 86_400_000
+        first_height = find_height_at(snapshot, start_ms) + 1
+    changes_basic_limits = bool(change.limits or change.tiers)
+    reasons = (*_STOP_REASONS, *AML_REJECT_REASONS) if changes_basic_limits else _STOP_REASONS
     rows, replay_height = _load_past_legs(snapshot, viewer, asset_numbers, first_height, reasons)
-    current = list(
-        iter_current_limit_sets(
-            snapshot, viewer, [asset.code for asset in replayed_assets.values()]
-        )
-    )
-    proposed = [*current, *((bank, limit_set) for limit_set in change.limit_sets)]
+    asset_codes = [asset.code for asset in replayed_assets.values()]
+    current_sets = list(iter_current_limit_sets(snapshot, viewer, asset_codes))
+    proposed_sets = [*current_sets, *((bank, limit_set) for limit_set in change.limit_sets)]
     is_attested = any(
-        MEASURES[row.measure].attested for _, limit_set in proposed for row in limit_set.rows
+        MEASURES[row.measure].attested for _, limit_set in proposed_sets for row in limit_set.rows
     )
     assessments = PastAssessments(snapshot, rows if is_attested else ())
     ledger = _PastLedger(snapshot, viewer, rows, replayed_assets, bank)
-    before, after = _build_simulations(snapshot, ledger, change, current, proposed)
+    old_simulation, new_simulation = _build_simulations(
+        snapshot, ledger, change, current_sets, proposed_sets
+    )
     counts = Counter[tuple[int, int, int]]()
     sums = Counter[tuple[int, int, int]]()
     changed_rows = list[Any]()
     replayed_count = 0
-    stopped = Counter[int]()
-    passed = Counter[int]()
-    skipped = Counter[str]()
+    newly_stopped = Counter[int]()
+    newly_passed = Counter[int]()
+    skipped_measures = Counter[str]()
     for row, payment in ledger.payments(assessments):
-        old_result = before.apply(payment)
-        new_result = after.apply(payment)
+        old_result = old_simulation.apply(payment)
+        new_result = new_simulation.apply(payment)
         replayed_count += 1
-        skipped.update(new_result.skipped)
+        skipped_measures.update(new_result.skipped)
         if old_result.action != new_result.action:
             amount_minor = sum(leg.amount_minor for leg in payment.sent or payment.received)
-            counts[row.asset, old_result.action, new_result.action] += 1
-            sums[row.asset, old_result.action, new_result.action] += amount_minor
-            changed_rows += (
-                [(row, amount_minor, old_result, new_result)]
-                if len(changed_rows) < LISTED_MAX
-                else []
-            )
-        if (old_result.action >= HOLD) != (new_result.action >= HOLD):
-            (stopped if new_result.action >= HOLD else passed)[row.time_ms // 60_000] += 1
+            transition = (row.asset, old_result.action, new_result.action)
+            counts[transition] += 1
+            sums[transition] += amount_minor
+            if len(changed_rows) < LISTED_MAX:
+                changed_rows.append((row, amount_minor, old_result, new_result))
+        was_stopped = old_result.action >= HOLD
+        is_stopped = new_result.action >= HOLD
+        if was_stopped != is_stopped:
+            counts_by_minute = newly_stopped if is_stopped else newly_passed
+            counts_by_minute[row.time_ms // 60_000] += 1
     return Replay(
         first_height=replay_height,
         last_height=snapshot.as_of.height,
         is_partial=replay_height > first_height,
         payments=replayed_count,
-        not_replayed=tuple(sorted(skipped.items())),
+        not_replayed=tuple(sorted(skipped_measures.items())),
         totals=tuple(
-            ReplayTotal(replayed_assets[key[0]], *key[1:], counts[key], sums[key])
-            for key in sorted(counts)
+            ReplayTotal(replayed_assets[asset], old, new, count, sums[asset, old, new])
+            for (asset, old, new), count in sorted(counts.items())
         ),
         differences=tuple(_iter_differences(snapshot, viewer, changed_rows)),
-        stopped=stopped,
-        passed=passed,
+        stopped=newly_stopped,
+        passed=newly_passed,
     )
 
 
@@ -214,8 +213,8 @@ def _build_simulations(
     snapshot: ReadSnapshot,
     ledger: "_PastLedger",
     change: ChangePolicy,
-    current: Sequence[tuple[int | None, LimitSet]],
-    proposed: Sequence[tuple[int | None, LimitSet]],
+    current_sets: Sequence[tuple[int | None, LimitSet]],
+    proposed_sets: Sequence[tuple[int | None, LimitSet]],
 ) -> Sequence[RowSimulation | BasicLimitSimulation]:
     """Return the simulations without and with a change. Scheduled limits apply immediately."""
     tiers: dict[bytes, int] = {tier_change.holder: tier_change.tier for tier_change in change.tiers}
@@ -223,14 +222,13 @@ def _build_simulations(
         account_id: replace(account, tier=tiers.get(account_id, account.tier))
         for account_id, account in ledger.accounts.items()
     }
-    before = RowSimulation(current, ledger.accounts, ledger.customers)
-    after = RowSimulation(proposed, retiered_accounts, ledger.customers)
+    before = RowSimulation(current_sets, ledger.accounts, ledger.customers)
+    after = RowSimulation(proposed_sets, retiered_accounts, ledger.customers)
     if not (change.limits or change.tiers):
         return before, after
     limits = get_current_limits(snapshot)
-    proposed_limits = latest_limits(
-        apply_limit_changes(limits, change, snapshot.as_of.height)
-    ).values()
+    changed_limits = apply_limit_changes(limits, change, snapshot.as_of.height)
+    proposed_limits = latest_limits(changed_limits).values()
     return (
         BasicLimitSimulation(group_limits(limits), before),
         BasicLimitSimulation(group_limits(proposed_limits), after),
@@ -242,9 +240,8 @@ def _validate_replay_request(
 ) -> int | None:
     """Validate a request, and return the bank whose rows change, or None for the network."""
     bank = lookup_participant(snapshot, change.account) if change.for_bank else None
-    if not viewer.can_see_controls(
-        ControlDetail.HIDDEN_ROWS, bank if change.for_bank else viewer.bank
-    ):
+    viewed_bank = bank if change.for_bank else viewer.bank
+    if not viewer.can_see_controls(ControlDetail.HIDDEN_ROWS, viewed_bank):
         raise Refused(
             RejectReason.FORBIDDEN,
             "This token can replay only its own bank's or the network's changes.",
@@ -253,10 +250,11 @@ def _validate_replay_request(
         raise Refused(RejectReason.BAD_REQUEST, "The account that sends the change does not exist.")
     if not 1 <= days <= DAYS_MAX:
         raise Refused(RejectReason.BAD_REQUEST, f"days must be between 1 and {DAYS_MAX}.")
-    for error in filter(
-        None, (find_row_error(row) for limit_set in change.limit_sets for row in limit_set.rows)
-    ):
-        raise Refused(RejectReason.BAD_REQUEST, f"The change has an invalid limit row: {error}.")
+    for limit_set in change.limit_sets:
+        for row in limit_set.rows:
+            if error := find_row_error(row):
+                message = f"The change has an invalid limit row: {error}."
+                raise Refused(RejectReason.BAD_REQUEST, message)
     return bank
 
 
@@ -265,18 +263,15 @@ def iter_current_limit_sets(
 ) -> Iterator[tuple[int | None, LimitSet]]:
     """Yield the visible limit sets in force for some assets, each with its bank or None."""
     table = snapshot.tables.controls.limit_sets
-    visible = or_(
+    is_visible = or_(
         table.c.bank.is_(None), visible_banks_condition(viewer, ControlDetail.HIDDEN_ROWS, table)
     )
-    for row in snapshot.connection.execute(
-        select(table).where(visible, in_force_condition(snapshot, table), table.c.asset.in_(codes))
-    ):
-        yield (
-            row.bank,
-            LimitSet(
-                row.asset, row.tier, row.account or NO_ACCOUNT, decode_rows(row.limit_rows), ZERO
-            ),
-        )
+    query = select(table).where(
+        is_visible, in_force_condition(snapshot, table), table.c.asset.in_(codes)
+    )
+    for row in snapshot.connection.execute(query):
+        account = row.account or NO_ACCOUNT
+        yield row.bank, LimitSet(row.asset, row.tier, account, decode_rows(row.limit_rows), ZERO)
 
 
 def _load_past_legs(
@@ -288,22 +283,21 @@ def _load_past_legs(
 ) -> tuple[list[Any], int]:
     """Return the visible legs that reached the limit rows, oldest first, and their first block."""
     payments = snapshot.tables.payments.c
-    end = last_position(snapshot)
+    end_position = last_position(snapshot)
     period_query = select(payments.position).where(
-        payments.position.between(first_position_in(first_height), end)
+        payments.position.between(first_position_in(first_height), end_position)
     )
     cutoff_position = snapshot.connection.scalar(
         period_query.order_by(payments.position.desc()).offset(SCANNED_MAX).limit(1)
     )
-    first_height = (
-        first_height if cutoff_position is None else decode_position(cutoff_position).height + 1
-    )
+    if cutoff_position is not None:
+        first_height = decode_position(cutoff_position).height + 1
     is_interim = payments.status.in_([int(status) for status in INTERIM_STATUSES])
     query = (
         payment_range(snapshot, (), ())
         .statement.add_columns(payments.digest_end)
         .where(
-            payments.position.between(first_position_in(first_height), end),
+            payments.position.between(first_position_in(first_height), end_position),
             payments.kind.in_((ISSUE, TRANSFER, PAYMENT, INSTRUCTION)),
             payments.asset.in_(sorted(asset_numbers)),
             or_(settled_condition(snapshot), is_interim, payments.reason.in_(sorted(reasons))),
@@ -352,37 +346,30 @@ class _PastLedger:
         self._ids_by_number: dict[int, bytes] = {}
         self.accounts: dict[bytes, _SimulatedAccount] = {}
         self.customers: dict[bytes, bytes] = {}
-        accounts_table, links = snapshot.tables.accounts, snapshot.tables.controls.customers
+        accounts_table = snapshot.tables.accounts
+        links = snapshot.tables.controls.customers
         query = select(accounts_table, links.c.customer).outerjoin(
             links, links.c.account == accounts_table.c.account
         )
         numbers = sorted({number for row in rows for number in (row.payer, row.payee)})
         for start in range(0, len(numbers), LOOKUP_BATCH):
-            batch = snapshot.connection.execute(
-                query.where(accounts_table.c.number.in_(numbers[start : start + LOOKUP_BATCH]))
-            ).all()
-            same_customer = links.c.customer.in_(
-                {account_row.customer for account_row in batch} - {None}
+            in_batch = accounts_table.c.number.in_(numbers[start : start + LOOKUP_BATCH])
+            batch = snapshot.connection.execute(query.where(in_batch)).all()
+            customers = {account_row.customer for account_row in batch} - {None}
+            linked_rows = snapshot.connection.execute(query.where(links.c.customer.in_(customers)))
+            for account_row in (*batch, *linked_rows):
+                self._add_account(account_row, viewer, bank)
+
+    def _add_account(self, row: Any, viewer: Viewer, bank: int | None) -> None:
+        """Record an account's id, and simulate it if it is visible and the change applies to it."""
+        self._ids_by_number[row.number] = row.account
+        is_visible = viewer.can_see_controls(ControlDetail.HIDDEN_ROWS, row.participant)
+        if row.participant is not None and is_visible and bank in (None, row.participant):
+            self.accounts[row.account] = _SimulatedAccount(
+                row.participant, row.tier, row.account, self._get_holdings
             )
-            for account_row in (*batch, *snapshot.connection.execute(query.where(same_customer))):
-                self._ids_by_number[account_row.number] = account_row.account
-                is_visible = viewer.can_see_controls(
-                    ControlDetail.HIDDEN_ROWS, account_row.participant
-                )
-                if (
-                    account_row.participant is not None
-                    and is_visible
-                    and bank in (None, account_row.participant)
-                ):
-                    self.accounts[account_row.account] = _SimulatedAccount(
-                        account_row.participant,
-                        account_row.tier,
-                        account_row.account,
-                        self._get_holdings,
-                    )
-                    self.customers |= (
-                        {account_row.account: account_row.customer} if account_row.customer else {}
-                    )
+            if row.customer:
+                self.customers[row.account] = row.customer
 
     def payments(self, assessments: PastAssessments) -> Iterator[tuple[Any, PastPayment]]:
         """Yield each payment in one asset, with the row of its first leg."""
@@ -400,25 +387,23 @@ class _PastLedger:
                     Credit(payer, self._ids_by_number[row.payee], code, row.amount_minor)
                     for row in asset_rows
                 ]
-                sent = (
-                    legs if first_leg.cause == Cause.TRANSACTION and payer in self.accounts else []
-                )
-                received = [
+                counts_as_sent = first_leg.cause == Cause.TRANSACTION and payer in self.accounts
+                sent_legs = legs if counts_as_sent else []
+                received_legs = [
                     leg
                     for leg in legs
                     if leg.creditor in self.accounts and first_leg.status not in INTERIM_STATUSES
                 ]
-                payment = PastPayment(
-                    first_leg.time_ms, sent, received, _can_be_held(first_leg) is not False
-                )
-                if sent:
+                allows_hold = _can_be_held(first_leg) is not False  # None means unknown.
+                payment = PastPayment(first_leg.time_ms, sent_legs, received_legs, allows_hold)
+                if sent_legs:
                     payment_assessments = assessments.get_assessment(
                         first_leg, self.accounts[payer].participant
                     )
                     payment = payment._replace(
                         assessments=payment_assessments, unanswered=_find_unattested_measures(rows)
                     )
-                if sent or received:
+                if sent_legs or received_legs:
                     yield first_leg, payment
 
     def _get_holdings(self, account_id: bytes, code: str) -> int:

@@ -31,13 +31,12 @@ _LIMIT_VIEWS: Final[Mapping[str, tuple[str, _Query]]] = {
 
 async def show_limits_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the limit rows in force, their changes, or the changes to bank roles."""
-    view = (
-        page_request.query_parameter("view")
-        if page_request.query_parameter("view") in _LIMIT_VIEWS
-        else ""
-    )
+    view = page_request.query_parameter("view")
+    if view not in _LIMIT_VIEWS:
+        view = ""
     query = await _parse_control_query(page_request, ControlDetail.HIDDEN_ROWS)
-    page = await page_request.ask(_LIMIT_VIEWS[view][1], query)
+    _, load_page = _LIMIT_VIEWS[view]
+    page = await page_request.ask(load_page, query)
     views = {name: label for name, (label, _) in _LIMIT_VIEWS.items()}
     banks = {bank.id: bank.name for bank in await page_request.pages.books.load_banks()}
     return page_request.render_page(

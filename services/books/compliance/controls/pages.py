@@ -82,21 +82,17 @@ async def show_account_controls_page(page_request: PageRequest) -> web.StreamRes
     )
     read_usage = page_request.request.app.get(USAGE)
     usage = None if read_usage is None else await read_usage(account)
+    row_usages = usage.limits if usage else ()
     usage_by_row = {
-        (
-            row_usage.asset,
-            row_usage.source,
-            row_usage.measure,
-            row_usage.period,
-            row_usage.per_customer,
-        ): row_usage
-        for row_usage in (usage.limits if usage else ())
+        (row.asset, row.source, row.measure, row.period, row.per_customer): row
+        for row in row_usages
     }
 
     def find_row_usage(limit_set: KnownLimitSet, row: LimitRow) -> RowUsage | None:
-        owner = limit_set.asset.code, limit_set.source.name.lower()
+        source = limit_set.source.name.lower()
         period = Period(row.period).name.lower()
-        return usage_by_row.get((*owner, MEASURES[row.measure].name, period, row.per_customer))
+        measure = MEASURES[row.measure].name
+        return usage_by_row.get((limit_set.asset.code, source, measure, period, row.per_customer))
 
     return page_request.render_page(
         "account_controls.html",
@@ -114,14 +110,14 @@ async def prepare_restriction(page_request: PageRequest) -> web.StreamResponse:
     form = await control_signing.read_bank_form(page_request)
     account = parse_account(page_request.request.match_info["account"])
     controls = await page_request.ask(_load_account_controls, account)
-    add = lift = control_builder.NO_FLAGS
+    flags_to_add = flags_to_lift = control_builder.NO_FLAGS
     if form.get("action") in ACTIONS:
-        add, title, effect = ACTIONS[form["action"]]
+        flags_to_add, title, effect = ACTIONS[form["action"]]
         whole_customer = form.get("scope") == "customer"
         reference = bytes(32)
     else:
         restrictions = _find_restrictions_to_lift(controls, form)
-        lift = reduce(or_, (entry.flags for entry in restrictions))
+        flags_to_lift = reduce(or_, (entry.flags for entry in restrictions))
         whole_customer = bool(restrictions[0].customer)
         reference = restrictions[0].reference
         freed_amounts = [
@@ -130,24 +126,25 @@ async def prepare_restriction(page_request: PageRequest) -> web.StreamResponse:
             if entry.asset
         ]
         title = "Lift restriction"
-        effect = f"Lifts: {format_restrictions(lift)}."
-        effect += f" Frees {' and '.join(freed_amounts)}." if freed_amounts else ""
+        effect = f"Lifts: {format_restrictions(flags_to_lift)}."
+        if freed_amounts:
+            effect += f" Frees {' and '.join(freed_amounts)}."
     if whole_customer and controls.customer is None:
         raise Refused(RejectReason.BAD_FIELD, "This account is not linked to a customer.")
     draft = control_builder.build_restrict(
         Terms.of(page_request.pages.books.genesis),
         account=parse_account(form.get("signer", "")),
         holder=AccountId(account),
-        add=add,
-        lift=lift,
+        add=flags_to_add,
+        lift=flags_to_lift,
         whole_customer=whole_customer,
         reference=reference,
         id=PaymentId(token_bytes(32)),
         now_ms=page_request.now_ms,
         valid_for_ms=control_signing.VALID_MS,
     )
-    facts = [
-        *[("Name", controls.holder.name or "")] * bool(controls.holder.name),
+    facts = [("Name", controls.holder.name)] if controls.holder.name else []
+    facts += [
         ("Account", account.hex()),
         ("Applies to", "All accounts of the customer" if whole_customer else "This account only"),
         ("Effect", effect),
@@ -160,13 +157,11 @@ def _find_restrictions_to_lift(
     controls: AccountControls, form: Mapping[str, str]
 ) -> list[KnownRestriction]:
     """Return the bank's restrictions under the reference that the form names, in all assets."""
-    restrictions = [
-        entry
-        for entry in controls.restrictions
-        if form.get("lift")
-        == f"{'customer' if entry.customer else 'account'}:{entry.reference.hex()}"
-        and not entry.by_authority
-    ]
+    restrictions = []
+    for entry in controls.restrictions:
+        scope = "customer" if entry.customer else "account"
+        if form.get("lift") == f"{scope}:{entry.reference.hex()}" and not entry.by_authority:
+            restrictions.append(entry)
     if not restrictions:
         raise Refused(
             RejectReason.BAD_FIELD,
@@ -182,9 +177,10 @@ def _load_account_controls(
     snapshot: ReadSnapshot, viewer: Viewer, account: bytes
 ) -> AccountControls:
     number = require_readable_account(snapshot, viewer, account)
-    holder = attach_payee_names(
+    parties = attach_payee_names(
         with_payee_names(snapshot), viewer, parties_by_number(snapshot, [number])
-    )[number]
+    )
+    holder = parties[number]
     if not viewer.can_see_controls(ControlDetail.RESTRICTIONS, holder.participant, account):
         raise Refused(RejectReason.FORBIDDEN, "This page is for banks and supervisors.")
     full_query = ControlQuery(account=account, limit=LIMIT_MAX)

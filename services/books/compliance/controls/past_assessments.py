@@ -31,9 +31,7 @@ class PastAssessments:
     def __init__(self, snapshot: ReadSnapshot, payments: Sequence[Any]) -> None:
         """Load what was attested about rows of `payments`, which must be in ledger order."""
         self._attestations: defaultdict[int, list[Any]] = defaultdict(list)
-        self._holders: defaultdict[tuple[int | None, str], list[tuple[int, bytes]]] = defaultdict(
-            list
-        )
+        self._holders: dict[tuple[int | None, str], list[tuple[int, bytes]]] = defaultdict(list)
         """Each assignment of a bank's or the network's role, with its position."""
         self._binding_from = find_binding_orders_position(snapshot.connection, snapshot.tables)
         if not payments:
@@ -41,8 +39,9 @@ class PastAssessments:
         table = snapshot.tables.controls.attestations
         digest_ends = {row.digest_end for row in payments}
         since_ms = payments[0].time_ms - snapshot.genesis.parameters.max_validity_ms
-        span = first_position_in(find_height_at(snapshot, since_ms - 1)), payments[-1].position
-        query = select(table).where(table.c.position.between(*span)).order_by(table.c.position)
+        first_position = first_position_in(find_height_at(snapshot, since_ms - 1))
+        in_period = table.c.position.between(first_position, payments[-1].position)
+        query = select(table).where(in_period).order_by(table.c.position)
         if len(digest_ends) <= FILTERED_PAYMENTS_MAX:
             query = query.where(table.c.digest_end.in_(digest_ends))
         for row in snapshot.connection.execute(query):
@@ -53,21 +52,24 @@ class PastAssessments:
 
     def get_assessment(self, payment: Any, bank: int) -> tuple[Assessment, Assessment]:
         """Return a payment's assessment for the rows of its payer's `bank`, and of the network."""
-        by_service = {
+        assessments_by_service = {
             row.service: Assessment(row.score, row.screening_hit, row.monitoring_hold)
             for row in self._attestations.get(payment.digest_end, ())
             if row.position < payment.position and row.until_ms >= payment.time_ms
         }
-        if not by_service:
+        if not assessments_by_service:
             return NOT_ASSESSED, NOT_ASSESSED
 
         def find_role_holder(role: str, owner: int | None = None) -> bytes | None:
             history = self._holders.get((owner, role), [])
             index = bisect_left(history, (payment.position, b""))
-            return history[index - 1][1] if index and history[index - 1][1] != NO_ACCOUNT else None
+            if index == 0:
+                return None
+            _, holder = history[index - 1]
+            return None if holder == NO_ACCOUNT else holder
 
         def get_service_assessment(service: bytes | None) -> Assessment:
-            return by_service.get(service, NOT_ASSESSED)
+            return assessments_by_service.get(service, NOT_ASSESSED)
 
         bank_assessment = get_service_assessment(find_role_holder(ATTESTER, bank))
         is_binding = self._binding_from is not None and self._binding_from < payment.position

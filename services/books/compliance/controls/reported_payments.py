@@ -34,12 +34,13 @@ def list_reported_payments(
     if not viewer.can_see_controls(ControlDetail.HIDDEN_ROWS, viewer.bank):
         return Page((), snapshot.as_of, None)
     payments = snapshot.tables.payments.c
-    end = last_position(snapshot)
-    end = end if query.before is None else min(end, query.before.position - 1)
+    end_position = last_position(snapshot)
+    if query.before is not None:
+        end_position = min(end_position, query.before.position - 1)
     bank = query.bank if viewer.everything else viewer.bank
     statement = select(payments.position, payments.findings).where(
         payments.findings.is_not(None),
-        payments.position <= end,
+        payments.position <= end_position,
         known_row_condition(snapshot.tables.payments),
     )
     if bank is not None:
@@ -49,22 +50,14 @@ def list_reported_payments(
     rows = snapshot.connection.execute(
         statement.order_by(payments.position.desc()).limit(SCANNED_MAX)
     )
-    for scanned, (position, encoded_findings) in enumerate(rows.all(), start=1):
+    for scanned_count, (position, encoded_findings) in enumerate(rows.all(), start=1):
         outcomes = [finding.outcome for finding in decode_known_findings(encoded_findings)]
-        if REPORT in outcomes + [
-            finding.outcome for finding in decode_limit_findings(encoded_findings)
-        ]:
+        outcomes += [finding.outcome for finding in decode_limit_findings(encoded_findings)]
+        if REPORT in outcomes:
             positions.append(position)
-        if len(positions) == query.limit or scanned == SCANNED_MAX:
+        if len(positions) == query.limit or scanned_count == SCANNED_MAX:
             cursor = decode_position(position)
             break
     legs = load_legs_at(snapshot, viewer, set(positions))
-    return Page(
-        tuple(
-            legs[reported_position][0]
-            for reported_position in positions
-            if legs.get(reported_position)
-        ),
-        snapshot.as_of,
-        cursor,
-    )
+    first_legs = tuple(legs[position][0] for position in positions if legs.get(position))
+    return Page(first_legs, snapshot.as_of, cursor)

@@ -228,9 +228,8 @@ async def _get_customer(request: web.Request) -> web.Response:
     def load_customer(snapshot: ReadSnapshot, viewer: Viewer) -> documents.Customer:
         require_readable_account(snapshot, viewer, account)
         customer = find_customer(snapshot, viewer, account)
-        accounts = [
-            account_id.hex() for account_id in (customer.accounts if customer else (account,))
-        ]
+        account_ids = customer.accounts if customer else (account,)
+        accounts = [account_id.hex() for account_id in account_ids]
         return documents.Customer(
             customer=None if customer is None else customer.pseudonym.hex(),
             accounts=accounts,
@@ -291,9 +290,10 @@ def _decode_change(text: str) -> ChangePolicy:
 
 
 def _serialize_difference(difference: Difference) -> documents.LimitReplayDifference:
-    payment, before, after = difference.payment, difference.before, difference.after
+    payment = difference.payment
+    old_result, new_result = difference.before, difference.after
     asset = require_present(payment.asset, "a replayed payment has no asset")
-    cause = after if after.action else before
+    deciding_result = new_result if new_result.action else old_result
     return documents.LimitReplayDifference(
         place=str(payment.place),
         time_ms=payment.time_ms,
@@ -303,11 +303,13 @@ def _serialize_difference(difference: Difference) -> documents.LimitReplayDiffer
         asset=asset.code,
         exponent=asset.exponent,
         amount_minor=str(difference.amount_minor),
-        before=DECISIONS[before.action],
-        after=DECISIONS[after.action],
+        before=DECISIONS[old_result.action],
+        after=DECISIONS[new_result.action],
         may_wait=difference.may_wait,
-        account=cause.account.hex(),
-        finding=finding_document(require_present(cause.finding, "a row acted without a finding")),
+        account=deciding_result.account.hex(),
+        finding=finding_document(
+            require_present(deciding_result.finding, "a row acted without a finding")
+        ),
     )
 
 
@@ -332,6 +334,14 @@ def _serialize_limit_row(row: LimitRow) -> documents.LimitRow:
 
 def _serialize_limit_set(limit_set: limit_rows.KnownLimitSet) -> documents.LimitSet:
     change = limit_set.change
+    change_document = None
+    if change is not None:
+        change_document = documents.LimitSetChange(
+            place=str(change.place),
+            time_ms=change.time_ms,
+            signed_by=serialize_party(change.actor),
+            rows_before=list(map(_serialize_limit_row, change.rows_before)),
+        )
     return documents.LimitSet(
         source=limit_set.source.name.lower(),
         participant=limit_set.participant,
@@ -340,14 +350,7 @@ def _serialize_limit_set(limit_set: limit_rows.KnownLimitSet) -> documents.Limit
         tier=limit_set.tier,
         account=_format_optional_hex(limit_set.account),
         rows=list(map(_serialize_limit_row, limit_set.rows)),
-        change=None
-        if change is None
-        else documents.LimitSetChange(
-            place=str(change.place),
-            time_ms=change.time_ms,
-            signed_by=serialize_party(change.actor),
-            rows_before=list(map(_serialize_limit_row, change.rows_before)),
-        ),
+        change=change_document,
     )
 
 

@@ -45,16 +45,17 @@ async def record_disposition(
             "with read:own or read:all.",
         )
     alert = await books.ask(require_fraud_alert, viewer, position)
-    author = viewer.name.partition(":")[2] or viewer.name
+    _, _, unprefixed_name = viewer.name.partition(":")
+    author = unprefixed_name or viewer.name
     disposition = DispositionRecord(alert.payment.place.position, institution, is_fraud)
-    concealed_author = await asyncio.to_thread(pseudonymize_subject, books.keys, author)
+    author_pseudonym = await asyncio.to_thread(pseudonymize_subject, books.keys, author)
     subject = f"payment {alert.payment.place}: {'fraud' if is_fraud else 'not fraud'}"
 
     def store(connection: Connection) -> None:
-        store_disposition(connection, disposition, concealed_author, now_ms)
+        store_disposition(connection, disposition, author_pseudonym, now_ms)
         append_access(
             connection,
-            Access(institution, now_ms, concealed_author, AccessAction.DECISION, subject),
+            Access(institution, now_ms, author_pseudonym, AccessAction.DECISION, subject),
         )
 
     await books.database.write_durably(store)

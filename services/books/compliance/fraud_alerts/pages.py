@@ -75,13 +75,15 @@ def load_day_fraud_alerts(
     recently_reviewed = list_alerts_reviewed_between(
         snapshot, viewer, day.from_ms, day.to_ms, REVIEWED_MAX + 1
     )
-    reviewed = {alert.payment.place: alert for alert in (*recently_reviewed, *reviewed_page.lines)}
+    reviewed_alerts = {
+        alert.payment.place: alert for alert in (*recently_reviewed, *reviewed_page.lines)
+    }
     return DayFraudAlerts(
         open=_group_by_payer(open_page.lines),
         earlier=open_page.next,
         has_more=open_page.next is not None and open_page.searched_to is None,
-        reviewed=_group_by_payer(list(reviewed.values())[:REVIEWED_MAX]),
-        has_more_judged=len(reviewed) > REVIEWED_MAX or reviewed_page.next is not None,
+        reviewed=_group_by_payer(list(reviewed_alerts.values())[:REVIEWED_MAX]),
+        has_more_judged=len(reviewed_alerts) > REVIEWED_MAX or reviewed_page.next is not None,
     )
 
 
@@ -95,9 +97,8 @@ async def submit_disposition(page_request: PageRequest) -> web.StreamResponse:
     position = parse_position(page_request.request.match_info["place"])
     raw_form = await page_request.request.post()
     form = {name: value for name, value in raw_form.items() if isinstance(value, str)}
-    if not page_request.pages.sessions.is_csrf_token_valid(
-        page_request.request.cookies.get(CSRF_COOKIE, ""), form.get("mark", "")
-    ):
+    csrf_cookie = page_request.request.cookies.get(CSRF_COOKIE, "")
+    if not page_request.pages.sessions.is_csrf_token_valid(csrf_cookie, form.get("mark", "")):
         raise Refused(RejectReason.FORBIDDEN, "This form did not come from this site.")
     if form.get("fraud") not in FRAUD_CHOICES:
         raise Refused(RejectReason.BAD_FIELD, "Choose whether the payment was fraud.")
@@ -113,14 +114,13 @@ async def save_user_disposition(
 
     `position` is the payment's ledger position. See `record_disposition`.
     """
-    books, compliance = page_request.pages.books, page_request.identity.compliance
     await record_disposition(
-        books,
+        page_request.pages.books,
         page_request.viewer,
         position,
         page_request.now_ms,
         is_fraud=is_fraud,
-        compliance=compliance,
+        compliance=page_request.identity.compliance,
     )
 
 

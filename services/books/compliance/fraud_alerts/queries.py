@@ -97,23 +97,24 @@ def query_fraud_alerts(
     if not _can_read_fraud_alerts(snapshot, viewer):
         return Page((), snapshot.as_of, None)
     position = NOTICES.c.position
-    (first, last) = _find_position_range(snapshot, alert_query)
+    min_position, max_position = _find_position_range(snapshot, alert_query)
     high_scores = select(NOTICES).where(*_high_score_conditions(viewer)).order_by(position.desc())
     positions_in_range = high_scores.with_only_columns(position).where(
-        position.between(first, last)
+        position.between(min_position, max_position)
     )
     first_unscanned = snapshot.connection.scalar(
         positions_in_range.offset(SCANNED_ALERTS_MAX).limit(1)
     )
-    first = first if first_unscanned is None else first_unscanned + 1
+    if first_unscanned is not None:
+        min_position = first_unscanned + 1
     statement = high_scores.where(
-        position.between(first, last), _reviewed_condition(viewer, alert_query)
+        position.between(min_position, max_position), _reviewed_condition(viewer, alert_query)
     )
     rows = snapshot.connection.execute(statement.limit(alert_query.limit + 1)).all()
     alerts = tuple(_iter_alert_views(snapshot, viewer, rows[: alert_query.limit]))
     if len(rows) > alert_query.limit:
         return Page(alerts, snapshot.as_of, decode_position(rows[alert_query.limit - 1].position))
-    scan_cursor = None if first_unscanned is None else decode_position(first)
+    scan_cursor = None if first_unscanned is None else decode_position(min_position)
     return Page(alerts, snapshot.as_of, scan_cursor, scan_cursor)
 
 
@@ -156,27 +157,28 @@ def load_fraud_alerts_at(
 
 
 def find_fraud_alert(
-    snapshot: ReadSnapshot, viewer: Viewer, known_payment: KnownPayment
+    snapshot: ReadSnapshot, viewer: Viewer, payment: KnownPayment
 ) -> FraudAlertView | None:
     """Return a payment's fraud alert, or None if it has none that the viewer may see.
 
-    For a held payment, `known_payment` may also be its final outcome.
+    For a held payment, `payment` may also be its final outcome.
     """
-    places = [known_payment.place]
-    if known_payment.cause != Cause.TRANSACTION:
+    positions = [payment.place]
+    if payment.cause != Cause.TRANSACTION:
         waits = snapshot.tables.waits.c
         hold_position = snapshot.connection.scalar(
             select(waits.position)
             .where(
-                waits.payer == lookup_account_number(snapshot, known_payment.payer.account),
-                waits.position < known_payment.place.position,
-                waits.ended == known_payment.place.position,
+                waits.payer == lookup_account_number(snapshot, payment.payer.account),
+                waits.position < payment.place.position,
+                waits.ended == payment.place.position,
             )
             .order_by(waits.position.desc())
             .limit(1)
         )
-        places += [] if hold_position is None else [decode_position(hold_position)]
-    alerts = load_fraud_alerts_at(snapshot, viewer, places)
+        if hold_position is not None:
+            positions.append(decode_position(hold_position))
+    alerts = load_fraud_alerts_at(snapshot, viewer, positions)
     return alerts[min(alerts)] if alerts else None
 
 
@@ -204,11 +206,9 @@ def get_fraud_service_status(
     """Return the current status of the fraud service, or None if it never ran or the viewer is a
     customer.
     """
-    report = (
-        read_last_health_report(snapshot.connection)
-        if _can_read_fraud_alerts(snapshot, viewer)
-        else None
-    )
+    if not _can_read_fraud_alerts(snapshot, viewer):
+        return None
+    report = read_last_health_report(snapshot.connection)
     if report is None:
         return None
     health, reported_ms = report
@@ -283,25 +283,25 @@ def _iter_alert_views(
         snapshot, {position for position, _ in dispositions}
     )
     for row in rows:
-        known_payment = payments.get(row.position)
-        if known_payment is None or not _can_see_alert(viewer, known_payment):
+        payment = payments.get(row.position)
+        if payment is None or not _can_see_alert(viewer, payment):
             continue
-        bank = known_payment.payer.participant
+        bank = payment.payer.participant
         own_key = (row.position, viewer_institution(viewer))
         bank_key = (row.position, bank)
+        bank_history = earlier_dispositions.get(bank_key, ())
+        end_position = end_positions.get(row.position)
         yield FraudAlertView(
-            payment=known_payment,
-            ended=final_payments.get(end_positions.get(row.position, -1)),
+            payment=payment,
+            ended=None if end_position is None else final_payments.get(end_position),
             score=row.score,
             is_high=row.is_high,
             model=row.model,
-            reasons=_format_reasons(viewer, known_payment, _REASONS_DECODER.decode(row.reasons)),
+            reasons=_format_reasons(viewer, payment, _REASONS_DECODER.decode(row.reasons)),
             verdict=dispositions.get(own_key),
             bank_verdict=dispositions.get(bank_key) if viewer.everything else None,
             earlier_verdicts=tuple(earlier_dispositions.get(own_key, ())),
-            earlier_bank_verdicts=tuple(earlier_dispositions.get(bank_key, ()))
-            if viewer.everything
-            else (),
+            earlier_bank_verdicts=tuple(bank_history) if viewer.everything else (),
         )
 
 
@@ -320,15 +320,14 @@ def _can_see_alert(viewer: Viewer, known_payment: KnownPayment) -> bool:
 
 
 def _format_reasons(
-    viewer: Viewer, known_payment: KnownPayment, reasons: Iterable[Reason]
+    viewer: Viewer, payment: KnownPayment, reasons: Iterable[Reason]
 ) -> tuple[str, ...]:
     """Return the reasons for a score as text, hiding details about another bank's payee.
 
     All such reasons collapse into one generic reason, in the position of the first.
     """
-    owns_payee = known_payment.payee is not None and viewer.owns(
-        known_payment.payee.account, known_payment.payee.participant
-    )
+    payee = payment.payee
+    owns_payee = payee is not None and viewer.owns(payee.account, payee.participant)
     texts = (
         REDACTED_REASON if reason.is_of_payee and not owns_payee else reason.text
         for reason in reasons

@@ -114,10 +114,10 @@ _JUDGED_VALUES: Final = {None: None, "true": True, "false": False}
 
 async def list_fraud_alerts(request: web.Request) -> web.Response:
     """Return one page of fraud alerts and the status of the fraud service."""
-    parts = request.app[BOOKS]
+    deps = request.app[BOOKS]
     viewer = get_viewer(request)
-    alert_query = _parse_alert_query(read_query_params(request, _QUERY_PARAMS), parts.zone)
-    now_ms = parts.now_ms()
+    alert_query = _parse_alert_query(read_query_params(request, _QUERY_PARAMS), deps.zone)
+    now_ms = deps.now_ms()
     page, service_status = await run_query(
         request,
         lambda snapshot: (

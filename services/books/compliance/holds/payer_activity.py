@@ -35,11 +35,11 @@ def summarize_activity_since_holds(
 
     `holds` are rows of the `waits` table. The result is keyed by transaction digest.
     """
-    by_payer: dict[int, list[AnyRow]] = defaultdict(list)
+    holds_by_payer: dict[int, list[AnyRow]] = defaultdict(list)
     for hold in holds:
-        by_payer[hold.payer].append(hold)
+        holds_by_payer[hold.payer].append(hold)
     activity_by_digest = {}
-    for payer, payer_holds in by_payer.items():
+    for payer, payer_holds in holds_by_payer.items():
         later_payments = _load_later_payments(
             snapshot, payer, min(hold.position for hold in payer_holds)
         )
@@ -54,7 +54,7 @@ def summarize_activity_since_holds(
 
 
 def _load_later_payments(
-    snapshot: ReadSnapshot, payer: int, after: int
+    snapshot: ReadSnapshot, payer: int, after_position: int
 ) -> Mapping[Asset, Sequence[AnyRow]]:
     """Return the payer's settled and still-held payments after a position, by asset, newest
     first.
@@ -62,17 +62,17 @@ def _load_later_payments(
     entries = snapshot.tables.entries.c
     payments = snapshot.tables.payments.c
     waits = snapshot.tables.waits.c
-    end = last_position_in(snapshot.as_of.height)
-    columns = select(payments.position, payments.payee, payments.amount_minor, payments.status)
-    settled_query = columns.join_from(
+    end_position = last_position_in(snapshot.as_of.height)
+    base_query = select(payments.position, payments.payee, payments.amount_minor, payments.status)
+    settled_query = base_query.join_from(
         snapshot.tables.entries, snapshot.tables.payments, entry_join_condition(snapshot)
     ).where(
         entries.account == payer,
         is_payer_entry(snapshot),
-        entries.position.between(after + 1, end),
+        entries.position.between(after_position + 1, end_position),
         settled_condition(snapshot),
     )
-    held_query = columns.add_columns(waits.asset).join_from(
+    held_query = base_query.add_columns(waits.asset).join_from(
         snapshot.tables.waits,
         snapshot.tables.payments,
         (payments.position == waits.position) & (payments.leg == waits.leg),
@@ -81,18 +81,12 @@ def _load_later_payments(
         held_query.where(
             waits.payer == payer,
             review_condition(snapshot),
-            waits.position.between(after + 1, end),
-            waits.ended.is_(None) | (waits.ended > end),
+            waits.position.between(after_position + 1, end_position),
+            waits.ended.is_(None) | (waits.ended > end_position),
         )
     ).all()
-    held_assets = assets_by_number(
-        snapshot,
-        [
-            asset_number
-            for asset_number in list_held_assets(snapshot, payer)
-            if asset_number != NO_ASSET
-        ],
-    )
+    asset_numbers = [number for number in list_held_assets(snapshot, payer) if number != NO_ASSET]
+    held_assets = assets_by_number(snapshot, asset_numbers)
     rows_by_asset = {}
     for number, asset in sorted(held_assets.items(), key=lambda pair: pair[1].code):
         query = settled_query.where(entries.asset == number).order_by(entries.position.desc())
@@ -102,23 +96,28 @@ def _load_later_payments(
 
 
 def _summarize_activity(hold: AnyRow, asset: Asset, rows: Sequence[AnyRow]) -> PayerActivity:
-    settled_payments, held_amounts = [], []
-    since, payee = hold.position, hold.payee
+    """Total the payer's settled and held payments that came after a hold."""
+    settled_payments = []
+    held_amounts = []
+    hold_position = hold.position
+    payee = hold.payee
     for position, row_payee, amount_minor, status, *_ in rows:
-        if position <= since:
+        if position <= hold_position:
             continue
         if status == Status.SETTLED:
             settled_payments.append((row_payee, amount_minor))
         else:
             held_amounts.append(amount_minor)
-    counted = settled_payments[:SETTLED_MAX]
-    to_payee = [amount_minor for row_payee, amount_minor in counted if row_payee == payee]
+    counted_payments = settled_payments[:SETTLED_MAX]
+    amounts_to_payee = [
+        amount_minor for row_payee, amount_minor in counted_payments if row_payee == payee
+    ]
     return PayerActivity(
         asset=asset,
-        payments=len(counted),
-        total_minor=sum(amount_minor for _, amount_minor in counted),
-        to_this_payee=len(to_payee),
-        to_this_payee_minor=sum(to_payee),
+        payments=len(counted_payments),
+        total_minor=sum(amount_minor for _, amount_minor in counted_payments),
+        to_this_payee=len(amounts_to_payee),
+        to_this_payee_minor=sum(amounts_to_payee),
         is_partial=len(settled_payments) > SETTLED_MAX,
         held=len(held_amounts),
         held_minor=sum(held_amounts),

@@ -62,22 +62,17 @@ def query_held_payments(
 def list_ended_holds(
     snapshot: ReadSnapshot,
     viewer: Viewer,
-    first: int,
-    last: int,
+    first_height: int,
+    last_height: int,
     limit: int = CASES_MAX,
     after: Place | None = None,
 ) -> CasePage:
-    """Return one page of the holds that ended in blocks `first` to `last`, oldest hold first."""
-    ended = snapshot.tables.waits.c.ended
-    end = min(last_position_in(last), last_position_in(snapshot.as_of.height))
-    return _read_hold_page(
-        snapshot,
-        viewer,
-        ended.between(first_position_in(first), end),
-        limit,
-        after,
-        with_activity=False,
+    """Return one page of the holds that ended in an inclusive block range, oldest hold first."""
+    end_position = min(last_position_in(last_height), last_position_in(snapshot.as_of.height))
+    ended_in_range = snapshot.tables.waits.c.ended.between(
+        first_position_in(first_height), end_position
     )
+    return _read_hold_page(snapshot, viewer, ended_in_range, limit, after, with_activity=False)
 
 
 def count_expiring_holds(snapshot: ReadSnapshot, before_ms: int) -> int:
@@ -109,38 +104,38 @@ def _read_hold_page(
     if not 1 <= limit <= CASES_MAX:
         raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {CASES_MAX}.")
     position = snapshot.tables.waits.c.position
-    visible = select(snapshot.tables.waits).where(
+    holds_query = select(snapshot.tables.waits).where(
         condition, review_case_condition(snapshot), _visible_holds_condition(snapshot, viewer)
     )
-    after_cursor = visible if after is None else visible.where(position > after.position)
-    rows = snapshot.connection.execute(after_cursor.order_by(position).limit(limit + 1)).all()
+    page_query = holds_query if after is None else holds_query.where(position > after.position)
+    rows = snapshot.connection.execute(page_query.order_by(position).limit(limit + 1)).all()
     has_more = len(rows) > limit
     total = len(rows)
     if has_more or after is not None:
-        total = snapshot.connection.scalar(visible.with_only_columns(func.count(position))) or 0
+        total = snapshot.connection.scalar(holds_query.with_only_columns(func.count(position))) or 0
     cursor = decode_position(rows[limit - 1].position) if has_more else None
-    return CasePage(
-        _build_review_cases(snapshot, viewer, rows[:limit], with_activity), total, cursor
-    )
+    cases = _build_review_cases(snapshot, viewer, rows[:limit], with_activity)
+    return CasePage(cases, total, cursor)
 
 
 def _build_review_cases(
     snapshot: ReadSnapshot, viewer: Viewer, rows: Sequence[Any], with_activity: bool
 ) -> tuple[Case, ...]:
-    end = last_position_in(snapshot.as_of.height)
+    """Convert rows of held payments into review cases, with the details that the viewer may see."""
+    end_position = last_position_in(snapshot.as_of.height)
     positions = {row.position for row in rows} | {row.ended for row in rows if row.ended}
     legs = load_legs_at(snapshot, viewer, positions)
     payments = {position: position_legs[0] for position, position_legs in legs.items()}
     decisions = _load_review_decisions(snapshot, rows)
     is_reviewer = with_activity and not viewer.is_customer
-    open_holds = [row for row in rows if row.ended is None or row.ended > end]
+    open_holds = [row for row in rows if row.ended is None or row.ended > end_position]
     activity = summarize_activity_since_holds(snapshot, open_holds) if is_reviewer else {}
     cases = []
     for row in rows:
         payment = payments.get(row.position)
         if payment is None:
             continue
-        ended = payments.get(row.ended) if row.ended is not None and row.ended <= end else None
+        has_ended = row.ended is not None and row.ended <= end_position
         payee = payment.payee
         side = viewer.get_side(
             payment.payer.account,
@@ -149,16 +144,17 @@ def _build_review_cases(
             None if payee is None else payee.participant,
         )
         can_review = PaymentDetail.FINDINGS in VISIBLE_DETAILS[side]
+        typical_activity = None
+        if can_review and with_activity:
+            typical_activity = _summarize_typical_activity(snapshot, row)
         cases.append(
             Case(
                 payment=payment,
                 digest=row.digest,
                 until_ms=row.until_ms,
-                ended=ended,
+                ended=payments.get(row.ended) if has_ended else None,
                 decisions=decisions.get(row.digest, ()) if can_review else (),
-                usual=_summarize_typical_activity(snapshot, row)
-                if can_review and with_activity
-                else None,
+                usual=typical_activity,
                 since_held=activity.get(row.digest) if can_review else None,
                 legs=tuple(legs[row.position]) if payment.kind == INSTRUCTION else (),
             )
@@ -216,30 +212,23 @@ def _load_review_decisions(
         return {}
     payments = snapshot.tables.payments.c
     blocks = snapshot.tables.blocks.c
-    end = last_position_in(snapshot.as_of.height)
-    reviewers = {
-        row.position: row.payer
-        for row in snapshot.connection.execute(
-            select(payments.position, payments.payer).where(
-                payments.position.in_(sorted(positions))
-            )
-        )
-        if row.position <= end
-    }
-    heights = {decode_position(position).height for position in reviewers}
-    block_times = dict(
-        tuple(row)
-        for row in snapshot.connection.execute(
-            select(blocks.height, blocks.time_ms).where(blocks.height.in_(sorted(heights)))
-        )
+    end_position = last_position_in(snapshot.as_of.height)
+    reviewer_rows = snapshot.connection.execute(
+        select(payments.position, payments.payer).where(payments.position.in_(sorted(positions)))
     )
-    people = parties_by_number(snapshot, set(reviewers.values()))
+    reviewers = {row.position: row.payer for row in reviewer_rows if row.position <= end_position}
+    heights = {decode_position(position).height for position in reviewers}
+    block_rows = snapshot.connection.execute(
+        select(blocks.height, blocks.time_ms).where(blocks.height.in_(sorted(heights)))
+    )
+    block_times = {row.height: row.time_ms for row in block_rows}
+    parties = parties_by_number(snapshot, set(reviewers.values()))
     return {
         row.digest: tuple(
             ReviewDecision(
                 decode_position(decision_position),
                 block_times[decode_position(decision_position).height],
-                people[reviewers[decision_position]],
+                parties[reviewers[decision_position]],
             )
             for decision_position in (row.first_decision, row.decision)
             if decision_position in reviewers
@@ -248,12 +237,13 @@ def _load_review_decisions(
     }
 
 
-def _summarize_typical_activity(snapshot: ReadSnapshot, row: Any) -> TypicalActivity:
+def _summarize_typical_activity(snapshot: ReadSnapshot, hold: Any) -> TypicalActivity:
     """Summarize the payer's settled payments in this asset before the held payment."""
-    entries, payments = snapshot.tables.entries.c, snapshot.tables.payments.c
+    entries = snapshot.tables.entries.c
+    payments = snapshot.tables.payments.c
     blocks = snapshot.tables.blocks.c
     held_at_ms = snapshot.connection.scalar(
-        select(blocks.time_ms).where(blocks.height == decode_position(row.position).height)
+        select(blocks.time_ms).where(blocks.height == decode_position(hold.position).height)
     )
     first_block_query = (
         select(blocks.height)
@@ -268,10 +258,10 @@ def _summarize_typical_activity(snapshot: ReadSnapshot, row: Any) -> TypicalActi
             snapshot.tables.entries, snapshot.tables.payments, entry_join_condition(snapshot)
         )
         .where(
-            entries.account == row.payer,
-            entries.asset == row.asset,
+            entries.account == hold.payer,
+            entries.asset == hold.asset,
             is_payer_entry(snapshot),
-            entries.position.between(first_position_in(first_height), row.position - 1),
+            entries.position.between(first_position_in(first_height), hold.position - 1),
             payments.status == int(Status.SETTLED),
         )
         .order_by(entries.position.desc())
@@ -283,5 +273,5 @@ def _summarize_typical_activity(snapshot: ReadSnapshot, row: Any) -> TypicalActi
         days=TYPICAL_ACTIVITY_DAYS,
         largest_minor=max(amounts, default=0),
         typical_minor=median_low(amounts) if amounts else 0,
-        to_this_payee=sum(payment.payee == row.payee for payment in sent_payments),
+        to_this_payee=sum(payment.payee == hold.payee for payment in sent_payments),
     )

@@ -56,22 +56,18 @@ async def list_held_payments(request: web.Request) -> web.Response:
         snapshot: ReadSnapshot, viewer: Viewer
     ) -> tuple[view_models.CasePage, view_models.AsOf]:
         if digest is not None:
-            return view_models.CasePage(
-                (require_held_payment(snapshot, viewer, digest),), 1, None
-            ), snapshot.as_of
+            case = require_held_payment(snapshot, viewer, digest)
+            return view_models.CasePage((case,), total=1, next=None), snapshot.as_of
         if "since" not in query:
             return query_held_payments(snapshot, viewer, limit, after), snapshot.as_of
-        first_height = (
-            find_height_at(snapshot, parse_time_parameter(query["since"], "since", zone) - 1) + 1
-        )
+        since_ms = parse_time_parameter(query["since"], "since", zone)
+        first_height = find_height_at(snapshot, since_ms - 1) + 1
         last_height = snapshot.as_of.height
         if "until" in query:
-            last_height = find_height_at(
-                snapshot, parse_time_parameter(query["until"], "until", zone) - 1
-            )
-        return list_ended_holds(
-            snapshot, viewer, first_height, last_height, limit, after
-        ), snapshot.as_of
+            until_ms = parse_time_parameter(query["until"], "until", zone)
+            last_height = find_height_at(snapshot, until_ms - 1)
+        ended_holds = list_ended_holds(snapshot, viewer, first_height, last_height, limit, after)
+        return ended_holds, snapshot.as_of
 
     page, as_of = await run_query(request, read_page, get_viewer(request))
     document = documents.Cases(

@@ -142,6 +142,10 @@ def _build_restrictions(
     restrictions = []
     for row in rows:
         customer = None if len(row.subject) == _ACCOUNT_BYTES else row.subject
+        if customer:
+            accounts = list_linked_accounts(snapshot, viewer, row.bank, customer)
+        else:
+            accounts = (row.subject,)
         restrictions.append(
             KnownRestriction(
                 place=decode_position(row.position),
@@ -151,9 +155,7 @@ def _build_restrictions(
                 participant=row.bank,
                 bank=bank_name(snapshot, row.bank),
                 customer=customer,
-                accounts=list_linked_accounts(snapshot, viewer, row.bank, customer)
-                if customer
-                else (row.subject,),
+                accounts=accounts,
                 by_authority=row.by_authority,
                 reference=row.reference,
                 flags=RestrictionFlag(row.flags),

@@ -237,12 +237,12 @@ def add_hit(
 ) -> Hit:
     """Store a new, open hit."""
     hit = Hit(
-        urandom(ID_BYTES),
-        vault.get_or_create_person(*party.marks),
-        "open",
-        now_ms,
-        party,
-        (*matches,),
+        id=urandom(ID_BYTES),
+        person=vault.get_or_create_person(*party.marks),
+        state="open",
+        found_ms=now_ms,
+        party=party,
+        matches=tuple(matches),
     )
     row = {"id": hit.id, "bank": bank, "account": party.account, "found_ms": now_ms}
     connection.execute(insert(HITS), row | {"state": hit.state} | _encrypt_hit(vault, hit))

@@ -117,24 +117,20 @@ def activate_list(connection: Connection, list_version: ListVersion, content: by
     """Put a list in force and return its stored version. Unchanged content keeps its version."""
     same_list = LISTS.c.bank == list_version.bank, LISTS.c.name == list_version.name
     # The content is rewritten even if it is unchanged, which repairs a corrupt copy.
-    is_unchanged = connection.execute(
+    result = connection.execute(
         update(LISTS)
         .where(*same_list, LISTS.c.ended_ms.is_(None), LISTS.c.digest == list_version.digest)
         .values(
             checked_ms=list_version.checked_ms, published=list_version.published, content=content
         )
-    ).rowcount
-    if not is_unchanged:
-        deactivate_list(connection, list_version.bank, list_version.name, list_version.imported_ms)
-        version = (connection.scalar(select(func.max(LISTS.c.version)).where(*same_list)) or 0) + 1
-        connection.execute(
-            insert(LISTS), list_version._asdict() | {"version": version, "content": content}
-        )
-    return next(
-        stored
-        for stored in list_versions(connection, list_version.bank)
-        if stored.name == list_version.name
     )
+    if result.rowcount == 0:
+        deactivate_list(connection, list_version.bank, list_version.name, list_version.imported_ms)
+        last_version = connection.scalar(select(func.max(LISTS.c.version)).where(*same_list)) or 0
+        row = list_version._asdict() | {"version": last_version + 1, "content": content}
+        connection.execute(insert(LISTS), row)
+    active_versions = list_versions(connection, list_version.bank)
+    return next(version for version in active_versions if version.name == list_version.name)
 
 
 def deactivate_list(connection: Connection, bank: int, name: str, now_ms: int) -> bool:

@@ -50,28 +50,36 @@ def add_requests(
     connection: Connection, vault: Vault, requests: Sequence[ScreeningRequest]
 ) -> None:
     """Store requests, replacing any with the same keys. Those of erased people are dropped."""
-    living_people = vault.filter_not_erased(
+    unerased_people = vault.filter_not_erased(
         person for request in requests for person in request.people
     )
-    requests = list(
-        {
-            request.key: request for request in requests if living_people.issuperset(request.people)
-        }.values()
-    )
+    requests_by_key = {
+        request.key: request for request in requests if unerased_people.issuperset(request.people)
+    }
+    requests = list(requests_by_key.values())
     if not requests:
         return
     delete_requests(connection, [request.key for request in requests])
     ciphertexts = vault.encrypt_many(
-        (request.people, msgspec.msgpack.encode(request.parties), _request_purpose(request.key))
+        (
+            request.people,
+            msgspec.msgpack.encode(request.parties),
+            _request_associated_data(request.key),
+        )
         for request in requests
     )
     rows = [
         {
-            name: getattr(request, name)
-            for name in ("key", "bank", "account", "position", "until_ms")
+            "key": request.key,
+            "bank": request.bank,
+            "account": request.account,
+            "position": request.position,
+            "until_ms": request.until_ms,
+            "people": b"".join(request.people),
+            "sealed": ciphertext,
+            "is_screened": False,
         }
-        | {"people": b"".join(request.people), "sealed": data, "is_screened": False}
-        for request, data in zip(requests, ciphertexts, strict=True)
+        for request, ciphertext in zip(requests, ciphertexts, strict=True)
     ]
     connection.execute(insert(REQUESTS), rows)
     link_records(
@@ -156,7 +164,7 @@ def _read_requests(
         for row in rows
     ]
     contents = vault.decrypt_many(
-        (subject_ids, row.sealed, _request_purpose(row.key))
+        (subject_ids, row.sealed, _request_associated_data(row.key))
         for row, subject_ids in zip(rows, people, strict=True)
     )
     parties = [() if content is None else _PARTIES.decode(content) for content in contents]
@@ -168,5 +176,5 @@ def _read_requests(
     ]
 
 
-def _request_purpose(key: bytes) -> str:
+def _request_associated_data(key: bytes) -> str:
     return f"{KIND} {key.hex()}"

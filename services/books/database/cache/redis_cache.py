@@ -50,11 +50,11 @@ class RedisCache:
         self._write_queue: Queue[tuple[bytes, bytes]] = Queue(QUEUED_WRITES_MAX)
         Thread(target=self._run_writer, name="books-cache", daemon=True).start()
 
-    def get(self, question: bytes) -> bytes | None:
+    def get(self, key: bytes) -> bytes | None:
         """Return the cached value, or None if it is missing, not authentic or Redis is too slow."""
         if time.monotonic() < self._backoff_until_s:
             return None
-        redis_key = self._cipher.derive_redis_key(question)
+        redis_key = self._cipher.derive_redis_key(key)
         try:
             ciphertext = self._redis.get(redis_key)
         except self._error_types as error:
@@ -76,6 +76,7 @@ class RedisCache:
             self._metrics.dropped.inc()
 
     def _run_writer(self) -> None:
+        """Write queued entries to Redis in batches, dropping them while Redis is failing."""
         while True:
             entries = [self._write_queue.get()]
             while len(entries) < WRITE_BATCH_MAX:

@@ -87,12 +87,12 @@ _DECODER: Final = msgpack.Decoder(StoredApproval)
 def save_approval(connection: Connection, vault: Vault, approval: StoredApproval) -> None:
     """Insert or replace an approval. The caller must hold the lock on the bank's access log."""
     transaction = approval.transaction
-    people = lookup_account_owners(vault, [transaction.account])
-    purpose = approval_associated_data(transaction.account, transaction.id)
+    owners = lookup_account_owners(vault, [transaction.account])
+    associated_data = approval_associated_data(transaction.account, transaction.id)
     is_open = not (approval.is_complete or approval.is_closed)
     values = {
-        "people": encode_people(people),
-        "sealed": vault.encrypt(people, msgpack.encode(approval), purpose),
+        "people": encode_people(owners),
+        "sealed": vault.encrypt(owners, msgpack.encode(approval), associated_data),
         "open_until_ms": transaction.valid_until_ms if is_open else 0,
     }
     statement = update(APPROVALS).where(APPROVALS.c.digest == approval.digest).values(values)

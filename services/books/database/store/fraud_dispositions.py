@@ -59,14 +59,13 @@ def store_disposition(
     that payment, if any, to the history table.
     """
     columns = VERDICTS.c
-    previous = connection.execute(
+    previous_row = connection.execute(
         delete(VERDICTS)
         .where(columns.position == disposition.position, columns.house == disposition.house)
         .returning(*columns)
     ).one_or_none()
-    if previous is not None:
-        connection.execute(insert(VERDICT_HISTORY), previous._asdict())
-    name = author.replace("\0", "")[:AUTHOR_MAX]
-    connection.execute(
-        insert(VERDICTS), disposition._asdict() | {"author": name, "said_ms": now_ms}
-    )
+    if previous_row is not None:
+        connection.execute(insert(VERDICT_HISTORY), previous_row._asdict())
+    author_name = author.replace("\0", "")[:AUTHOR_MAX]
+    row = disposition._asdict() | {"author": author_name, "said_ms": now_ms}
+    connection.execute(insert(VERDICTS), row)

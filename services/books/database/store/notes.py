@@ -116,8 +116,8 @@ def decrypt_note_rows(vault: Vault, rows: Iterable[Row[Any]]) -> list[tuple[Row[
 def conceal_plain_authors(connection: Connection, vault: Vault) -> None:
     """Replace author names that earlier releases stored in plaintext with pseudonyms."""
     query = select(NOTES).order_by(NOTES.c.number)
-    oldest = decrypt_note_rows(vault, connection.execute(query.limit(NOTES_SHOWN_MAX)))
-    if all(is_pseudonym(note.author) for _, note in oldest):
+    oldest_notes = decrypt_note_rows(vault, connection.execute(query.limit(NOTES_SHOWN_MAX)))
+    if all(is_pseudonym(note.author) for _, note in oldest_notes):
         return
     for row, note in decrypt_note_rows(vault, connection.execute(query)):
         if not is_pseudonym(note.author):

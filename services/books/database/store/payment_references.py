@@ -51,16 +51,16 @@ def normalize_reference(text: str) -> str:
 
     Raises `Refused(BAD_FIELD)` if it is empty, is too long or contains control characters.
     """
-    cleaned = "".join(character for character in text if character not in BIDI_CONTROLS).strip()
+    reference = "".join(character for character in text if character not in BIDI_CONTROLS).strip()
     is_printable = all(
         character in INVISIBLE_CHARACTERS or category(character) == "Zs" or character.isprintable()
-        for character in cleaned
+        for character in reference
     )
-    if not plain(cleaned) or len(text) > TEXT_MAX or not is_printable:
+    if not plain(reference) or len(text) > TEXT_MAX or not is_printable:
         raise Refused(
             RejectReason.BAD_FIELD, f"a reference must have 1 to {TEXT_MAX} printable characters"
         )
-    return cleaned
+    return reference
 
 
 def store_references(
@@ -91,6 +91,7 @@ def encrypt_reference_rows(
         ([owner_by_account[account]], text.encode(), reference_associated_data(account, payment_id))
         for (account, payment_id), text in texts.items()
     )
+    encrypted_references = zip(texts.items(), ciphertexts, strict=True)
     return [
         {
             "account": account,
@@ -100,9 +101,7 @@ def encrypt_reference_rows(
             "token": vault.search_tokens(fold_text(text), REFERENCE_PURPOSE)[0],
             "noted_ms": now_ms,
         }
-        for ((account, payment_id), text), ciphertext in zip(
-            texts.items(), ciphertexts, strict=True
-        )
+        for ((account, payment_id), text), ciphertext in encrypted_references
     ]
 
 

@@ -51,9 +51,11 @@ def store_ranges(
         for block_range in ranges
     ]
     connection.execute(insert(RECORDS), rows)
-    steps = [block_range.closes for block_range in ranges if block_range.closes is not None]
-    if steps:
-        rows = [{"epoch": step.members.epoch, "step": EPOCH_STEP.encode(step)} for step in steps]
+    epoch_steps = [block_range.closes for block_range in ranges if block_range.closes is not None]
+    if epoch_steps:
+        rows = [
+            {"epoch": step.members.epoch, "step": EPOCH_STEP.encode(step)} for step in epoch_steps
+        ]
         connection.execute(insert(EPOCHS), rows)
 
 

@@ -88,6 +88,7 @@ class ReceiptBuilder:
         return self._load_block(height).proof
 
     def _load_block(self, height: int) -> "_ProvableBlock":
+        """Load a block with its proof, reusing the last loaded range if it contains the block."""
         stored_range = self._stored
         if (
             stored_range is None

@@ -143,18 +143,19 @@ def encode_pruned_range(source: StoredRange, blocks: Sequence[Block]) -> bytes:
         if source.gaps is None:
             gaps = gap_roots(block.bodies, ordered_indexes), gap_roots(block.outcomes, kept_indexes)
         else:
-            bodies, outcomes = source.build_pruned_trees(offset)
-            gaps = bodies.gap_roots(ordered_indexes), outcomes.gap_roots(kept_indexes)
+            body_tree, outcome_tree = source.build_pruned_trees(offset)
+            gaps = body_tree.gap_roots(ordered_indexes), outcome_tree.gap_roots(kept_indexes)
         leaf_lists = block.bodies, block.outcomes, block.findings
         rows = [
             (index, [leaves[index] if index < len(leaves) else b"" for leaves in leaf_lists])
             for index in kept_indexes
         ]
-        pruned_blocks.append(
-            _PrunedBlock(block.header, block.result, [*map(len, leaf_lists)], rows, gaps)
-        )
-    run = source.run
-    pruned_range = _PrunedRange(tuple(pruned_blocks), run.certificate, run.peaks, run.opens)
+        sizes = [len(leaves) for leaves in leaf_lists]
+        pruned_blocks.append(_PrunedBlock(block.header, block.result, sizes, rows, gaps))
+    block_range = source.run
+    pruned_range = _PrunedRange(
+        tuple(pruned_blocks), block_range.certificate, block_range.peaks, block_range.opens
+    )
     return _PRUNED_MARKER + compress(msgspec.msgpack.encode(pruned_range), _COMPRESSION_LEVEL)
 
 

@@ -26,20 +26,20 @@ def get_spender_addresses(keys: Iterable[bytes], threshold: int) -> tuple[bytes,
 
 
 def assign_addresses(
-    connection: Connection, tables: Tables, preferred: Mapping[bytes, bytes]
+    connection: Connection, tables: Tables, preferred_addresses: Mapping[bytes, bytes]
 ) -> dict[bytes, bytes]:
     """Assign each new account a permanent Ethereum address. An account gets its preferred address
     if no other account has it, and otherwise uses its account id.
     """
     column = tables.accounts.c.address
     used_addresses = set(
-        connection.scalars(select(column).where(column.in_(set(preferred.values()))))
+        connection.scalars(select(column).where(column.in_(set(preferred_addresses.values()))))
     )
-    assigned = {}
-    for account, address in preferred.items():
-        assigned[account] = account if address in used_addresses else address
+    address_by_account = {}
+    for account, address in preferred_addresses.items():
+        address_by_account[account] = account if address in used_addresses else address
         used_addresses.add(address)
-    return assigned
+    return address_by_account
 
 
 def replace_spenders(

@@ -27,18 +27,19 @@ def write_announced_accounts(
     founders, and a shard that switches to its feed.
     """
     first_header = blocks[0].header
-    steps = [
+    # First complete each bank's current group of serials, then apply the new announcements.
+    announcements = [
         (bank, serial - serial % ANNOUNCED_SERIALS + ANNOUNCED_SERIALS, first_header.height)
         for bank, serial in cache.serials.items()
         if bank is not None
     ]
-    steps += [
+    announcements += [
         (announcement.bank, announcement.serial_end, block.header.height)
         for block in blocks
         if block.feed is not None
         for announcement in block.feed.announced
     ]
-    for bank, serial_end, height in steps:
+    for bank, serial_end, height in announcements:
         serials = range(cache.serials.get(bank, 0) + 1, serial_end)
         if serials and bank not in (cache.shard or ()):
             _write_accounts(connection, cache, first_header.chain, bank, serials, height)
@@ -48,10 +49,12 @@ def write_announced_accounts(
 def _write_accounts(
     connection: Connection, cache: WriterCache, chain: int, bank: int, serials: range, height: int
 ) -> None:
+    """Insert or complete the rows of another bank's accounts with these serial numbers."""
     accounts = {account_id(chain, ParticipantId(bank), serial): serial for serial in serials}
     cache.load_accounts(connection, accounts)
     position = first_position_in(height)
-    new_rows, mentioned_rows = [], []
+    new_rows = []
+    mentioned_rows = []
     for account, serial in accounts.items():
         if account in cache.accounts:  # a rejected payment named it before it was announced
             number, _ = cache.accounts[account]

@@ -43,8 +43,8 @@ def write_bank_changes(
     insert_rows(connection, tables.bank_changes, rows)
     for position, _, change in changes:
         if isinstance(change, ChangeAsset):
-            asset_row = update(tables.assets).where(tables.assets.c.code == change.asset)
-            connection.execute(asset_row.values(issuer=change.issuer))
+            asset_update = update(tables.assets).where(tables.assets.c.code == change.asset)
+            connection.execute(asset_update.values(issuer=change.issuer))
         elif isinstance(change, ChangeBank) and change.action == BankAction.ADMIT:
             insert_rows(connection, tables.banks, [(change.bank, change.name, 0)])
         elif isinstance(change, ChangeBank) and change.action in STATUS_ACTIONS:

@@ -26,6 +26,7 @@ for which the gateway and the SDK queue a payment by default are an expiry, not 
 """
 
 _SUM_COLUMNS: Final = ("payments", "out_minor", "in_minor", "lowest_minor", "timed", "timed_minor")
+_PAYMENTS, _SENT, _RECEIVED, _LOWEST, _TIMED_PAYMENTS, _TIMED_AMOUNT = range(len(_SUM_COLUMNS))
 
 
 Move: TypeAlias = tuple[int, int | None, int | None, int, int, int, bool]
@@ -61,11 +62,9 @@ def add_flows(
     """
     if not moves:
         return {}
-    flows = tables.flows
     stored_sums = _read_flows(connection, tables, {move[0] for move in moves})
-    sums: FlowSums = defaultdict(
-        lambda: [0] * len(_SUM_COLUMNS), {key: [*row] for key, row in stored_sums.items()}
-    )
+    sums: FlowSums = defaultdict(lambda: [0] * len(_SUM_COLUMNS))
+    sums.update({key: list(row) for key, row in stored_sums.items()})
     for move in moves:
         if isinstance(move, NettingPass):
             _add_netting_pass(sums, move)
@@ -73,6 +72,20 @@ def add_flows(
             _add_move(sums, move)
     if shard is not None:
         sums = {key: row for key, row in sums.items() if key[1] in shard}
+    _write_flows(connection, tables, sums, stored_sums)
+    net_changes = {}
+    for key, row in sums.items():
+        quarter, bank, asset, reason = key
+        if reason == SETTLED:
+            net_changes[quarter, bank, asset] = _net_amount(row) - _net_amount(stored_sums.get(key))
+    return net_changes
+
+
+def _write_flows(
+    connection: Connection, tables: Tables, sums: FlowSums, stored_sums: FlowSums
+) -> None:
+    """Update the rows whose sums differ from the stored ones, and insert the new rows."""
+    flows = tables.flows
     key_columns = ("quarter", "bank", "asset", "reason")
     updated_rows = [
         dict(zip((f"its_{name}" for name in key_columns), key, strict=True))
@@ -91,15 +104,10 @@ def add_flows(
         connection.execute(update(flows).where(condition).values(values), updated_rows)
     if new_rows:
         connection.execute(insert(flows), new_rows)
-    return {
-        key[:3]: row[2] - row[1] - _net_amount(stored_sums.get(key))
-        for key, row in sums.items()
-        if key[3] == SETTLED
-    }
 
 
 def _net_amount(row: list[int] | None) -> int:
-    return 0 if row is None else row[2] - row[1]
+    return 0 if row is None else row[_RECEIVED] - row[_SENT]
 
 
 def _read_flows(connection: Connection, tables: Tables, quarters: Iterable[int]) -> FlowSums:
@@ -117,27 +125,28 @@ def _read_flows(connection: Connection, tables: Tables, quarters: Iterable[int])
 
 def _add_netting_pass(sums: FlowSums, netting_pass: NettingPass) -> None:
     keys = {(netting_pass.quarter, move[1] or 0, move[3], SETTLED) for move in netting_pass.moves}
-    lowest_before = {key: sums[key][3] for key in keys}
+    lowest_before = {key: sums[key][_LOWEST] for key in keys}
     for move in netting_pass.moves:
         _add_move(sums, move)
     for key, previous_low in lowest_before.items():
-        sums[key][3] = min(previous_low, _net_amount(sums[key]))
+        sums[key][_LOWEST] = min(previous_low, _net_amount(sums[key]))
 
 
 def _add_move(sums: FlowSums, move: Move) -> None:
+    """Add one payment to the totals of the payer's bank and, if it settled, of the payee's."""
     quarter, payer_bank, payee_bank, asset, amount_minor, reason, has_deadline = move
     payer_sums = sums[quarter, NO_BANK if payer_bank is None else payer_bank, asset, reason]
-    payer_sums[0] += 1
-    payer_sums[1] += amount_minor
+    payer_sums[_PAYMENTS] += 1
+    payer_sums[_SENT] += amount_minor
     if has_deadline:
-        payer_sums[4] += 1
-        payer_sums[5] += amount_minor
+        payer_sums[_TIMED_PAYMENTS] += 1
+        payer_sums[_TIMED_AMOUNT] += amount_minor
     if reason:
         return
     payee_sums = sums[quarter, NO_BANK if payee_bank is None else payee_bank, asset, SETTLED]
-    payee_sums[2] += amount_minor
+    payee_sums[_RECEIVED] += amount_minor
     # Update the low point after both sides, because a payment within one bank uses no liquidity.
-    payer_sums[3] = min(payer_sums[3], payer_sums[2] - payer_sums[1])
+    payer_sums[_LOWEST] = min(payer_sums[_LOWEST], payer_sums[_RECEIVED] - payer_sums[_SENT])
 
 
 def has_intraday_deadline(settle_by_ms: int, due_ms: int) -> bool:

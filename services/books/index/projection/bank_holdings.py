@@ -17,7 +17,7 @@ Holdings = dict[tuple[int, int], tuple[int, int]]
 def read_latest_holdings(connection: Connection, tables: Tables) -> Holdings:
     """Return the latest total for every bank and asset."""
     holdings, banks, assets = tables.holdings.c, tables.banks.c, tables.assets.c
-    quarter = (
+    latest_quarter = (
         select(holdings.quarter)
         .where(holdings.bank == banks.number, holdings.asset == assets.number)
         .order_by(holdings.quarter.desc())
@@ -25,7 +25,11 @@ def read_latest_holdings(connection: Connection, tables: Tables) -> Holdings:
         .scalar_subquery()
     )
     latest_quarters = (
-        select(banks.number.label("bank"), assets.number.label("asset"), quarter.label("quarter"))
+        select(
+            banks.number.label("bank"),
+            assets.number.label("asset"),
+            latest_quarter.label("quarter"),
+        )
         .join_from(tables.banks, tables.assets, assets.exponent.is_not(None))
         .subquery()
     )
@@ -41,20 +45,21 @@ def read_latest_holdings(connection: Connection, tables: Tables) -> Holdings:
     return {(row.bank, row.asset): (row.quarter, row.balance_minor) for row in rows}
 
 
-def add_holdings(connection: Connection, tables: Tables, last: Holdings, net: NetChanges) -> None:
+def add_holdings(
+    connection: Connection, tables: Tables, latest_totals: Holdings, net_changes: NetChanges
+) -> None:
     """Apply net balance changes to each bank's total holdings, both in the database and in the
-    in-memory cache of the latest totals (`last`).
+    in-memory cache of the latest totals (`latest_totals`).
     """
     new_rows: list[tuple[int, ...]] = []
     updated_rows: list[tuple[int, ...]] = []
-    for (quarter, bank, asset), moved_minor in sorted(net.items()):
+    for (quarter, bank, asset), moved_minor in sorted(net_changes.items()):
         if moved_minor:
-            previous_quarter, balance_minor = last.get((bank, asset), (-1, 0))
+            previous_quarter, balance_minor = latest_totals.get((bank, asset), (-1, 0))
             balance_minor += moved_minor
-            last[bank, asset] = quarter, balance_minor
-            (updated_rows if quarter == previous_quarter else new_rows).append(
-                (bank, asset, quarter, balance_minor)
-            )
+            latest_totals[bank, asset] = quarter, balance_minor
+            rows = updated_rows if quarter == previous_quarter else new_rows
+            rows.append((bank, asset, quarter, balance_minor))
     insert_rows(connection, tables.holdings, new_rows)
     holdings = tables.holdings
     for bank, asset, quarter, balance_minor in updated_rows:

@@ -90,15 +90,13 @@ class BlockWriter:
             raise OperationalError(
                 NEWER_FORMAT_MESSAGE if state.format > FORMAT else OLDER_FORMAT_MESSAGE
             )
-        first_header, last_block = blocks[0].header, blocks[-1]
+        first_header = blocks[0].header
+        last_block = blocks[-1]
         if first_header.height != state.height + 1 or first_header.parent_link != state.link:
             raise ConcurrentWriter(state.height)
         cache = self._cache
         self._cache = None  # so that a failed write leaves no stale cache
-        if cache is None or (cache.tables.generation, cache.link) != (
-            state.number,
-            state.link,
-        ):
+        if cache is None or cache.tables.generation != state.number or cache.link != state.link:
             cache = WriterCache(define_generation_tables(state.number))
             cache.begin(connection)
         with _gc_disabled():
@@ -133,16 +131,16 @@ def _select_and_write_blocks(
     """Write the blocks, and return them as written. A rebuild may have both kinds of block, if the
     database switched to a feed.
     """
-    written: list[Block] = []
+    written_blocks: list[Block] = []
     for is_feed, group in groupby(blocks, key=lambda block: block.feed is not None):
-        selected = list(group)
+        selected_blocks = list(group)
         if is_feed:
-            write_announced_accounts(connection, cache, selected)
+            write_announced_accounts(connection, cache, selected_blocks)
         elif cache.shard is not None:
-            selected = select_transactions(connection, cache, cache.shard, selected)
-        _write_blocks(connection, cache, selected)
-        written += selected
-    return written
+            selected_blocks = select_transactions(connection, cache, cache.shard, selected_blocks)
+        _write_blocks(connection, cache, selected_blocks)
+        written_blocks += selected_blocks
+    return written_blocks
 
 
 def _write_blocks(connection: Connection, cache: WriterCache, blocks: Sequence[Block]) -> None:
@@ -164,22 +162,21 @@ def _write_blocks(connection: Connection, cache: WriterCache, blocks: Sequence[B
     write_calendars(connection, tables.queues, batch.calendars)
     heights = range(blocks[0].header.height, blocks[-1].header.height + 1)
     write_queues(connection, tables, batch.queues, heights)
-    insert_rows(
-        connection,
-        tables.stretches,
-        [_build_chunk_summary(connection, tables, *chunk_end) for chunk_end in batch.chunk_ends],
-    )
-    net = add_flows(connection, tables, batch.moves, cache.shard)
+    chunk_summaries = [
+        _build_chunk_summary(connection, tables, *chunk_end) for chunk_end in batch.chunk_ends
+    ]
+    insert_rows(connection, tables.stretches, chunk_summaries)
+    net_changes = add_flows(connection, tables, batch.moves, cache.shard)
     for key, issued_minor in batch.issued.items():
-        net[key] = net.get(key, 0) + issued_minor
-    add_holdings(connection, tables, cache.holdings, net)
+        net_changes[key] = net_changes.get(key, 0) + issued_minor
+    add_holdings(connection, tables, cache.holdings, net_changes)
 
 
 def _write_accounts(connection: Connection, tables: Tables, batch: RowBatch) -> None:
     addresses = assign_addresses(connection, tables, batch.addresses) if batch.addresses else {}
     new_rows = [(*row, addresses.get(account)) for account, row in batch.accounts.items()]
     insert_rows(connection, tables.accounts, new_rows)
-    for account, (number, _, participant, serial, tier, opened) in batch.opened.items():
+    for account, (number, _, participant, serial, tier, opened_position) in batch.opened.items():
         connection.execute(
             update(tables.accounts)
             .where(tables.accounts.c.number == number)
@@ -187,7 +184,7 @@ def _write_accounts(connection: Connection, tables: Tables, batch: RowBatch) -> 
                 participant=participant,
                 serial=serial,
                 tier=tier,
-                opened=opened,
+                opened=opened_position,
                 address=addresses[account],
             )
         )
@@ -233,11 +230,11 @@ def _build_chunk_summary(
         .limit(CHUNK_ENTRIES + LEGS_MAX)
         .subquery()
     )
-    chunk = select(recent_entries.c.balance_minor, recent_entries.c.position).where(
-        recent_entries.c.number > number - CHUNK_ENTRIES
-    )
-    lowest_query = chunk.order_by(recent_entries.c.balance_minor, recent_entries.c.position).limit(
-        1
+    lowest_query = (
+        select(recent_entries.c.balance_minor, recent_entries.c.position)
+        .where(recent_entries.c.number > number - CHUNK_ENTRIES)
+        .order_by(recent_entries.c.balance_minor, recent_entries.c.position)
+        .limit(1)
     )
     lowest_minor, lowest_position = connection.execute(lowest_query).one()
     return account, asset, position, lowest_minor, lowest_position

@@ -32,6 +32,7 @@ def insert_rows(connection: Connection, table: Table, rows: Rows) -> None:
 
 
 def _insert_sqlite_rows(connection: Connection, table: Table, rows: Rows) -> None:
+    """Insert full batches with a multi-row statement, and the remaining rows one by one."""
     batched_count = len(rows) - len(rows) % ROWS_PER_STATEMENT
     if batched_count:
         batches = [

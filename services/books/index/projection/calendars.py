@@ -53,20 +53,22 @@ def write_calendars(
 ) -> None:
     """Apply calendar changes, which must be in ledger order."""
     for position, time_ms, change in changes:
-        before = load_calendar(connection, tables, change.asset, position)
+        old_calendar = load_calendar(connection, tables, change.asset, position)
         if isinstance(change, SetCalendar):
-            changed = apply_calendar_days(before, change.days, time_ms)
+            changed_calendar = apply_calendar_days(old_calendar, change.days, time_ms)
         else:
-            changed = apply_day_extension(before, change, time_ms)
-        after = replace(
-            require_present(changed, "a settled change conflicts with the indexed calendar"),
+            changed_calendar = apply_day_extension(old_calendar, change, time_ms)
+        new_calendar = replace(
+            require_present(
+                changed_calendar, "a settled change conflicts with the indexed calendar"
+            ),
             height=decode_position(position).height,
             account=change.account,
             id=change.id,
         )
-        version = change.asset, position, CALENDAR_RECORD.encode(after)
-        insert_rows(connection, tables.calendars, [version])
-        _replace_days(connection, tables.days, change.asset, after, time_ms)
+        row = change.asset, position, CALENDAR_RECORD.encode(new_calendar)
+        insert_rows(connection, tables.calendars, [row])
+        _replace_days(connection, tables.days, change.asset, new_calendar, time_ms)
 
 
 def _replace_days(
@@ -78,9 +80,11 @@ def _replace_days(
     """
     open_conditions = table.c.asset == asset, table.c.until_ms > time_ms
     current_query = select(table.c.from_ms).where(*open_conditions, table.c.from_ms <= time_ms)
-    current_ms = connection.scalar(current_query)
+    current_day_start_ms = connection.scalar(current_query)
     connection.execute(delete(table).where(*open_conditions))
-    from_ms = max(calendar.from_ms, time_ms) if current_ms is None else current_ms
+    from_ms = (
+        max(calendar.from_ms, time_ms) if current_day_start_ms is None else current_day_start_ms
+    )
     rows: list[tuple[object, ...]] = []
     for day in calendar.days[calendar.closed_by(time_ms) :]:
         rows.append((asset, from_ms, *astuple(day)))

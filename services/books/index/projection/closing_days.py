@@ -27,10 +27,8 @@ def extend_closing_days(
     days = tables.queues.days.c
     if connection.scalar(select(days.asset).limit(1)) is None:
         return
-    before_ms, now_ms = (
-        _read_block_time(connection, tables, boundary_height)
-        for boundary_height in (heights[0] - 1, heights[-1])
-    )
+    before_ms = _read_block_time(connection, tables, heights[0] - 1)
+    now_ms = _read_block_time(connection, tables, heights[-1])
     ending_days = select(days.asset, days.date).where(
         days.until_ms > before_ms, days.until_ms <= now_ms + 1
     )
@@ -45,15 +43,15 @@ def extend_closing_days(
         ]
         known_heights = [height for height in exit_heights if height is not None]
         if len(known_heights) < len(exit_heights):
+            # A payment that is due at the close is still queued.
             _extend_day(connection, tables.queues, asset, date, close_ms, now_ms + 1)
-        elif (
-            known_heights
-            and (parent_ms := _read_block_time(connection, tables, max(known_heights) - 1))
-            >= close_ms
-        ):
-            # A date applies by the parent's time, which two blocks can share.
-            until_ms = max(parent_ms + 1, _read_block_time(connection, tables, max(known_heights)))
-            _extend_day(connection, tables.queues, asset, date, close_ms, until_ms)
+        elif known_heights:
+            last_height = max(known_heights)
+            parent_ms = _read_block_time(connection, tables, last_height - 1)
+            if parent_ms >= close_ms:
+                # A date applies by the parent's time, which two blocks can share.
+                until_ms = max(parent_ms + 1, _read_block_time(connection, tables, last_height))
+                _extend_day(connection, tables.queues, asset, date, close_ms, until_ms)
 
 
 def _read_block_time(connection: Connection, tables: Tables, height: int) -> int:

@@ -93,7 +93,8 @@ def build_attestation_rows(position: int, attest: Attest) -> list[tuple[object, 
             attest.account,
             attest.valid_until_ms,
             score,
-            *assessment[1:],
+            assessment.screening_hit,
+            assessment.monitoring_hold,
         )
     ]
 
@@ -136,8 +137,10 @@ class _ControlWriter:
         self._controls = tables.controls
 
     def apply_policy_change(self, change: ChangePolicy) -> None:
+        """Write a new version of each changed limit set, and a bank's role assignments."""
         bank = self._lookup_bank(self._sender) if change.for_bank else None
-        table, columns = self._controls.limit_sets, self._controls.limit_sets.c
+        table = self._controls.limit_sets
+        columns = table.c
         for step, limit_set in enumerate(change.limit_sets):
             account = None if limit_set.holder == NO_ACCOUNT else limit_set.holder
             same_owner = (
@@ -151,7 +154,6 @@ class _ControlWriter:
             previous_rows = self._connection.scalar(
                 close_current.values(ended=self._position).returning(columns.limit_rows)
             )
-            rows = msgspec.msgpack.encode(limit_set.rows), previous_rows or NO_ROWS
             row = (
                 self._position,
                 step,
@@ -159,9 +161,10 @@ class _ControlWriter:
                 account,
                 limit_set.asset,
                 limit_set.tier,
-                *rows,
+                msgspec.msgpack.encode(limit_set.rows),
+                previous_rows or NO_ROWS,
                 self._sender,
-                None,
+                None,  # ended
             )
             insert_rows(self._connection, table, [row])
         roles = [
@@ -197,12 +200,13 @@ class _ControlWriter:
                 plan_seizure_deduction(state, change) if covers_seizure(state, change) else None
             )
             updates = [] if reduction is None else [reduction]
-        for step, entry in enumerate(updates):
+        for step, restriction_change in enumerate(updates):
             self._write_restriction_version(
-                (bank, subject), state, entry, kind_number(change), step
+                (bank, subject), state, restriction_change, kind_number(change), step
             )
 
     def block(self, hits: Sequence[ScreeningHit]) -> None:
+        """Write the restrictions with which screening hits block amounts of the sender."""
         bank = self._lookup_bank(self._sender)
         state = self._load_restrictions(bank, self._sender)
         is_pooled = self._is_bank_owned_account(bank)
@@ -215,7 +219,8 @@ class _ControlWriter:
                 for restriction in state.restrictions
                 if restriction.asset == hit.asset
             )
-            free_minor, height = hit.balance_minor - blocked_minor, self._position >> INDEX_BITS
+            free_minor = hit.balance_minor - blocked_minor
+            height = self._position >> INDEX_BITS
             change = plan_screening_block(
                 state,
                 hit.asset,
@@ -234,7 +239,8 @@ class _ControlWriter:
 
     def _is_hit_caused_by_asset(self, bank: int, hit: ScreeningHit) -> bool:
         """Return whether a row for this asset caused the hit. Findings do not name their asset."""
-        accounts, tiers = self._tables.accounts.c, self._tables.tiers.c
+        accounts = self._tables.accounts.c
+        tiers = self._tables.tiers.c
         number, tier = self._connection.execute(
             select(accounts.number, accounts.tier).where(accounts.account == self._sender)
         ).one()
@@ -242,10 +248,10 @@ class _ControlWriter:
             tiers.account == number, tiers.position > self._position
         )
         tier_at_position = self._connection.scalar(later_changes.order_by(tiers.position).limit(1))
+        if tier_at_position is not None:
+            tier = tier_at_position
         limit_sets = self._controls.limit_sets.c
-        matches_tier = limit_sets.account.is_(None) & (
-            limit_sets.tier == (tier if tier_at_position is None else tier_at_position)
-        )
+        matches_tier = limit_sets.account.is_(None) & (limit_sets.tier == tier)
         owner_filters: dict[int, ColumnElement[bool]] = {
             Source.NETWORK: matches_tier & limit_sets.bank.is_(None),
             Source.BANK: matches_tier & (limit_sets.bank == bank),
@@ -298,9 +304,9 @@ class _ControlWriter:
                 row.flags,
                 row.asset,
                 row.amount_minor,
-                0,
-                b"",
-                row.creditor,
+                height=0,
+                account=b"",
+                creditor=row.creditor,
             )
             for row in rows
         )
@@ -315,10 +321,12 @@ class _ControlWriter:
         step: int,
     ) -> None:
         """Replace the current version of a restriction with the changed one."""
-        table, (before, after) = self._controls.restrictions, change
+        table = self._controls.restrictions
+        bank, subject = owner
+        before, after = change
         key = {
-            "bank": owner[0],
-            "subject": owner[1],
+            "bank": bank,
+            "subject": subject,
             "by_authority": after.by_authority,
             "reference": after.reference,
         }

@@ -151,15 +151,14 @@ def decode_with_outcomes(block: Block) -> list[TransactionWithOutcome]:
     indexes = block.ordered_indexes
     outcomes = [_decode_outcome(block.outcomes[index]) for index in indexes]
     if block.findings:
-        outcomes = [
-            replace(outcome, findings=_decode_findings(encoded_findings))
-            if (encoded_findings := block.findings[index])
-            else outcome
-            for index, outcome in zip(indexes, outcomes, strict=True)
-        ]
+        for offset, index in enumerate(indexes):
+            if encoded_findings := block.findings[index]:
+                findings = _decode_findings(encoded_findings)
+                outcomes[offset] = replace(outcomes[offset], findings=findings)
+    bodies = [block.bodies[index] for index in indexes]
     return [
-        (_decode_transfer(raw) if outcome.kind == TRANSFER else decode_canonical(raw), outcome)
-        for raw, outcome in zip(map(block.bodies.__getitem__, indexes), outcomes, strict=True)
+        (_decode_transfer(body) if outcome.kind == TRANSFER else decode_canonical(body), outcome)
+        for body, outcome in zip(bodies, outcomes, strict=True)
     ]
 
 

@@ -112,26 +112,30 @@ class BlockRows:
         all of the account's credits in the pass, and the debits up to that entry.
         """
         first_position = self.block.header.height << INDEX_BITS
-        indexed = zip(self.block.deferred_indexes, outcomes, strict=True)
         final_outcomes = [
-            self._build_final_outcome(first_position + index, outcome) for index, outcome in indexed
+            self._build_final_outcome(first_position + index, outcome)
+            for index, outcome in zip(self.block.deferred_indexes, outcomes, strict=True)
         ]
-        accounts, asset_numbers = self.cache.accounts, self.cache.existing_assets
-        for is_netted, group in groupby(
-            final_outcomes, key=lambda final_outcome: final_outcome.is_netted
-        ):
-            step = list(group)
-            for leg in (leg for final_outcome in step for leg in final_outcome.legs if is_netted):
-                payee = accounts[require_present(leg.payee, "a queued payment has no payee")][0]
-                self._netting_advances[payee, asset_numbers[leg.asset]] += leg.moved_minor
-            moves = [
-                move for final_outcome in step for move in self._add_leg_rows(*final_outcome[:4])
-            ]
-            self.sheet.moves += [NettingPass(self._quarter, moves)] if is_netted else moves
-            self.sheet.pending.ends += [
-                (final_outcome.ended.digest, final_outcome.at) for final_outcome in step
-            ]
-            self._netting_advances.clear()
+        for is_netted, group in groupby(final_outcomes, key=lambda outcome: outcome.is_netted):
+            self._add_final_outcomes(list(group), is_netted=is_netted)
+
+    def _add_final_outcomes(self, outcomes: Sequence[_FinalOutcome], *, is_netted: bool) -> None:
+        """Add the rows for consecutive outcomes, of which either all or none were netted."""
+        if is_netted:
+            legs = (leg for outcome in outcomes for leg in outcome.legs)
+            for leg in legs:
+                payee_id = require_present(leg.payee, "a queued payment has no payee")
+                payee, _ = self.cache.accounts[payee_id]
+                asset_number = self.cache.existing_assets[leg.asset]
+                self._netting_advances[payee, asset_number] += leg.moved_minor
+        moves: list[Move] = []
+        for outcome in outcomes:
+            moves += self._add_leg_rows(
+                outcome.at, outcome.transaction, outcome.ended, outcome.legs
+            )
+        self.sheet.moves += [NettingPass(self._quarter, moves)] if is_netted else moves
+        self.sheet.pending.ends += [(outcome.ended.digest, outcome.at) for outcome in outcomes]
+        self._netting_advances.clear()
 
     def _decode_event(self, position: int, transaction: Any) -> PaymentEvent:
         outcome = OUTCOME.decode_trusted(self.block.outcomes[position & INDEX_MAX])
@@ -165,6 +169,7 @@ class BlockRows:
         findings = encode_notable_findings(raw_outcome.findings)
         reference = get_payment_reference(transaction) or None
         is_settled = raw_outcome.status == _SETTLED
+        is_final = raw_outcome.status not in INTERIM_STATUSES
         moves = list[Move]()
         has_deadline = self._has_intraday_deadline(transaction, raw_outcome.digest)
         for leg in legs:
@@ -174,22 +179,17 @@ class BlockRows:
             amount_minor = leg.amount_minor
             payer_minor = 0 if kind == ISSUE else -leg.debit_minor
             if not (is_settled and kind == ISSUE):
-                self._add_entry((payer, asset_number, position, 2 * leg.number), payee, payer_minor)
+                payer_key = payer, asset_number, position, 2 * leg.number
+                self._add_entry(payer_key, payee, payer_minor)
             if payee is not None and leg.moved_minor:
                 counterparty = None if kind == ISSUE else payer
-                self._add_entry(
-                    (payee, asset_number, position, 2 * leg.number + 1),
-                    counterparty,
-                    leg.moved_minor,
-                )
-            if is_settled and kind in (ISSUE, REDEEM):
-                bank = payee_bank if kind == ISSUE else payer_bank
-                self._count_issuance(
-                    bank, asset_number, amount_minor if kind == ISSUE else -amount_minor
-                )
-            elif raw_outcome.status not in INTERIM_STATUSES and not is_marker_row(
-                kind, payer, payee, reference
-            ):
+                payee_key = payee, asset_number, position, 2 * leg.number + 1
+                self._add_entry(payee_key, counterparty, leg.moved_minor)
+            if is_settled and kind == ISSUE:
+                self._count_issuance(payee_bank, asset_number, amount_minor)
+            elif is_settled and kind == REDEEM:
+                self._count_issuance(payer_bank, asset_number, -amount_minor)
+            elif is_final and not is_marker_row(kind, payer, payee, reference):
                 is_time_critical = has_deadline and payee_bank not in (None, payer_bank)
                 route = self._quarter, payer_bank, payee_bank, asset_number
                 moves.append((*route, amount_minor, reason, is_time_critical))
@@ -206,7 +206,7 @@ class BlockRows:
                     payer_minor,
                 )
             )
-            findings = None
+            findings = None  # only the first leg's row stores them
         return moves
 
     def _count_issuance(self, bank: int | None, asset_number: int, change_minor: int) -> None:
@@ -261,12 +261,12 @@ class BlockRows:
                 raw_outcome.kind,
                 sender,
                 subject,
-                None,
-                None,
+                None,  # asset
+                None,  # amount_minor
                 *outcome_fields,
-                None,
-                None,
-                None,
+                None,  # findings
+                None,  # request
+                None,  # payer_minor
             )
         )
 
@@ -292,41 +292,39 @@ class BlockRows:
         self, position: int, transaction: Any, outcome: RawOutcome, legs: Sequence[LegEffect]
     ) -> None:
         """Add the rows for a payment that becomes pending."""
-        accounts, pending = self.cache.accounts, self.sheet.pending
+        accounts = self.cache.accounts
+        pending = self.sheet.pending
         waiting_for = self._decode_event(position, transaction).waiting_for
         state = require_present(waiting_for, "the outcome is final")
         reference = get_payment_reference(transaction) or None
         is_instruction = isinstance(transaction, Instruction)
         until_ms = transaction.settle_by_ms if is_instruction else transaction.valid_until_ms
-        pending.begin(
-            position, outcome.digest, state, transaction, self.block.bodies[position & INDEX_MAX]
-        )
+        body = self.block.bodies[position & INDEX_MAX]
+        pending.begin(position, outcome.digest, state, transaction, body)
         pending.began_ms[outcome.digest] = self.block.header.time_ms
         if outcome.status == Status.QUEUED:
-            bank = accounts[outcome.account][1]
+            _, bank = accounts[outcome.account]
             self.sheet.queues.add(
                 position, self.block.header.time_ms, outcome.digest, bank, transaction
             )
         for leg in legs:
-            payee = accounts[require_present(leg.payee, "a pending payment has no payee")][0]
-            payment_fields = (
-                accounts[leg.payer][0],
-                payee,
-                self.cache.existing_assets[leg.asset],
-                leg.amount_minor,
-            )
+            payee, _ = accounts[require_present(leg.payee, "a pending payment has no payee")]
+            payer, _ = accounts[leg.payer]
             pending.waits.append(
                 (
                     outcome.digest,
                     leg.number,
                     int(state),
                     position,
-                    *payment_fields,
+                    payer,
+                    payee,
+                    self.cache.existing_assets[leg.asset],
+                    leg.amount_minor,
                     until_ms,
-                    None,
+                    None,  # ended
                     reference,
-                    None,
-                    None,
+                    None,  # first_decision
+                    None,  # decision
                 )
             )
 
@@ -339,7 +337,8 @@ class BlockRows:
         sources: frozenset[int],
     ) -> None:
         """Record a screening hit, which blocks the payment's amount in each screened asset."""
-        payer, hits = self.cache.accounts[outcome.account][0], []
+        payer, _ = self.cache.accounts[outcome.account]
+        hits = []
         for asset in sorted({leg.asset for leg in legs}):
             asset_legs = [leg for leg in legs if leg.asset == asset]
             total_minor = sum(leg.amount_minor for leg in asset_legs)

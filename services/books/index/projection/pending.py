@@ -40,7 +40,12 @@ class PendingRows:
     """(digest, position of the final outcome) of each payment that ended."""
 
     def begin(
-        self, at: int, digest: bytes, state: PendingState, transaction: Transaction, body: bytes
+        self,
+        position: int,
+        digest: bytes,
+        state: PendingState,
+        transaction: Transaction,
+        body: bytes,
     ) -> None:
         """Record that a payment became pending. Only the payer's side may know of a queued one."""
         self.transactions[digest] = transaction
@@ -48,7 +53,9 @@ class PendingRows:
         if state is not PendingState.REVIEW:
             parties = all_parties(transaction)[: 1 if state is PendingState.QUEUED else None]
             request = get_payment_reference(transaction) or None
-            self.parties += [(digest, account, at, int(state), request) for account in parties]
+            self.parties += [
+                (digest, account, position, int(state), request) for account in parties
+            ]
 
     def add_mismatch(self, position: int, side: Instruction, body: bytes) -> None:
         """Record a side of a deal that was rejected because its terms differed."""
@@ -84,13 +91,14 @@ def load_start_times(
 def write_pending_rows(connection: Connection, tables: Tables, rows: PendingRows) -> None:
     """Write one batch. A payment may begin, be decided and end in the same batch."""
     accounts = tables.accounts.c
-    banks = dict[bytes, int]()
-    for batch in _iter_batches(sorted({row[1] for row in rows.parties})):
+    bank_by_account = dict[bytes, int]()
+    party_accounts = {account_id for _, account_id, *_ in rows.parties}
+    for batch in _iter_batches(sorted(party_accounts)):
         query = select(accounts.account, accounts.participant).where(accounts.account.in_(batch))
-        banks.update(connection.execute(query).all())
+        bank_by_account.update(connection.execute(query).all())
     parties = [
-        (digest, account_id, banks[account_id], *rest, None)
-        for digest, account_id, *rest in rows.parties
+        (digest, account_id, bank_by_account[account_id], *other_columns, None)
+        for digest, account_id, *other_columns in rows.parties
     ]
     insert_rows(connection, tables.waits, rows.waits)
     insert_rows(connection, tables.pending.bodies, rows.bodies)
@@ -98,22 +106,18 @@ def write_pending_rows(connection: Connection, tables: Tables, rows: PendingRows
     insert_rows(connection, tables.pending.mismatches, rows.mismatches)
     waits = tables.waits
     position_param = bindparam("its_place", type_=Number)
-    for table, changes, values in (
+    updates = (
         (waits, rows.decisions, {"first_decision": waits.c.decision, "decision": position_param}),
         (waits, rows.ends, {"ended": position_param}),
         (tables.pending.parties, rows.ends, {"ended": position_param}),
-    ):
+    )
+    for table, changes, values in updates:
         if changes:
-            statement = (
-                update(table).where(table.c.digest == bindparam("its_digest")).values(values)
-            )
-            connection.execute(
-                statement,
-                [
-                    {"its_digest": digest, "its_place": outcome_position}
-                    for digest, outcome_position in changes
-                ],
-            )
+            statement = update(table).where(table.c.digest == bindparam("its_digest"))
+            parameters = [
+                {"its_digest": digest, "its_place": position} for digest, position in changes
+            ]
+            connection.execute(statement.values(values), parameters)
 
 
 def _iter_batches(values: Sequence[T]) -> Iterator[Sequence[T]]:

@@ -72,16 +72,18 @@ def append_entry(
     side). `advance_minor` is the sum of the account's later credits in the same netting pass, which
     the entry's balance already includes.
     """
-    number, balance_minor, out_minor = cache.last[entry_key[:2]]
-    number += 1
+    account, asset, position, _side = entry_key
+    entry_number, balance_minor, out_minor = cache.last[account, asset]
+    entry_number += 1
     balance_minor += received_minor
     if received_minor < 0:
         out_minor -= received_minor
-    cache.last[entry_key[:2]] = number, balance_minor, out_minor
+    cache.last[account, asset] = entry_number, balance_minor, out_minor
+    # The total outflow can exceed a signed 64-bit column, so it is stored in two parts.
     outflow_parts = out_minor & LOW_BITS_MASK, out_minor >> 63
     reported_minor = min(balance_minor + advance_minor, LOW_BITS_MASK)
     batch.entries.append(
-        (*entry_key, counterparty, received_minor, reported_minor, number, *outflow_parts)
+        (*entry_key, counterparty, received_minor, reported_minor, entry_number, *outflow_parts)
     )
-    if not number % CHUNK_ENTRIES:
-        batch.chunk_ends.append((*entry_key[:3], number))
+    if entry_number % CHUNK_ENTRIES == 0:
+        batch.chunk_ends.append((account, asset, position, entry_number))

@@ -73,23 +73,26 @@ class _DecodedBlock:
 
     @classmethod
     def of(cls, block: Block) -> "_DecodedBlock":
+        """Decode a block, and collect the (account, asset code) pairs that it touches."""
         pairs = decode_with_outcomes(block)
         payments: list[Any] = [
             transaction for transaction, outcome in pairs if outcome.kind in _PAYMENT_KINDS
         ]
-        sides = {(payment.account, payment.asset) for payment in payments}
-        sides.update([(payment.creditor, payment.asset) for payment in payments])
-        other_pairs = (
-            []
-            if len(payments) == len(pairs)
-            else [pair for pair in pairs if pair[1].kind not in _PAYMENT_KINDS]
-        )
-        sides.update(
-            side
+        account_assets = {(payment.account, payment.asset) for payment in payments}
+        account_assets.update([(payment.creditor, payment.asset) for payment in payments])
+        other_pairs = []
+        if len(payments) < len(pairs):
+            other_pairs = [
+                (transaction, outcome)
+                for transaction, outcome in pairs
+                if outcome.kind not in _PAYMENT_KINDS
+            ]
+        account_assets.update(
+            account_asset
             for transaction, outcome in other_pairs
-            for side in _list_account_assets(transaction, outcome.status)
+            for account_asset in _list_account_assets(transaction, outcome.status)
         )
-        return cls(pairs, sides, other_pairs, decode_deferred_outcomes(block))
+        return cls(pairs, account_assets, other_pairs, decode_deferred_outcomes(block))
 
 
 def build_row_batch(
@@ -100,7 +103,7 @@ def build_row_batch(
     """
     batch = RowBatch()
     decoded_blocks = [_DecodedBlock.of(block) for block in blocks]
-    sides = set[tuple[bytes, str]]().union(*(decoded.sides for decoded in decoded_blocks))
+    account_assets = set[tuple[bytes, str]]().union(*(decoded.sides for decoded in decoded_blocks))
     ended_digests = [outcome.digest for decoded in decoded_blocks for outcome in decoded.later]
     batch.pending.transactions = load_pending_payments(connection, cache.tables, ended_digests)
     for block, decoded in zip(blocks, decoded_blocks, strict=True):
@@ -109,26 +112,27 @@ def build_row_batch(
                 body = block.feed.find_transaction(outcome.index)
                 batch.pending.transactions[outcome.digest] = decode_canonical(body)
     batch.pending.began_ms = load_start_times(connection, cache.tables, ended_digests)
-    sides.update(
-        side
+    account_assets.update(
+        account_asset
         for transaction in batch.pending.transactions.values()
-        for side in _list_account_assets(transaction)
+        for account_asset in _list_account_assets(transaction)
     )
     other_pairs = [pair for decoded in decoded_blocks for pair in decoded.others]
-    mentioned = {account for account, _ in sides} | {
-        party for pair in other_pairs for party in _list_parties(pair)
-    }
-    batch.named = mentioned | {
+    parties = {party for pair in other_pairs for party in _list_parties(pair)}
+    mentioned_accounts = {account for account, _ in account_assets} | parties
+    batch.named = mentioned_accounts | {
         transaction.holder for transaction, _ in other_pairs if isinstance(transaction, Restrict)
     }
     cache.load_accounts(connection, batch.named)
-    cache.load_codes(connection, {code for _, code in sides} | _new_asset_codes(other_pairs))
+    cache.load_codes(
+        connection, {code for _, code in account_assets} | _new_asset_codes(other_pairs)
+    )
     for block, decoded in zip(blocks, decoded_blocks, strict=True):
         header = block.header
         batch.blocks.append((header.height, header.time_ms, block.link, len(block.bodies)))
         if decoded.others or not _have_numbers(cache, decoded.sides):
             _assign_numbers(batch, cache, block, decoded.pairs)
-    cache.load_running_totals(connection, _to_internal_numbers(batch, cache, sides))
+    cache.load_running_totals(connection, _to_internal_numbers(batch, cache, account_assets))
     for block, decoded in zip(blocks, decoded_blocks, strict=True):
         rows = BlockRows(batch, cache, block)
         _add_transaction_rows(rows, decoded.pairs)
@@ -244,7 +248,8 @@ def _add_bank_change_rows(
         cache.accounts[root] = number, change.bank
         cache.serials.setdefault(change.bank, ROOT_SERIAL)
         row = (number, root, change.bank, ROOT_SERIAL, ROOT_TIER, position)
-        (batch.accounts if root in batch.accounts else batch.opened)[root] = row
+        account_rows = batch.accounts if root in batch.accounts else batch.opened
+        account_rows[root] = row
         batch.addresses[root] = get_preferred_address(root, change.keys)
     if change.action in (BankAction.ADMIT, BankAction.COMPLETE_RECOVERY):
         batch.spenders[number] = get_spender_addresses(change.keys, change.threshold)
@@ -286,19 +291,20 @@ def _add_opened_account_rows(
 
 
 def _to_internal_numbers(
-    batch: RowBatch, cache: WriterCache, sides: Iterable[tuple[bytes, str]]
+    batch: RowBatch, cache: WriterCache, account_assets: Iterable[tuple[bytes, str]]
 ) -> set[tuple[int, int]]:
     """Return every (account, asset) pair whose balance these blocks may affect, as internal
     database numbers.
     """
     accounts, asset_numbers = cache.accounts, cache.existing_assets
-    numbered = {
-        (accounts[account][0], asset_numbers.get(code, NO_ASSET)) for account, code in sides
+    number_pairs = {
+        (accounts[account][0], asset_numbers.get(code, NO_ASSET))
+        for account, code in account_assets
     }
     if batch.new_assets:  # an asset is added within this batch, so either number may be needed
         new_assets = [cache.codes[code] for code in batch.new_assets]
-        numbered |= {(account, asset) for account, _ in numbered for asset in new_assets}
-    return numbered
+        number_pairs |= {(account, asset) for account, _ in number_pairs for asset in new_assets}
+    return number_pairs
 
 
 def _add_transaction_rows(rows: BlockRows, pairs: Sequence[TransactionWithOutcome]) -> None:
@@ -316,9 +322,8 @@ def _add_transaction_rows(rows: BlockRows, pairs: Sequence[TransactionWithOutcom
     digests = id_suffixes([outcome.digest for _, outcome in pairs])
     positions = _iter_positions(block)
     transfer: Any
-    for position, (transfer, outcome), id_end, digest_end in zip(
-        positions, pairs, ids, digests, strict=False
-    ):
+    transactions = zip(positions, pairs, ids, digests, strict=False)
+    for position, (transfer, outcome), id_end, digest_end in transactions:
         kind = outcome.kind
         if kind not in _PLAIN_PAYMENT_KINDS or outcome.status != SETTLED:
             rows.add_transaction(position, transfer, outcome)
@@ -327,6 +332,7 @@ def _add_transaction_rows(rows: BlockRows, pairs: Sequence[TransactionWithOutcom
         payee, payee_bank = accounts[transfer.creditor]
         asset, amount_minor = asset_numbers[transfer.asset], transfer.amount_minor
 
+        # Debit the payer. This and the credit below are `append_entry`, inlined for speed.
         number, balance_minor, out_minor = totals[payer, asset]
         number += 1
         balance_minor -= amount_minor
@@ -339,6 +345,7 @@ def _add_transaction_rows(rows: BlockRows, pairs: Sequence[TransactionWithOutcom
         if not number % CHUNK_ENTRIES:
             batch.chunk_ends.append((payer, asset, position, number))
 
+        # Credit the payee.
         number, balance_minor, out_minor = totals[payee, asset]
         number += 1
         balance_minor += amount_minor

@@ -66,37 +66,39 @@ def select_transactions(
 
     The blocks must follow the last indexed one. They may already be limited to a larger shard.
     """
-    decoded = [(decode_with_outcomes(block), decode_deferred_outcomes(block)) for block in blocks]
-    transactions = [transaction for pairs, _ in decoded for transaction, _ in pairs]
-    mentioned = {
+    decoded_blocks = [
+        (decode_with_outcomes(block), decode_deferred_outcomes(block)) for block in blocks
+    ]
+    transactions = [transaction for pairs, _ in decoded_blocks for transaction, _ in pairs]
+    mentioned_accounts = {
         account for transaction in transactions for account in _involved_accounts(transaction)
     }
-    cache.load_accounts(connection, mentioned)
-    digests = [outcome.digest for _, deferred in decoded for outcome in deferred]
+    cache.load_accounts(connection, mentioned_accounts)
+    digests = [
+        outcome.digest for _, deferred_outcomes in decoded_blocks for outcome in deferred_outcomes
+    ]
     digests += [
         transaction.payment
         for transaction in transactions
         if isinstance(transaction, _PENDING_ACTION_KINDS)
     ]
-    selector = _Selector(
-        banks,
-        {
-            account_id: cache.accounts[account_id][1]
-            for account_id in mentioned
-            if account_id in cache.accounts
-        },
-        set(load_pending_payments(connection, cache.tables, digests)),
-    )
-    selected = []
-    for block, (pairs, deferred) in zip(blocks, decoded, strict=True):
-        ordered = zip(block.ordered_indexes, pairs, strict=True)
-        kept_indexes = [index for index, pair in ordered if selector.select(*pair)]
-        deferred_pairs = zip(block.deferred_indexes, deferred, strict=True)
+    bank_by_account = {
+        account: cache.accounts[account][1]
+        for account in mentioned_accounts
+        if account in cache.accounts
+    }
+    pending_digests = set(load_pending_payments(connection, cache.tables, digests))
+    selector = _Selector(banks, bank_by_account, pending_digests)
+    selected_blocks = []
+    for block, (pairs, deferred_outcomes) in zip(blocks, decoded_blocks, strict=True):
+        ordered_pairs = zip(block.ordered_indexes, pairs, strict=True)
+        kept_indexes = [index for index, pair in ordered_pairs if selector.select(*pair)]
+        deferred_pairs = zip(block.deferred_indexes, deferred_outcomes, strict=True)
         kept_indexes += [
             index for index, outcome in deferred_pairs if outcome.digest in selector.pending
         ]
-        selected.append(replace(block, kept=tuple(kept_indexes)))
-    return selected
+        selected_blocks.append(replace(block, kept=tuple(kept_indexes)))
+    return selected_blocks
 
 
 class _Selector:
@@ -149,10 +151,13 @@ def drop_foreign_rows(rows: RowBatch, cache: WriterCache, banks: frozenset[int])
         cache.accounts[account] for account in rows.named if account in cache.accounts
     )
     stored_numbers = {number for number, bank in cached_accounts if bank is None or bank in banks}
+    # Both kinds of row start with the account's number.
     rows.entries = [row for row in rows.entries if row[0] in stored_numbers]
     rows.chunk_ends = [row for row in rows.chunk_ends if row[0] in stored_numbers]
     rows.issued = {
-        key: amount_minor for key, amount_minor in rows.issued.items() if key[1] in banks
+        (quarter, bank, asset): amount_minor
+        for (quarter, bank, asset), amount_minor in rows.issued.items()
+        if bank in banks
     }
     rows.controls = [
         event for event in rows.controls if _applies_to_shard(event, cache.accounts, banks)

@@ -50,12 +50,13 @@ def initialize_books(connection: Connection, genesis: Genesis) -> None:
         connection.execute(select(func.pg_advisory_xact_lock(_INITIALIZATION_LOCK)))
     PERMANENT_METADATA.create_all(connection)
     query = select(GENERATIONS.c.format, GENERATIONS.c.state)
-    newest = connection.execute(query.order_by(GENERATIONS.c.format.desc())).first()
-    if newest is None:
-        create_views(connection, create_generation(connection, genesis, 1, "current"))
+    newest_generation = connection.execute(query.order_by(GENERATIONS.c.format.desc())).first()
+    if newest_generation is None:
+        tables = create_generation(connection, genesis, number=1, state="current")
+        create_views(connection, tables)
         return
     check_network(connection, genesis)
-    if newest.format > FORMAT and newest.state == "current":
+    if newest_generation.format > FORMAT and newest_generation.state == "current":
         raise OperationalError(NEWER_FORMAT_MESSAGE)
     grant_analyst_access(connection)
 
@@ -67,15 +68,20 @@ def create_generation(connection: Connection, genesis: Genesis, number: int, sta
     tables = define_generation_tables(number)
     network_hash = genesis_hash(genesis)
     tables.metadata.create_all(connection)
-    link = Ledger(genesis, MemoryStore()).link
+    block_hash = Ledger(genesis, MemoryStore()).link
     connection.execute(
         insert(GENERATIONS).values(
-            number=number, state=state, format=FORMAT, genesis=network_hash, height=0, link=link
+            number=number,
+            state=state,
+            format=FORMAT,
+            genesis=network_hash,
+            height=0,
+            link=block_hash,
         )
     )
     connection.execute(
         insert(tables.blocks).values(
-            height=0, time_ms=genesis.created_ms, link=link, transactions=0
+            height=0, time_ms=genesis.created_ms, link=block_hash, transactions=0
         )
     )
     _write_root_accounts(connection, tables, genesis)
@@ -96,25 +102,23 @@ def create_generation(connection: Connection, genesis: Genesis, number: int, sta
 def _write_root_accounts(connection: Connection, tables: Tables, genesis: Genesis) -> None:
     """Write the banks and their root accounts, in the order of the genesis document."""
     chain = chain_of(genesis_hash(genesis))
-    roots = {account_id(chain, bank.id, ROOT_SERIAL): bank for bank in genesis.participants}
-    addresses = assign_addresses(
-        connection,
-        tables,
-        {root: get_preferred_address(root, bank.keys) for root, bank in roots.items()},
-    )
-    rows = [
+    bank_by_root = {account_id(chain, bank.id, ROOT_SERIAL): bank for bank in genesis.participants}
+    preferred_addresses = {
+        root: get_preferred_address(root, bank.keys) for root, bank in bank_by_root.items()
+    }
+    addresses = assign_addresses(connection, tables, preferred_addresses)
+    account_rows = [
         (number, root, bank.id, ROOT_SERIAL, ROOT_TIER, 0, addresses[root])
-        for number, (root, bank) in enumerate(roots.items(), start=1)
+        for number, (root, bank) in enumerate(bank_by_root.items(), start=1)
     ]
-    insert_rows(connection, tables.accounts, rows)
-    names = [(bank.id, bank.name, 0) for bank in genesis.participants]
-    insert_rows(connection, tables.banks, names)
-    banks = enumerate(genesis.participants, start=1)
-    replace_spenders(
-        connection,
-        tables,
-        {number: get_spender_addresses(bank.keys, bank.threshold) for number, bank in banks},
-    )
+    insert_rows(connection, tables.accounts, account_rows)
+    bank_rows = [(bank.id, bank.name, 0) for bank in genesis.participants]
+    insert_rows(connection, tables.banks, bank_rows)
+    spenders = {
+        number: get_spender_addresses(bank.keys, bank.threshold)
+        for number, bank in enumerate(genesis.participants, start=1)
+    }
+    replace_spenders(connection, tables, spenders)
 
 
 _INITIALIZATION_LOCK: Final = int.from_bytes(b"books")

@@ -63,10 +63,10 @@ class WriterCache:
         serials_query = select(accounts.c.participant, func.max(accounts.c.serial)).group_by(
             accounts.c.participant
         )
-        self.serials = {row[0]: row[1] for row in connection.execute(serials_query)}
+        self.serials = dict(connection.execute(serials_query).all())
         self.next_code_number = (connection.scalar(select(func.max(assets.c.number))) or 0) + 1
         assets_query = select(assets.c.code, assets.c.number).where(assets.c.exponent.is_not(None))
-        self.existing_assets = {row[0]: row[1] for row in connection.execute(assets_query)}
+        self.existing_assets = {row.code: row.number for row in connection.execute(assets_query)}
         self.codes = dict(self.existing_assets)
         self.shard = load_shard(connection, self.tables.generation)
         self.holdings = read_latest_holdings(connection, self.tables)
@@ -102,9 +102,8 @@ class WriterCache:
         statement = select(table.c.account, table.c.number, table.c.participant).where(
             table.c.account.in_(bindparam("wanted", expanding=True))
         )
-        for batch in _iter_batches(
-            [account_id for account_id in account_ids if account_id not in self.accounts]
-        ):
+        missing_ids = [account_id for account_id in account_ids if account_id not in self.accounts]
+        for batch in _iter_batches(missing_ids):
             for account, number, participant in connection.execute(statement, {"wanted": batch}):
                 self.accounts[account] = number, participant
 
@@ -118,9 +117,8 @@ class WriterCache:
         statement = select(table.c.code, table.c.number).where(
             table.c.code.in_(bindparam("wanted", expanding=True))
         )
-        for batch in _iter_batches(
-            [asset_code for asset_code in asset_codes if asset_code not in self.codes]
-        ):
+        missing_codes = [code for code in asset_codes if code not in self.codes]
+        for batch in _iter_batches(missing_codes):
             for code, number in connection.execute(statement, {"wanted": batch}):
                 self.codes[code] = number
 
@@ -128,16 +126,15 @@ class WriterCache:
         """Load the latest running totals for the (account, asset) pairs that are not cached."""
         if len(self.last) > CACHED_MAX:
             self.last.clear()
-        for batch in _iter_batches([pair for pair in pairs if pair not in self.last]):
-            for account, asset, number, balance_minor, *outflow_parts in connection.execute(
-                _select_last_entries(self.tables, batch)
-            ):
-                totals = (
-                    ZERO_TOTALS
-                    if number is None
-                    else (number, balance_minor, outflow_parts[0] + (outflow_parts[1] << 63))
-                )
-                self.last[account, asset] = totals
+        missing_pairs = [pair for pair in pairs if pair not in self.last]
+        for batch in _iter_batches(missing_pairs):
+            rows = connection.execute(_select_last_entries(self.tables, batch))
+            for account, asset, number, balance_minor, outflow_low, outflow_high in rows:
+                if number is None:
+                    self.last[account, asset] = ZERO_TOTALS
+                else:
+                    outflow_minor = outflow_low + (outflow_high << 63)
+                    self.last[account, asset] = number, balance_minor, outflow_minor
 
 
 def _iter_batches(items: list[Any]) -> Iterable[list[Any]]:

@@ -123,25 +123,26 @@ class ApprovalActions:
 
         If the same operation is already listed under the same id, return that approval instead.
         """
-        unsigned = structs.replace(transaction, witnesses=())
-        digest = self._validate_transaction(unsigned)
-        bank = await self.books.ask(_require_own_account, self.viewer, unsigned.account)
-        account_keys = await self._fetch_keys(unsigned.account)
+        unsigned_tx = structs.replace(transaction, witnesses=())
+        digest = self._validate_transaction(unsigned_tx)
+        bank = await self.books.ask(_require_own_account, self.viewer, unsigned_tx.account)
+        account_keys = await self._fetch_keys(unsigned_tx.account)
         if account_keys.threshold == 1:
             raise Refused(
                 RejectReason.BAD_FIELD, "This account needs only one signature. Send it directly."
             )
         draft = StoredApproval(
-            digest,
-            bank,
-            encode(unsigned),
-            *account_keys,
-            (),
-            _normalize_credential(payee_credential),
+            digest=digest,
+            bank=bank,
+            raw=encode(unsigned_tx),
+            keys=account_keys.keys,
+            threshold=account_keys.threshold,
+            steps=(),
+            payee_credential=_normalize_credential(payee_credential),
         )
         step = await self._build_signing_step(StepAction.PREPARED, draft, key, signature)
-        stored = await self.books.database.write_durably(self._store_preparation, draft, step)
-        return await self.books.ask(build_view, self.viewer, stored, self.now_ms)
+        approval = await self.books.database.write_durably(self._store_preparation, draft, step)
+        return await self.books.ask(build_view, self.viewer, approval, self.now_ms)
 
     async def approve(self, id_text: str, key: bytes, signature: bytes) -> ApprovalView:
         """Add a signature. Approving again, or after the last signature, changes nothing."""
@@ -154,8 +155,8 @@ class ApprovalActions:
             return view
         current_keys = await self._fetch_keys(view.stored.transaction.account)
         if current_keys != (view.stored.keys, view.stored.threshold):
-            outdated = Step(StepAction.OUTDATED, step.author, self.now_ms)
-            await self._append_step(view.stored, outdated, _require_open)
+            outdated_step = Step(StepAction.OUTDATED, step.author, self.now_ms)
+            await self._append_step(view.stored, outdated_step, _require_open)
             raise Refused(RejectReason.BAD_FIELD, _NOT_WAITING[ApprovalState.OUTDATED])
         return await self._append_step(view.stored, step, _is_new_signature)
 
@@ -180,13 +181,13 @@ class ApprovalActions:
         name = get_user_name(self.viewer)
         return await asyncio.to_thread(pseudonymize_subject, self.books.keys, name)
 
-    def _validate_transaction(self, unsigned: Transaction) -> bytes:
+    def _validate_transaction(self, transaction: Transaction) -> bytes:
         """Check that a transaction can be approved here, and return its digest."""
-        if not isinstance(unsigned, Approvable):
+        if not isinstance(transaction, Approvable):
             raise Refused(
                 RejectReason.BAD_FIELD, "This kind of transaction needs an approval file."
             )
-        remaining_ms = unsigned.valid_until_ms - self.now_ms
+        remaining_ms = transaction.valid_until_ms - self.now_ms
         if remaining_ms <= 0:
             raise Refused(RejectReason.BAD_FIELD, "The transaction has expired. Prepare it again.")
         if remaining_ms > self.books.genesis.parameters.max_validity_ms:
@@ -194,7 +195,7 @@ class ApprovalActions:
                 RejectReason.BAD_FIELD, "The deadline is too far in the future. Check your clock."
             )
         try:
-            return build_reference(unsigned, self.digester).digest
+            return build_reference(transaction, self.digester).digest
         except Refused as error:
             raise Refused(RejectReason.BAD_FIELD, error.detail or error.reason.sentence) from None
 
@@ -212,43 +213,51 @@ class ApprovalActions:
     async def _build_signing_step(
         self, action: StepAction, approval: StoredApproval, key: bytes, signature: bytes
     ) -> Step:
+        """Verify a signature, and return the step that records it in its normalized form."""
         if key not in approval.keys:
             raise Refused(
                 RejectReason.BAD_FIELD,
                 "The signature is not from one of the account's keys, or is for other terms. Sign "
                 "again with your own key for this account.",
             )
-        unsigned = approvals.create_approval(
+        empty_approval = approvals.create_approval(
             approval.transaction, self.digester, approval.keys, approval.threshold
         )
         try:
-            ((_, low_s),) = approvals.add_signature(unsigned, key, signature).signatures
+            ((_, normalized_signature),) = approvals.add_signature(
+                empty_approval, key, signature
+            ).signatures
         except Refused:
             raise Refused(
                 RejectReason.BAD_FIELD, "The signature is invalid, or is for other terms."
             ) from None
-        return Step(action, await self.pseudonym(), self.now_ms, key, low_s)
+        return Step(action, await self.pseudonym(), self.now_ms, key, normalized_signature)
 
     def _store_preparation(
         self, connection: Connection, draft: StoredApproval, step: Step
     ) -> StoredApproval:
+        """Store a new approval, or return the live one with the same id and intent."""
         lock_head(connection, draft.bank)
-        transaction, columns = draft.transaction, APPROVALS.c
-        of_account = columns.account == transaction.account
-        rows = connection.execute(select(APPROVALS).where(of_account, columns.id == transaction.id))
+        transaction = draft.transaction
+        columns = APPROVALS.c
+        same_account = columns.account == transaction.account
+        rows = connection.execute(
+            select(APPROVALS).where(same_account, columns.id == transaction.id)
+        )
         history: tuple[Step, ...] = ()
-        for earlier in decrypt_approvals(self.books.keys, rows):
-            if earlier.is_closed or earlier.transaction.valid_until_ms <= self.now_ms:
-                history = earlier.steps if earlier.digest == draft.digest else history
-            elif has_same_intent(earlier.transaction, transaction):
-                return earlier
+        for approval in decrypt_approvals(self.books.keys, rows):
+            if approval.is_closed or approval.transaction.valid_until_ms <= self.now_ms:
+                if approval.digest == draft.digest:
+                    history = approval.steps
+            elif has_same_intent(approval.transaction, transaction):
+                return approval
             else:
                 raise Refused(
                     RejectReason.BAD_FIELD,
-                    f"Approval {earlier.digest.hex()[:16]} has the same id or reference, but "
+                    f"Approval {approval.digest.hex()[:16]} has the same id or reference, but "
                     "other terms. Decline it first, or use another id or reference.",
                 )
-        open_query = select(func.count()).where(of_account, columns.open_until_ms > self.now_ms)
+        open_query = select(func.count()).where(same_account, columns.open_until_ms > self.now_ms)
         if connection.execute(open_query).scalar_one() >= OPEN_APPROVALS_MAX:
             raise Refused(
                 RejectReason.BAD_FIELD,
@@ -272,15 +281,18 @@ class ApprovalActions:
             matches = decrypt_approvals(self.books.keys, connection.execute(query))
             if not matches:
                 raise Refused(RejectReason.NOT_FOUND, "This approval has been erased.")
-            current = matches[0]
-            if (current.keys, current.threshold) != (approval.keys, approval.threshold):
+            locked_approval = matches[0]
+            if (locked_approval.keys, locked_approval.threshold) != (
+                approval.keys,
+                approval.threshold,
+            ):
                 raise Refused(RejectReason.BAD_FIELD, "This approval has changed. Open it again.")
-            if not is_needed(current, step):
-                return current
-            return self._save_step(connection, current, step)
+            if not is_needed(locked_approval, step):
+                return locked_approval
+            return self._save_step(connection, locked_approval, step)
 
-        stored = await self.books.database.write_durably(append)
-        return await self.books.ask(build_view, self.viewer, stored, self.now_ms)
+        updated_approval = await self.books.database.write_durably(append)
+        return await self.books.ask(build_view, self.viewer, updated_approval, self.now_ms)
 
     def _save_step(
         self, connection: Connection, approval: StoredApproval, step: Step
@@ -337,14 +349,15 @@ def _require_other_person(approval: StoredApproval, step: Step) -> None:
 
 
 def _is_new_signature(approval: StoredApproval, step: Step) -> bool:
+    """Return whether a step adds a missing signature. Raises `Refused` if it is not allowed."""
     _require_other_person(approval, step)
     if approval.is_complete:
         return False
     _require_open(approval, step)
-    for earlier in approval.signing_steps:
-        if (earlier.author, earlier.key) == (step.author, step.key):
+    for earlier_step in approval.signing_steps:
+        if (earlier_step.author, earlier_step.key) == (step.author, step.key):
             return False
-        if earlier.author == step.author or earlier.key == step.key:
+        if earlier_step.author == step.author or earlier_step.key == step.key:
             raise Refused(
                 RejectReason.FORBIDDEN,
                 "You or this key have already signed. Another person must sign with their own key.",

@@ -54,11 +54,11 @@ async def offer_approval(
     rules = page_request.request.app.get(SIGNING_RULES)
     try:
         token = page_request.identity.token
-        required = 1 if rules is None else await rules.signatures_required(draft, token)
+        signatures_required = 1 if rules is None else await rules.signatures_required(draft, token)
     except (WalletError, TimeoutError) as error:
         log.warning("cannot read the account's keys", error=str(error) or "timeout")
         return None
-    if required == 1:
+    if signatures_required == 1:
         return None
     terms = Terms.of(page_request.pages.books.genesis)
     request_until_ms = None if request is None else request.until_ms
@@ -67,7 +67,7 @@ async def offer_approval(
     return page_request.render_page(
         "approval_prepare.html",
         description=await page_request.ask(describe_for_viewer, draft, page_request.pages.zone),
-        required=required,
+        required=signatures_required,
         reference=reference,
         payee_credential="" if request is None else str(request.badge),
         back=back,
@@ -92,8 +92,8 @@ def describe_for_viewer(
     """Describe a transaction with the names of banks and of the viewer's payees."""
     terms = Terms.of(snapshot.genesis)
     parties = parties_by_account(snapshot, list_named_accounts(transaction))
-    named = attach_payee_names(snapshot, viewer, dict(enumerate(parties.values())))
-    names = {party.account: _format_party(party, terms) for party in named.values()}
+    named_parties = attach_payee_names(snapshot, viewer, dict(enumerate(parties.values())))
+    names = {party.account: _format_party(party, terms) for party in named_parties.values()}
     describer = TransactionDescriber(
         terms, lambda account: names.get(account, ""), zone.format_datetime
     )
@@ -112,16 +112,16 @@ def _describe_target(
         legs = get_payment_legs(snapshot, viewer, (action.payer, action.payment_id))
     except Refused:
         return []
-    return [
-        (
-            "Payment",
-            f"{format_grouped_amount(leg.asked_minor, leg.asset.code, terms)} to "
-            + (_format_party(leg.payee, terms) or leg.payee.account.hex()),
-        )
-        for leg in legs
-        if leg.hold_outcome is not None and leg.hold_outcome.digest == action.payment
-        if leg.asked_minor is not None and leg.asset is not None and leg.payee is not None
-    ]
+    facts: list[Fact] = []
+    for leg in legs:
+        if leg.hold_outcome is None or leg.hold_outcome.digest != action.payment:
+            continue
+        if leg.asked_minor is None or leg.asset is None or leg.payee is None:
+            continue
+        amount = format_grouped_amount(leg.asked_minor, leg.asset.code, terms)
+        payee = _format_party(leg.payee, terms) or leg.payee.account.hex()
+        facts.append(("Payment", f"{amount} to {payee}"))
+    return facts
 
 
 def _format_party(party: Party, terms: Terms) -> str:

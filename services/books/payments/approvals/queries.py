@@ -116,13 +116,15 @@ def list_approvals(
 def get_approval(snapshot: ReadSnapshot, viewer: Viewer, id_text: str, now_ms: int) -> ApprovalView:
     """Return the approval whose id starts with `id_text`, or raise `Refused`."""
     prefix = id_text.strip().lower().removeprefix("0x")
-    if not ID_DIGITS_MIN <= len(prefix) <= 64 or set(prefix) - set(hexdigits):
+    is_hex = all(character in hexdigits for character in prefix)
+    if not is_hex or not ID_DIGITS_MIN <= len(prefix) <= 64:
         raise Refused(
             RejectReason.BAD_FIELD, f"An approval's id has {ID_DIGITS_MIN} to 64 hex digits."
         )
-    first, last = (bytes.fromhex(prefix.ljust(64, digit)) for digit in "0f")
+    min_digest = bytes.fromhex(prefix.ljust(64, "0"))
+    max_digest = bytes.fromhex(prefix.ljust(64, "f"))
     query = select(APPROVALS).where(
-        visibility_condition(viewer), APPROVALS.c.digest.between(first, last)
+        visibility_condition(viewer), APPROVALS.c.digest.between(min_digest, max_digest)
     )
     matches = decrypt_approvals(
         _require_vault(snapshot), snapshot.connection.execute(query.limit(2))

@@ -232,15 +232,17 @@ def _approval_response(view: ApprovalView) -> web.Response:
 
 
 def _serialize_approval(view: ApprovalView) -> Approval:
-    stored = view.stored
-    raw = encode(build_signed_transaction(stored)) if stored.is_complete else stored.raw
+    approval = view.stored
+    encoded_transaction = (
+        encode(build_signed_transaction(approval)) if approval.is_complete else approval.raw
+    )
     return Approval(
         id=view.id,
         state=view.state,
-        transaction=raw.hex(),
-        keys=[key.hex() for key in stored.keys],
-        threshold=stored.threshold,
-        missing=stored.threshold - len(stored.signing_steps),
+        transaction=encoded_transaction.hex(),
+        keys=[key.hex() for key in approval.keys],
+        threshold=approval.threshold,
+        missing=approval.threshold - len(approval.signing_steps),
         history=[
             ApprovalStep(
                 action=step.action,
@@ -249,8 +251,8 @@ def _serialize_approval(view: ApprovalView) -> Approval:
                 key=step.key.hex() or None,
                 reason=step.reason or None,
             )
-            for step in stored.steps
+            for step in approval.steps
         ],
-        payee_credential=(stored.payee_credential or None) if stored.is_complete else None,
+        payee_credential=(approval.payee_credential or None) if approval.is_complete else None,
         place=None if view.payment is None else str(view.payment.place),
     )

@@ -82,30 +82,35 @@ async def review_deal(page_request: PageRequest) -> web.StreamResponse:
         return await _render_form(page_request, form, extra_legs=1)
     terms = await load_network_terms(page_request)
     try:
-        deal = (
-            Deal.read(form["text"])
-            if "text" in form
-            else await _parse_deal_form(page_request, terms, form)
-        )
+        if "text" in form:
+            deal = Deal.read(form["text"])
+        else:
+            deal = await _parse_deal_form(page_request, terms, form)
         draft = _build_draft(page_request, terms, to_wire_legs(deal, terms), deal, deal.payers[0])
     except Refused as error:
         return await _render_form(page_request, form, error.detail)
     legs = await page_request.ask(resolve_instruction_legs, draft)
-    committed = await page_request.ask(_find_committed_side, deal)
-    differences = () if committed is None else compare_deal_terms(committed.instruction, draft)
+    committed_side = await page_request.ask(_find_committed_side, deal)
+    differences = (
+        () if committed_side is None else compare_deal_terms(committed_side.instruction, draft)
+    )
     payers = {leg.payer.account: leg.payer for leg in legs}
-    hits = () if committed is None else await page_request.load_payment_hits(committed.digest)
-    if committed is not None:
-        del payers[committed.payer.account]
+    hits = (
+        ()
+        if committed_side is None
+        else await page_request.load_payment_hits(committed_side.digest)
+    )
+    difference_rows = []
+    if committed_side is not None:
+        del payers[committed_side.payer.account]
+        difference_rows = describe_differences(page_request, committed_side, differences)
     return page_request.render_page(
         "deal.html",
         deal=deal,
         legs=legs,
-        committed=committed,
+        committed=committed_side,
         hits=hits,
-        differences=[]
-        if committed is None
-        else describe_differences(page_request, committed, differences),
+        differences=difference_rows,
         signers=[
             party
             for party in payers.values()
@@ -140,7 +145,7 @@ async def commit_to_side(
 
 
 def describe_differences(
-    page_request: PageRequest, committed: PendingPayment, differences: Sequence[TermDifference]
+    page_request: PageRequest, committed_side: PendingPayment, differences: Sequence[TermDifference]
 ) -> list[Difference]:
     """Write each difference with formatted amounts and times."""
     terms = Terms.of(page_request.pages.books.genesis)
@@ -155,23 +160,24 @@ def describe_differences(
             return "None"
         if difference.leg is None:
             milliseconds = int(value) % 1_000
-            return page_request.pages.zone.format_datetime(int(value)) + (
-                f".{milliseconds:03}" if milliseconds else ""
-            )
+            fraction = f".{milliseconds:03}" if milliseconds else ""
+            return page_request.pages.zone.format_datetime(int(value)) + fraction
         if difference.field != "amount_minor":
             return value
-        asset = (is_offered and offered_assets.get(difference.leg)) or committed.legs[
-            difference.leg
-        ].asset.code
+        offered_asset = offered_assets.get(difference.leg) if is_offered else None
+        asset = offered_asset or committed_side.legs[difference.leg].asset.code
         return f"{format_money(int(value), terms.decimals(asset))} {asset}"
+
+    def format_label(difference: TermDifference) -> str:
+        if difference.leg is None:
+            return "Deadline"
+        return f"Leg {difference.leg + 1}: {_LABELS.get(difference.field, difference.field)}"
 
     return [
         Difference(
-            "Deadline"
-            if difference.leg is None
-            else f"Leg {difference.leg + 1}: {_LABELS.get(difference.field, difference.field)}",
-            format_term(difference, difference.committed, False),
-            format_term(difference, difference.offered, True),
+            format_label(difference),
+            format_term(difference, difference.committed, is_offered=False),
+            format_term(difference, difference.offered, is_offered=True),
         )
         for difference in differences
     ]
@@ -180,12 +186,12 @@ def describe_differences(
 async def _render_commit_page(
     page_request: PageRequest, deal: Deal, legs: Sequence[Leg], account: AccountId, back_url: str
 ) -> web.Response:
+    """Render the signing page for a commitment, or redirect if the account already committed."""
     ids = (attempt_id(deal, number) for number in range(ATTEMPTS_MAX))
-    payment_id, existing = await page_request.ask(choose_attempt_key, account, ids)
-    if existing is None:
-        draft = _build_draft(
-            page_request, await load_network_terms(page_request), legs, deal, account, payment_id
-        )
+    payment_id, existing_payment = await page_request.ask(choose_attempt_key, account, ids)
+    if existing_payment is None:
+        terms = await load_network_terms(page_request)
+        draft = _build_draft(page_request, terms, legs, deal, account, payment_id)
         return await render_signing_page(
             page_request,
             draft,
@@ -193,16 +199,16 @@ async def _render_commit_page(
             legs=await page_request.ask(resolve_instruction_legs, draft),
             back=back_url,
         )
-    existing_instruction = await page_request.ask(load_signed_instruction, existing)
+    existing_instruction = await page_request.ask(load_signed_instruction, existing_payment)
     if existing_instruction is None or existing_instruction.instruction.legs != tuple(legs):
         detail = (
             f"This account has already committed other terms under this name (payment "
-            f"{existing.place}). Cancel that commitment if it is pending, or use a new name."
+            f"{existing_payment.place}). Cancel that commitment if it is pending, or use a new name."
         )
         raise Refused(RejectReason.ALREADY_COMMITTED, detail)
-    if existing.hold_outcome is not None:
-        return redirect(f"/pending/{existing.hold_outcome.digest.hex()}")
-    return redirect_to_duplicate(existing.place)
+    if existing_payment.hold_outcome is not None:
+        return redirect(f"/pending/{existing_payment.hold_outcome.digest.hex()}")
+    return redirect_to_duplicate(existing_payment.place)
 
 
 def _build_draft(
@@ -246,17 +252,14 @@ async def _parse_deal_form(
     """Build a deal from the form's fields. A leg without accounts and amount is ignored."""
     legs: list[LegTerms] = []
     for index in range(_count_legs(form)):
-        payer, payee, amount, asset = (
-            form.get(f"{field}{index}", "").strip() for field in _LEG_FIELDS
-        )
+        leg_values = [form.get(f"{field}{index}", "").strip() for field in _LEG_FIELDS]
+        payer, payee, amount, asset = leg_values
         if not (payer or payee or amount):
             continue
         try:
             amount = normalize_typed_amount(amount, asset, terms.decimals(terms.known_asset(asset)))
-            debtor, creditor = [
-                await page_request.ask(resolve_payee, account_text)
-                for account_text in (payer, payee)
-            ]
+            debtor = await page_request.ask(resolve_payee, payer)
+            creditor = await page_request.ask(resolve_payee, payee)
             legs.append((AccountId(debtor.account), AccountId(creditor.account), amount, asset))
         except Refused as error:
             raise Refused(error.reason, f"Leg {index + 1}: {error.detail}") from None

@@ -62,9 +62,9 @@ class _PendingDetails(NamedTuple):
 async def show_pending_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the open deals and authorizations of the user's accounts, oldest first."""
 
-    def build_query(state: PendingState, cursor: str) -> PendingQuery:
-        after = page_request.query_parameter(cursor)
-        return PendingQuery(state=state, after=parse_position(after) if after else None)
+    def build_query(state: PendingState, cursor_parameter: str) -> PendingQuery:
+        cursor_text = page_request.query_parameter(cursor_parameter)
+        return PendingQuery(state=state, after=parse_position(cursor_text) if cursor_text else None)
 
     queries = (
         build_query(PendingState.COUNTERPARTY, "deals"),
@@ -72,14 +72,12 @@ async def show_pending_page(page_request: PageRequest) -> web.StreamResponse:
     )
 
     def load_pages(snapshot: ReadSnapshot, viewer: Viewer) -> list[Page[PendingPayment]]:
-        pages = (list_pending_payments(snapshot, viewer, query) for query in queries)
-        return [
-            replace(
-                page,
-                lines=tuple(_with_party_names(snapshot, viewer, payment) for payment in page.lines),
-            )
-            for page in pages
-        ]
+        pages = []
+        for query in queries:
+            page = list_pending_payments(snapshot, viewer, query)
+            payments = tuple(_with_party_names(snapshot, viewer, payment) for payment in page.lines)
+            pages.append(replace(page, lines=payments))
+        return pages
 
     open_deals, authorizations = await page_request.ask(load_pages)
     return page_request.render_page(
@@ -113,18 +111,16 @@ async def prepare_pending_action(page_request: PageRequest) -> web.StreamRespons
         account = AccountId(signer.account)
         if action == "commit":
             return await deals.commit_to_side(page_request, payment.instruction, account, page_url)
-        pending = derive_pending_key(payment.instruction, payment.digest)
-        amount_minor = (
-            await _parse_captured_amount(page_request, form, pending.asset)
-            if action == "capture"
-            else None
-        )
-        draft, existing = await build_resolution(
-            page_request, pending, _RESOLVE_ACTIONS[action], account, amount_minor
+        pending_key = derive_pending_key(payment.instruction, payment.digest)
+        amount_minor = None
+        if action == "capture":
+            amount_minor = await _parse_captured_amount(page_request, form, pending_key.asset)
+        draft, existing_resolution = await build_resolution(
+            page_request, pending_key, _RESOLVE_ACTIONS[action], account, amount_minor
         )
     except Refused as error:
         return _render_pending_payment(page_request, details, error.detail, form.get("amount"))
-    if existing is not None:
+    if existing_resolution is not None:
         return redirect(page_url)
     return await render_signing_page(page_request, draft, action, legs=payment.legs, back=page_url)
 
@@ -143,11 +139,13 @@ def _available_actions(page_request: PageRequest, details: _PendingDetails) -> d
     if details.ending is not None or not can_submit_transactions(page_request):
         return {}
     is_overdue = payment.instruction.settle_by_ms < details.as_of.time_ms
+    can_settle = not is_overdue and not details.hits
+    can_cancel = is_overdue or payment.capturer is None
     signers = {
-        "capture": None if is_overdue or details.hits else payment.capturer,
+        "capture": payment.capturer if can_settle else None,
         "void": payment.capturer,
-        "commit": None if is_overdue or details.hits else payment.counterparty,
-        "cancel": payment.payer if is_overdue or payment.capturer is None else None,
+        "commit": payment.counterparty if can_settle else None,
+        "cancel": payment.payer if can_cancel else None,
     }
     return {
         action: signer
@@ -190,11 +188,11 @@ async def _load_pending_details(page_request: PageRequest) -> _PendingDetails:
     hits = await page_request.load_payment_hits(digest)
 
     def read_details(snapshot: ReadSnapshot) -> _PendingDetails:
-        payment, ending = get_authorization_or_deal(snapshot, page_request.viewer, digest)
+        payment, final_outcome = get_authorization_or_deal(snapshot, page_request.viewer, digest)
         return _PendingDetails(
             snapshot.as_of,
             _with_party_names(with_payee_names(snapshot), page_request.viewer, payment),
-            ending,
+            final_outcome,
             hits,
         )
 

@@ -60,17 +60,15 @@ async def create_payment_request(page_request: PageRequest) -> web.StreamRespons
     form = await read_submit_form(page_request)
     try:
         terms = await load_network_terms(page_request)
-        payment_request = _add_capture_or_split(
-            await _build_base_request(page_request, terms, form), terms, form
-        )
-        if (
-            payment_request.form > 1
-            and (level := await page_request.ask(get_protocol_level)) < LEVEL
-        ):
-            raise _bad_field_error(
-                f"Manual capture and splits require protocol level {LEVEL}, but the network is at "
-                f"level {level}. Ask for a plain payment instead."
-            )
+        base_request = await _build_base_request(page_request, terms, form)
+        payment_request = _add_capture_or_split(base_request, terms, form)
+        if payment_request.form > 1:
+            level = await page_request.ask(get_protocol_level)
+            if level < LEVEL:
+                raise _bad_field_error(
+                    f"Manual capture and splits require protocol level {LEVEL}, but the network "
+                    f"is at level {level}. Ask for a plain payment instead."
+                )
         with suppress(Unreachable, Denied):  # the payer verifies the credential anyway
             await page_request.request.app[SUBMITTER].verify_payee_credential(
                 payment_request.badge, page_request.identity.token
@@ -96,16 +94,17 @@ async def add_split_signature(page_request: PageRequest) -> web.StreamResponse:
     """Complete a split with the payee's signature, and show the request."""
     form = await read_submit_form(page_request)
     try:
-        unsigned = msgpack.decode(bytes.fromhex(form.get("unsigned", "")), type=PaymentRequest2)
-        key, signature = recover_signer(form.get("signature", ""), unsigned.split_digest)
-        signed = structs.replace(unsigned, key=key, signature=signature)
-        payment_request = PaymentRequest.read(str(signed))
-        with suppress(Unreachable, Denied):  # the payer verifies the key anyway
-            await _verify_split_signer(page_request, signed)
-    except (Refused, DecodeError, ValueError) as error:
-        return await _render_request_form(
-            page_request, {}, getattr(error, "detail", "The form data is invalid.")
+        unsigned_request = msgpack.decode(
+            bytes.fromhex(form.get("unsigned", "")), type=PaymentRequest2
         )
+        key, signature = recover_signer(form.get("signature", ""), unsigned_request.split_digest)
+        signed_request = structs.replace(unsigned_request, key=key, signature=signature)
+        payment_request = PaymentRequest.read(str(signed_request))
+        with suppress(Unreachable, Denied):  # the payer verifies the key anyway
+            await _verify_split_signer(page_request, signed_request)
+    except (Refused, DecodeError, ValueError) as error:
+        message = getattr(error, "detail", "The form data is invalid.")
+        return await _render_request_form(page_request, {}, message)
     return await _render_request_form(
         page_request, {"badge": str(payment_request.badge)}, payment_request=payment_request
     )
@@ -124,29 +123,31 @@ async def _verify_split_signer(page_request: PageRequest, signed: PaymentRequest
 async def _build_base_request(
     page_request: PageRequest, terms: Terms, form: Mapping[str, str]
 ) -> PaymentRequest:
-    badge = PayeeCredential.read(form.get("badge", ""))
-    get_issuing_bank(await page_request.pages.books.load_banks(), badge.bank)
-    check_badge(badge, page_request.now_ms)
+    """Build a plain payment request. Submitting a recent form again yields the same request."""
+    credential = PayeeCredential.read(form.get("badge", ""))
+    get_issuing_bank(await page_request.pages.books.load_banks(), credential.bank)
+    check_badge(credential, page_request.now_ms)
     days = _parse_days(form.get("days", ""), DAYS_MAX, "a validity period")
     asset = terms.known_asset(form.get("asset", ""))
     now_s = page_request.now_ms // 1_000
     amount = form.get("amount", "").strip()
     opened_text, _, nonce = form.get("occasion", "").partition("-")
-    is_recent = (
-        re.fullmatch("[0-9]{1,12}", opened_text) and 0 <= now_s - int(opened_text) <= FORM_AGE_S_MAX
-    )
+    is_timestamp = re.fullmatch("[0-9]{1,12}", opened_text) is not None
+    is_recent = is_timestamp and 0 <= now_s - int(opened_text) <= FORM_AGE_S_MAX
     created_s = int(opened_text) if is_recent else now_s
+    amount_minor = _parse_amount_minor(terms, amount, asset) if amount else 0
+    secret_seed = msgpack.encode((nonce or token_hex(32), sorted(form.items())))
     return PaymentRequest(
-        1,
-        terms.chain,
-        badge,
-        asset,
-        _parse_amount_minor(terms, amount, asset) if amount else 0,
-        "several" in form,
-        created_s,
-        min(created_s + days * DAY_S, badge.until_s),
-        _SECRET_TAG.hash(msgpack.encode((nonce or token_hex(32), sorted(form.items()))))[:16],
-        check_reference(form.get("reference", "").strip()),
+        form=1,
+        chain=terms.chain,
+        badge=credential,
+        asset=asset,
+        amount_minor=amount_minor,
+        several="several" in form,
+        made_s=created_s,
+        until_s=min(created_s + days * DAY_S, credential.until_s),
+        secret=_SECRET_TAG.hash(secret_seed)[:16],
+        reference=check_reference(form.get("reference", "").strip()),
     )
 
 
@@ -163,9 +164,9 @@ def _add_capture_or_split(
             "An authorization has one payee. Choose either manual capture or a split."
         )
     days_max = CAPTURE_S_MAX // DAY_S
-    days = (
-        _parse_days(form.get("capture_days", ""), days_max, "a capture period") if is_manual else 0
-    )
+    days = 0
+    if is_manual:
+        days = _parse_days(form.get("capture_days", ""), days_max, "a capture period")
     shares = _parse_shares(base_request, terms, split) if split else ()
     fields = structs.asdict(base_request) | {"form": 2, "capture_s": days * DAY_S}
     return PaymentRequest2(**fields, shares=shares, key=b"", signature=b"")
@@ -174,7 +175,7 @@ def _add_capture_or_split(
 def _parse_shares(base_request: PaymentRequest, terms: Terms, text: str) -> tuple[Share, ...]:
     """Parse the other payees' shares. The requesting account receives the rest of the amount."""
     amounts: dict[bytes, int] = {}
-    for number, line in enumerate(text.splitlines(), 1):
+    for line_number, line in enumerate(text.splitlines(), 1):
         if not line.strip():
             continue
         try:
@@ -188,13 +189,14 @@ def _parse_shares(base_request: PaymentRequest, terms: Terms, text: str) -> tupl
                 )
             amounts[account] = _parse_amount_minor(terms, match[2], base_request.asset)
         except Refused as error:
-            raise _bad_field_error(f"Line {number} of the split: {error.detail}") from None
+            raise _bad_field_error(f"Line {line_number} of the split: {error.detail}") from None
     check_leg_count(len(amounts) + 1)
     others_minor = sum(amounts.values())
     if others_minor >= base_request.amount_minor:
         raise _bad_field_error(
             f"The other payees' shares add up to {terms.text(others_minor, base_request.asset)} "
-            f"{base_request.asset}. Request a larger amount, because your own account receives the rest."
+            f"{base_request.asset}. Request a larger amount, because your own account receives "
+            "the rest."
         )
     amounts[base_request.payee] = base_request.amount_minor - others_minor
     return tuple(
@@ -233,6 +235,6 @@ async def _render_request_form(
         fault=error_message,
         occasion=f"{page_request.now_ms // 1_000}-{token_hex(32)}",
         made=payment_request,
-        link=payment_request and payment_request.link(origin),
-        picture=payment_request and payment_request.svg(origin),
+        link=payment_request.link(origin) if payment_request else None,
+        picture=payment_request.svg(origin) if payment_request else None,
     )

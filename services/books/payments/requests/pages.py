@@ -73,22 +73,21 @@ async def prepare_request_payment(page_request: PageRequest) -> web.StreamRespon
     text = form.get("request", "")
     payer = form.get("payer", "").strip()
     try:
-        terms = Terms.of(page_request.pages.books.genesis).with_assets(
-            await page_request.ask(list_asset_codes)
-        )
-        displayed = await _parse_request(page_request, terms, text)
-        request = displayed.request
+        terms = Terms.of(page_request.pages.books.genesis)
+        terms = terms.with_assets(await page_request.ask(list_asset_codes))
+        displayed_request = await _parse_request(page_request, terms, text)
+        request = displayed_request.request
         account = parse_account(payer)
         amount_minor = amount_to_pay(
             request, _parse_amount(terms, form, request.asset), terms.exponents
         )
         # If the request allows multiple payments, the form's id identifies this one, so a double
         # click pays once.
-        occasion = bytes.fromhex(form.get("occasion", "")) if request.several else b""
-        ids = (request.attempt(account, number, occasion) for number in range(ATTEMPTS_MAX))
-        payment_id, existing = await page_request.ask(choose_attempt_key, account, ids)
-        if existing is not None:
-            return redirect_to_duplicate(existing.place)
+        nonce = bytes.fromhex(form.get("occasion", "")) if request.several else b""
+        ids = (request.attempt(account, number, nonce) for number in range(ATTEMPTS_MAX))
+        payment_id, existing_payment = await page_request.ask(choose_attempt_key, account, ids)
+        if existing_payment is not None:
+            return redirect_to_duplicate(existing_payment.place)
         await _verify_payee(page_request, request)
         if page_request.now_ms >= request.until_ms:
             raise Refused(RejectReason.SETTLE_BY_PASSED, EXPIRED_MESSAGE)
@@ -97,16 +96,15 @@ async def prepare_request_payment(page_request: PageRequest) -> web.StreamRespon
             terms, request, account, amount_minor, payment_id, page_request.now_ms
         )
     except (Refused, ValueError) as error:
-        return await _render_request_page(
-            page_request, text, getattr(error, "detail", "The form data is invalid."), payer
-        )
+        message = getattr(error, "detail", "The form data is invalid.")
+        return await _render_request_page(page_request, text, message, payer)
     approval_page = await offer_approval(page_request, transfer, "/pay", request=request)
     if approval_page is not None:
         return approval_page
     form_input = PaymentFormInput(
-        payer, request.payee.hex(), amount, request.asset, occasion=occasion.hex()
+        payer, request.payee.hex(), amount, request.asset, occasion=nonce.hex()
     )
-    return render_signing_page(page_request, terms, form_input, transfer, displayed)
+    return render_signing_page(page_request, terms, form_input, transfer, displayed_request)
 
 
 def _build_payment(
@@ -159,21 +157,20 @@ async def _render_request_page(
     page_request: PageRequest, text: str, error_message: str = "", payer: str = ""
 ) -> web.Response:
     as_of, accounts, assets = await page_request.ask(load_payment_form_options)
-    displayed = None
+    verified_request = None
     if text:
         try:
-            parsed = await _parse_request(
-                page_request, Terms.of(page_request.pages.books.genesis).with_assets(assets), text
-            )
-            await _verify_payee(page_request, parsed.request)
-            displayed = parsed
+            terms = Terms.of(page_request.pages.books.genesis).with_assets(assets)
+            parsed_request = await _parse_request(page_request, terms, text)
+            await _verify_payee(page_request, parsed_request.request)
+            verified_request = parsed_request
         except Refused as error:
             error_message = error.detail
     return page_request.render_page(
         "asked.html",
         as_of,
         400 if error_message else 200,
-        asked=displayed,
+        asked=verified_request,
         accounts=accounts,
         payer=payer,
         occasion=token_bytes(32).hex(),

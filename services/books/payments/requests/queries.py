@@ -59,7 +59,9 @@ def list_request_payments(
 def _list_processing_payments(
     snapshot: ReadSnapshot, payee: int, commitment: bytes
 ) -> tuple[ProcessingPayment, ...]:
-    payments, waits = snapshot.tables.payments.c, snapshot.tables.waits.c
+    """Return the payments for a request that are still held for review or queued."""
+    payments = snapshot.tables.payments.c
+    waits = snapshot.tables.waits.c
     same_payment = and_(
         waits.payer == payments.payer,
         waits.position == payments.position,

@@ -89,11 +89,11 @@ async def list_request_payments(request: web.Request) -> web.Response:
 def _read_request_payments(
     snapshot: ReadSnapshot, viewer: Viewer, account: bytes, commitment: bytes, after: Place | None
 ) -> RequestPayments:
-    page, processing = payment_requests.list_request_payments(
+    page, processing_payments = payment_requests.list_request_payments(
         snapshot, viewer, account, commitment, after
     )
     pending_query = PendingQuery(account, PendingState.CAPTURE, commitment, limit=LIMIT_MAX)
-    authorized = [
+    authorizations = [
         serialize_pending_payment(payment)
         for payment in list_pending_payments(snapshot, viewer, pending_query).lines
         if payment.legs[0].payee.account == account
@@ -108,8 +108,8 @@ def _read_request_payments(
                 amount_minor=str(payment.amount_minor),
                 until_ms=payment.until_ms,
             )
-            for payment in processing
+            for payment in processing_payments
         ],
-        authorized=authorized or UNSET,
+        authorized=authorizations or UNSET,
         as_of=snapshot.as_of,
     )

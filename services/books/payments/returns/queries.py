@@ -36,7 +36,8 @@ def fetch_return_totals(
             received no payment at this position.
     """
     payee = require_readable_account(snapshot, viewer, account)
-    payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts
+    payments = snapshot.tables.payments.c
+    accounts = snapshot.tables.accounts
     original = snapshot.connection.execute(
         select(payments.id, payments.payer, payments.asset, accounts.c.participant)
         .join_from(snapshot.tables.payments, accounts, accounts.c.number == payments.payee)
@@ -52,15 +53,15 @@ def fetch_return_totals(
             RejectReason.NOT_FOUND,
             f"The account received no payment at ledger position {position}.",
         )
-    ids = return_ids_of(original.id)
-    if not ids:
+    return_ids = return_ids_of(original.id)
+    if not return_ids:
         return 0, 0, snapshot.as_of
     rows = snapshot.connection.execute(
         select(payments.payer, payments.status, payments.amount_minor)
         .join_from(snapshot.tables.payments, accounts, accounts.c.number == payments.payer)
         .where(
-            payments.id_end == id_suffix(ids[0]),
-            payments.id.in_(ids),
+            payments.id_end == id_suffix(return_ids[0]),
+            payments.id.in_(return_ids),
             accounts.c.participant == original.participant,
             payments.payee == original.payer,
             payments.asset == original.asset,
