@@ -71,15 +71,15 @@ def open_(
 ) -> None:
     """Open an account at your bank. The ledger assigns the account id."""
 
-    async def call(wallet: "Wallet") -> "Outcome":
-        keys = [parse_public_key(text) for text in key or []] or [
-            wallet.signer.key if wallet.signer else b""
-        ]
+    async def open_account(wallet: "Wallet") -> "Outcome":
+        keys = [parse_public_key(text) for text in key or []]
+        if not keys:
+            keys = [wallet.signer.key if wallet.signer else b""]
         return await wallet.open_account(
             keys, threshold, tier, id=sender.id, timeout_s=sender.timeout_s
         )
 
-    sender.send(call)
+    sender.send(open_account)
 
 
 @app.command("replace-keys")
@@ -144,7 +144,7 @@ def replace_seed(
 @app.command()
 @expand_option_groups
 def show(
-    which: AccountArgument = "",
+    account_id: AccountArgument = "",
     *,
     holder: Holder,
     confirmed: Confirmed = False,
@@ -154,7 +154,7 @@ def show(
 
     The data is verified against the genesis file.
     """
-    options = replace(holder, account=which or holder.account)
+    options = replace(holder, account=account_id or holder.account)
     with report_errors(json):
         balance, terms = _read_balance(options, confirmed)
         document = _build_account_document(balance, terms)
@@ -178,14 +178,14 @@ def show(
 @app.command()
 @expand_option_groups
 def balance(
-    which: AccountArgument = "",
+    account_id: AccountArgument = "",
     *,
     holder: Holder,
     confirmed: Confirmed = False,
     json: Json = False,
 ) -> None:
     """Show an account's balances, verified against the genesis file."""
-    options = replace(holder, account=which or holder.account)
+    options = replace(holder, account=account_id or holder.account)
     with report_errors(json):
         account_balance, terms = _read_balance(options, confirmed)
         document = _build_account_document(account_balance, terms)
@@ -264,22 +264,14 @@ def _build_account_document(balance: "Balance", terms: Terms) -> dict[str, Any]:
 
 
 def _show_balances(document: dict[str, Any]) -> None:
+    balances = document["balances"]
+    headroom = document["headroom"]
     if reserved := document.get("reserved"):
-        columns = (document["balances"], reserved, document["headroom"])
         table = [
-            (
-                code,
-                *(
-                    column.get(code, default)
-                    for column, default in zip(columns, ("0", "0", "no limit"), strict=True)
-                ),
-            )
-            for code in sorted({*document["balances"], *reserved})
+            (code, balances.get(code, "0"), reserved.get(code, "0"), headroom.get(code, "no limit"))
+            for code in sorted({*balances, *reserved})
         ]
         show_table(("asset", "available", "reserved", "next payment up to"), table)
         return
-    rows = [
-        (code, amount, document["headroom"].get(code, "no limit"))
-        for code, amount in document["balances"].items()
-    ]
+    rows = [(code, amount, headroom.get(code, "no limit")) for code, amount in balances.items()]
     show_table(("asset", "balance", "next payment up to"), rows)

@@ -2,6 +2,7 @@
 incoming payments.
 """
 
+import errno
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
@@ -56,7 +57,7 @@ Until = Annotated[
 
 @expand_option_groups
 def history(
-    which: AccountArgument = "",
+    account_id: AccountArgument = "",
     *,
     limit: Annotated[int, typer.Option(min=1, max=100_000, help="Maximum number of entries.")] = 20,
     asset: Asset = None,
@@ -101,11 +102,13 @@ def history(
         if json:
             entries = await read_page(limit=limit)
         else:
-            entries = await _read_without_markers(read_page, limit, payment_id is not None)
+            entries = await _read_without_markers(
+                read_page, limit, keeps_rejections=payment_id is not None
+            )
         _warn_if_lagging(wallet)
         return entries
 
-    wallet_options = replace(holder, account=which or holder.account)
+    wallet_options = replace(holder, account=account_id or holder.account)
     with report_errors(json):
         entries = wallet_options.run(fetch_entries, key=not wallet_options.account)
         if json:
@@ -119,7 +122,7 @@ def statement(
     period: Annotated[
         str, typer.Argument(help="Day, month or year, such as 2026-12-24, 2026-12 or 2026.")
     ],
-    which: AccountArgument = "",
+    account_id: AccountArgument = "",
     *,
     out: Annotated[
         Path | None,
@@ -169,10 +172,10 @@ def statement(
         query = {"period": period, "asset": asset, "decimal": decimal}
         return await wallet.books.save(wallet.account, query, out)
 
-    wallet_options = replace(holder, account=which or holder.account)
+    wallet_options = replace(holder, account=account_id or holder.account)
     with report_errors(json):
         if out is not None and out.exists() and not force:
-            raise FileExistsError(17, "File exists", str(out))
+            raise FileExistsError(errno.EEXIST, "File exists", str(out))
         result = wallet_options.run(fetch_statement, key=not wallet_options.account)
         if isinstance(result, int):
             if json:
@@ -180,9 +183,9 @@ def statement(
             else:
                 typer.echo(f"{out}: {result:,} bytes")
             return
-        has_reservations = any(asset.reserved_change for asset in result.totals)
+        has_reservations = any(total.reserved_change for total in result.totals)
         columns = (*TOTAL_COLUMNS, "reserved_change") if has_reservations else TOTAL_COLUMNS
-        totals = [{name: str(getattr(asset, name)) for name in columns} for asset in result.totals]
+        totals = [{name: str(getattr(total, name)) for name in columns} for total in result.totals]
         if json:
             entries = [build_entry_document(entry) for entry in result.entries]
             show_json({"account": result.account.hex(), "totals": totals, "entries": entries})
@@ -199,19 +202,20 @@ async def _read_without_markers(
     """
     page = await read_page(limit=limit)
     entries = []
-    is_full = len(page) >= limit
+    is_page_full = len(page) >= limit
     while True:
         entries += [
             entry
             for entry in page
             if not entry.is_marker or (keeps_rejections and _get_gateway_reason(entry))
         ]
-        if len(entries) >= limit or not is_full:
+        if len(entries) >= limit or not is_page_full:
             break
         page = await read_page(limit=PAGE_ENTRIES, before=page[-1].place)
-        is_full = len(page) >= PAGE_ENTRIES
-    last_place = entries[limit - 1].place if len(entries) > limit else None
-    return entries[:limit] + [entry for entry in entries[limit:] if entry.place == last_place]
+        is_page_full = len(page) >= PAGE_ENTRIES
+    last_position = entries[limit - 1].place if len(entries) > limit else None
+    remaining_legs = [entry for entry in entries[limit:] if entry.place == last_position]
+    return entries[:limit] + remaining_legs
 
 
 def _get_gateway_reason(entry: "Entry") -> str | None:
@@ -282,9 +286,8 @@ async def _wait_for_proven_statement(wallet: "Wallet", period: str) -> "ProvenSt
         try:
             return await wallet.proven_statement(period)
         except NotFound:
-            await wallet.enable_statement_proofs(
-                period=period
-            )  # raises if the proofs cannot be generated
+            # This raises if the proofs cannot be generated.
+            await wallet.enable_statement_proofs(period=period)
 
 
 def _print_history(entries: "Sequence[Entry]") -> None:
@@ -327,13 +330,14 @@ def _collect_advice(entries: "Sequence[Entry]") -> list[str]:
     from tallystick.wallet.history.entries import OPEN_STATUSES
 
     advice = set()
-    ended = set()
+    ended_payments = set()
     for entry in entries:
-        payment = entry.id, entry.counterparty, entry.leg
-        if entry.status not in OPEN_STATUSES or payment not in ended:
+        payment_key = entry.id, entry.counterparty, entry.leg
+        is_open = entry.status in OPEN_STATUSES
+        if not is_open or payment_key not in ended_payments:
             advice.add(entry.advice)
-        if entry.status == "settled" or (entry.status not in OPEN_STATUSES and entry.moved):
-            ended.add(payment)
+        if entry.status == "settled" or (not is_open and entry.moved):
+            ended_payments.add(payment_key)
     return sorted(advice - {""})
 
 
@@ -359,10 +363,10 @@ def _format_note(entry: "Entry") -> str:
         return "seized"
     if entry.side == "payer" and entry.moved > 0:
         return f"{entry.amount} captured, the rest returned"
-    name = (
-        entry.reference or entry.order or _format_uetr_label(entry) or f"id {entry.id.hex()[:8]}…"
-    )
-    name = f"refund of {entry.refunds}" if entry.refunds else name
+    short_id = f"id {entry.id.hex()[:8]}…"
+    name = entry.reference or entry.order or _format_uetr_label(entry) or short_id
+    if entry.refunds:
+        name = f"refund of {entry.refunds}"
     if entry.amount and not entry.moved:
         return f"{entry.amount} paid from reserved funds: {name}"
     return name
@@ -370,7 +374,7 @@ def _format_note(entry: "Entry") -> str:
 
 @expand_option_groups
 def watch(
-    which: AccountArgument = "",
+    account_id: AccountArgument = "",
     *,
     after: Annotated[
         str | None,
@@ -406,7 +410,7 @@ def watch(
                 if getattr(sys.stdout, "write_error", None) is not None:
                     return  # standard output was closed
 
-    wallet_options = replace(holder, account=which or holder.account)
+    wallet_options = replace(holder, account=account_id or holder.account)
     with report_errors(json):
         wallet_options.run(print_payments, key=not wallet_options.account)
 
@@ -438,10 +442,10 @@ def _format_pending_event(event: "PendingEvent", json: bool) -> str:
         for leg in event.outcome.legs
     ]
     if not json:
-        terms = "; ".join(
+        legs_text = "; ".join(
             "{amount} {asset} from {payer} to {payee}".format_map(leg) for leg in legs
         )
-        return f"{format_timestamp(event.time_ms)[:19]}  {event.type}  {terms}"
+        return f"{format_timestamp(event.time_ms)[:19]}  {event.type}  {legs_text}"
     document = {
         "type": event.type,
         "cursor": event.cursor,

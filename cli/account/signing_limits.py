@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 @expand_option_groups
 def show_signing_limits(
-    which: Annotated[
+    account_id: Annotated[
         str,
         typer.Argument(
             metavar="[ACCOUNT]", help="Account id (40 hex digits). Defaults to your own account."
@@ -32,12 +32,13 @@ def show_signing_limits(
 ) -> None:
     """Show how much one key of a multi-signature account can pay alone."""
 
-    async def call(wallet: "Wallet") -> "tuple[int, tuple[SigningAllowance, ...]]":
-        return (await wallet.balance()).threshold, await wallet.signing_limits()
+    async def fetch_limits(wallet: "Wallet") -> "tuple[int, tuple[SigningAllowance, ...]]":
+        balance = await wallet.balance()
+        return balance.threshold, await wallet.signing_limits()
 
-    options = replace(holder, account=which or holder.account)
+    options = replace(holder, account=account_id or holder.account)
     with report_errors(json):
-        threshold, allowances = options.run(call, key=not options.account)
+        threshold, allowances = options.run(fetch_limits, key=not options.account)
         limits = [
             {name: str(value) for name, value in asdict(allowance).items()}
             for allowance in allowances
@@ -77,10 +78,10 @@ def set_signing_limits(
     """
 
     async def call(wallet: "Wallet") -> "Outcome":
-        planned = await wallet.plan_signing_limits(
+        transaction = await wallet.plan_signing_limits(
             _parse_limits(limits or [], remove), id=sender.id
         )
-        return await wallet.send(wallet.sign(planned), timeout_s=sender.timeout_s)
+        return await wallet.send(wallet.sign(transaction), timeout_s=sender.timeout_s)
 
     sender.send(call)
 

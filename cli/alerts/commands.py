@@ -53,7 +53,8 @@ def write_alarms(
         typer.Option(
             "--gateway",
             "--hub",
-            help="HOST:PORT of an ISO 20022 gateway to monitor (`listen` in iso.toml). Can be repeated.",
+            help="HOST:PORT of an ISO 20022 gateway to monitor (`listen` in iso.toml). Can be "
+            "repeated.",
         ),
     ] = None,
     webhook: Annotated[
@@ -68,8 +69,11 @@ def write_alarms(
     """Generate prometheus.yml, rules.yml and alertmanager.yml to monitor a network's nodes and
     books services. An existing alertmanager.yml is kept.
     """
-    from tallystick.cli.alerts.config_folder import MonitoringOptions, find_metrics_token
-    from tallystick.cli.alerts.config_folder import write_monitoring_config as write
+    from tallystick.cli.alerts.config_folder import (
+        MonitoringOptions,
+        find_metrics_token,
+        write_monitoring_config,
+    )
 
     folder = network if network.is_dir() else network.parent
     options = MonitoringOptions(
@@ -85,7 +89,7 @@ def write_alarms(
     )
     output_dir = out or folder / "alarms"
     try:
-        targets = write(network, output_dir, options)
+        targets = write_monitoring_config(network, output_dir, options)
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))
     names = [scrape_target.name for scrape_target in targets]
@@ -96,6 +100,7 @@ def write_alarms(
         f"Wrote {output_dir} to monitor {', '.join(names)}. Next steps:",
         f"  configure the alert receivers in {output_dir}/alertmanager.yml",
         f"  prometheus --config.file={output_dir}/prometheus.yml --web.listen-address=127.0.0.1:9090",
-        f"  prometheus-alertmanager --config.file={output_dir}/alertmanager.yml --web.listen-address={alertmanager} --cluster.listen-address=",
+        f"  prometheus-alertmanager --config.file={output_dir}/alertmanager.yml "
+        f"--web.listen-address={alertmanager} --cluster.listen-address=",
         f"See {manual} for how to run them as services and what each alert means",
     )

@@ -93,39 +93,38 @@ def write_monitoring_config(
     servers = list(_select_servers(network_file, options.only))
     certificates = {entry.name: _load_certificate(network_dir, entry) for _, entry in servers}
     token = None if options.token is None else options.token.read_bytes()
-    targets = tuple(
+    tls_targets = tuple(
         _build_tls_target(kind, entry, certificates[entry.name]) for kind, entry in servers
     )
     http_targets = (
         *_build_http_targets("relay", options.relays),
         *_build_http_targets("fraud", options.frauds),
     )
-    web3_servers = _targets_with_books_certificate("web3", options.web3_servers, targets)
-    hubs = _targets_with_books_certificate("hub", options.hubs, targets)
-    monitored = MonitoredNetwork(
-        network_file.name,
-        (*targets, *http_targets, *web3_servers, *hubs),
-        "" if token is None else TOKEN,
-        options.alertmanager,
-        _read_token_expiry(options.token, token),
+    web3_servers = _build_books_certificate_targets("web3", options.web3_servers, tls_targets)
+    gateways = _build_books_certificate_targets("hub", options.hubs, tls_targets)
+    monitored_network = MonitoredNetwork(
+        network=network_file.name,
+        targets=(*tls_targets, *http_targets, *web3_servers, *gateways),
+        token="" if token is None else TOKEN,
+        alertmanager=options.alertmanager,
+        token_expiry_s=_read_token_expiry(options.token, token),
     )
     (folder / CERTIFICATES).mkdir(parents=True, exist_ok=True)
-    for target in targets:
+    for target in tls_targets:
         write_output(folder / target.certificate, certificates[target.name])
     if token is not None:
         write_output(folder / TOKEN, token.strip(), private=True)
-    write_output(
-        folder / "rules.yml",
-        render_rules_file(monitored, ALERTS, options.manual, options.haste).encode(),
-    )
-    write_output(
-        folder / "prometheus.yml", render_prometheus_config(monitored, options.haste).encode()
-    )
-    receivers = folder / "alertmanager.yml"
-    if not receivers.exists():
+    rules = render_rules_file(monitored_network, ALERTS, options.manual, options.haste)
+    write_output(folder / "rules.yml", rules.encode())
+    prometheus_config = render_prometheus_config(monitored_network, options.haste)
+    write_output(folder / "prometheus.yml", prometheus_config.encode())
+    alertmanager_path = folder / "alertmanager.yml"
+    if not alertmanager_path.exists():
         text = render_alertmanager_config(options.webhook, options.haste)
-        write_output(receivers, text.encode(), private=True)  # operators add passwords to it
-    return monitored.targets
+        write_output(
+            alertmanager_path, text.encode(), private=True
+        )  # operators add passwords to it
+    return monitored_network.targets
 
 
 def _build_http_targets(kind: str, addresses: Iterable[str]) -> Iterator[Target]:
@@ -134,7 +133,7 @@ def _build_http_targets(kind: str, addresses: Iterable[str]) -> Iterator[Target]
         yield Target(kind, f"{kind}-{number}" if number > 1 else kind, address)
 
 
-def _targets_with_books_certificate(
+def _build_books_certificate_targets(
     kind: str, addresses: Iterable[str], targets: Iterable[Target]
 ) -> Iterator[Target]:
     """Yield a scrape target for each server that presents the books service's certificate."""
@@ -174,22 +173,22 @@ def _select_servers(
     network: NetworkFile, only: Iterable[str]
 ) -> Iterator[tuple[str, EndpointEntry]]:
     """Yield (kind, entry) for each server to monitor."""
-    kinds = {
+    servers_by_kind = {
         "member": network.endpoints,
         "observer": network.observers,
         "books": (*network.books, *network.book_shards),
     }
     selected_names = set(only)
-    names = {entry.name for entries in kinds.values() for entry in entries}
-    if unknown := sorted(selected_names - names):
+    names = {entry.name for entries in servers_by_kind.values() for entry in entries}
+    if unknown_names := sorted(selected_names - names):
         raise OperationalError(
-            f"the network file has no server named {unknown[0]}; it lists "
+            f"the network file has no server named {unknown_names[0]}; it lists "
             f"{', '.join(sorted(names))}"
         )
-    for kind, entries in kinds.items():
-        yield from (
-            (kind, entry) for entry in entries if not selected_names or entry.name in selected_names
-        )
+    for kind, entries in servers_by_kind.items():
+        for entry in entries:
+            if not selected_names or entry.name in selected_names:
+                yield kind, entry
 
 
 def _load_certificate(folder: Path, entry: EndpointEntry) -> bytes:
@@ -231,9 +230,8 @@ def _choose_server_name(name: str, host: str, certificate: bytes) -> str:
     """
     parsed_certificate = x509.load_pem_x509_certificate(certificate)
     try:
-        alt_names = parsed_certificate.extensions.get_extension_for_class(
-            x509.SubjectAlternativeName
-        ).value
+        extensions = parsed_certificate.extensions
+        alt_names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
         alt_names = x509.SubjectAlternativeName([])
     addresses = [str(address) for address in alt_names.get_values_for_type(x509.IPAddress)]

@@ -20,12 +20,12 @@ def _build_expiry_alert(days: int, next_days: int) -> AlertRule:
     It fires from `days` before expiry until `next_days` before, when the next alert takes over.
     """
     return AlertRule(
-        f"ExpiresIn{days}Days",
-        Severity.TICKET,
-        f"{next_days} * {DAY_S} < ({_EXPIRY_TIME} - time()) <= {days} * {DAY_S}",
-        0,
-        _SUMMARY % days,
-        "It expires in {{ $value | humanizeDuration }}.",
+        name=f"ExpiresIn{days}Days",
+        severity=Severity.TICKET,
+        expression=f"{next_days} * {DAY_S} < ({_EXPIRY_TIME} - time()) <= {days} * {DAY_S}",
+        duration_s=0,
+        summary=_SUMMARY % days,
+        description="It expires in {{ $value | humanizeDuration }}.",
         section="Expires",
     )
 

@@ -106,14 +106,14 @@ class MonitoredNetwork:
 def render_rules_file(
     monitored: MonitoredNetwork,
     alerts: Iterable[AlertRule] = ALERTS,
-    manual: str = MANUAL,
+    runbook_url: str = MANUAL,
     speedup: int = 1,
 ) -> str:
     """Return the contents of rules.yml, which defines the Prometheus alerts.
 
     Each alert's `for` duration is divided by `speedup`, to speed up tests.
     """
-    rules = [_build_alert_rule(alert, manual, speedup) for alert in alerts]
+    rules = [_build_alert_rule(alert, runbook_url, speedup) for alert in alerts]
     if monitored.token:
         rules.insert(0, _build_token_expiry_rule(monitored))
     return _RULES_HEADER + to_yaml({"groups": [{"name": "tallystick", "rules": rules}]})
@@ -169,9 +169,9 @@ def _build_scrape_job(monitored: MonitoredNetwork, target: Target) -> Mapping[st
     """Return the scrape job for one server. Each server needs its own job, because a job has a
     single CA file.
     """
-    access: dict[str, Value] = {"scheme": "http"}
+    connection_settings: dict[str, Value] = {"scheme": "http"}
     if target.certificate:
-        access = {
+        connection_settings = {
             "scheme": "https",
             "tls_config": {
                 "ca_file": target.certificate,
@@ -180,10 +180,10 @@ def _build_scrape_job(monitored: MonitoredNetwork, target: Target) -> Mapping[st
             },
         }
         if monitored.token:
-            access["authorization"] = {"credentials_file": monitored.token}
+            connection_settings["authorization"] = {"credentials_file": monitored.token}
     return {
         "job_name": f"tallystick {monitored.network} {target.name}",
-        **access,
+        **connection_settings,
         "static_configs": [
             {
                 "targets": [target.address],

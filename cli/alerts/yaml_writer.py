@@ -15,6 +15,7 @@ def to_yaml(value: Value) -> str:
 
 
 def _render_lines(value: Value) -> Iterator[str]:
+    """Yield the lines of a value in YAML block style."""
     if isinstance(value, Mapping) and value:
         for key, item in value.items():
             if _is_inline(item):
@@ -24,8 +25,9 @@ def _render_lines(value: Value) -> Iterator[str]:
                 yield from (f"  {line}" for line in _render_lines(item))
     elif isinstance(value, Sequence) and not isinstance(value, str) and value:
         for item in value:
-            for number, line in enumerate(_render_lines(item)):
-                yield f"{'  ' if number else '- '}{line}"
+            for index, line in enumerate(_render_lines(item)):
+                prefix = "- " if index == 0 else "  "
+                yield prefix + line
     else:
         yield _format_inline(value)
 
@@ -46,7 +48,8 @@ def _format_inline(value: Value) -> str:
     """
     if not isinstance(value, str):
         return json.dumps(value)
-    if '"' in value and "'" not in value and "\\" not in value and value.isprintable():
+    can_single_quote = "'" not in value and "\\" not in value and value.isprintable()
+    if '"' in value and can_single_quote:
         return f"'{value}'"
     quoted = json.dumps(value, ensure_ascii=False)
     return "".join(

@@ -121,30 +121,32 @@ def sign(
 def send_(file: File, reader: Reader, timeout: Timeout = TIMEOUT_S, json: Json = False) -> None:
     """Submit a transaction that has all required signatures."""
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def submit(wallet: "Wallet") -> "Outcome":
         from tallystick.wallet.core import approvals
         from tallystick.wallet.core.signed_transaction import encode_signed
 
         series = read_approvals(file, wallet.digester)
         if len(series) > 1:
             raise typer.Exit(await send_approved_upgrades(wallet, series, timeout, json))
-        signed = approvals.build_signed_transaction(series[0])
-        await wallet.check_endorsement(signed)
+        transaction = approvals.build_signed_transaction(series[0])
+        await wallet.check_endorsement(transaction)
         # An authorization or the first side of a deal can stay pending for days.
-        wait: Wait = "ordered" if isinstance(signed, Instruction) else "final"
-        if isinstance(signed, RaiseLevel):
-            await warn_of_outdated_clients(wallet, signed.level)
-        if isinstance(signed, Transfer | Payment | Instruction) and _has_commitment(signed):
+        wait: Wait = "ordered" if isinstance(transaction, Instruction) else "final"
+        if isinstance(transaction, RaiseLevel):
+            await warn_of_outdated_clients(wallet, transaction.level)
+        if isinstance(transaction, Transfer | Payment | Instruction) and _has_commitment(
+            transaction
+        ):
             # A request can outlive the ledger's memory of the id that paid it.
             return await wallet.send_idempotent(
-                encode_signed(signed, wallet.digester), timeout, wait=wait
+                encode_signed(transaction, wallet.digester), timeout, wait=wait
             )
-        outcome = await wallet.send(signed, wait=wait, timeout_s=timeout)
-        if outcome and isinstance(signed, RaiseLevel):
-            await report_next_steps(wallet, signed.level)
+        outcome = await wallet.send(transaction, wait=wait, timeout_s=timeout)
+        if outcome and isinstance(transaction, RaiseLevel):
+            await report_next_steps(wallet, transaction.level)
         return outcome
 
-    send_and_report(reader, call, json, needs_key=False)
+    send_and_report(reader, submit, json, needs_key=False)
 
 
 @app.command()
@@ -176,23 +178,20 @@ def review(
     """Show a change next to the current values, and replay it on past payments."""
     from tallystick.network.wire.transactions import Change, ChangePolicy
 
-    async def call(wallet: "Wallet") -> dict[str, Any]:
+    async def build_review(wallet: "Wallet") -> dict[str, Any]:
         change = _read_approval(file, wallet).transaction
         if not isinstance(change, Change | ChangePolicy):
             raise BadFile(f"{file} is not a change", hint="Use `tallystick approval show`.")
-        planned = await wallet.review_change(change)
-        return {"sentences": planned.sentences} | await build_replay_document(wallet, planned, days)
+        plan = await wallet.review_change(change)
+        return {"sentences": plan.sentences} | await build_replay_document(wallet, plan, days)
 
     with report_errors(json):
-        document = reader.run(call, key=False)
+        document = reader.run(build_review, key=False)
         if json:
             show_json(document)
         else:
-            typer.echo(
-                "\n".join(
-                    map(escape_controls, (*document["sentences"], *format_replay_lines(document)))
-                )
-            )
+            lines = [*document["sentences"], *format_replay_lines(document)]
+            typer.echo("\n".join(map(escape_controls, lines)))
 
 
 def _has_commitment(payment: Transfer | Payment | Instruction) -> bool:
@@ -211,10 +210,12 @@ def _show_approvals(series: "list[Approval]", wallet: "Wallet", json: bool) -> N
 
 
 def _show_approval(approval: "Approval", wallet: "Wallet", json: bool) -> None:
-    terms, genesis = wallet.terms, wallet.network.genesis
+    """Print an approval's transaction and the signatures collected so far."""
     from tallystick.network.proofs.json_format import transaction_to_document
     from tallystick.network.wire.transactions.codec import encode
 
+    terms = wallet.terms
+    genesis = wallet.network.genesis
     fields: dict[str, Any] = transaction_to_document(approval.transaction)
     fields |= build_payment_document(encode(approval.transaction), terms)
     for hidden_field in ("chain", "lane", "witnesses", "amount_minor", "uetr"):
@@ -230,11 +231,8 @@ def _show_approval(approval: "Approval", wallet: "Wallet", json: bool) -> None:
     }
     description_lines = list(describe_transaction_change(approval.transaction, terms, genesis))
     if json:
-        show_json(
-            {"transaction": fields}
-            | ({"sentences": description_lines} if description_lines else {})
-            | signature_fields
-        )
+        description = {"sentences": description_lines} if description_lines else {}
+        show_json({"transaction": fields, **description, **signature_fields})
         return
     if description_lines:
         for list_field in ("limits", "tiers", "assets", "roles", "limit_sets", "days", "changes"):
@@ -244,9 +242,18 @@ def _show_approval(approval: "Approval", wallet: "Wallet", json: bool) -> None:
         typer.echo("\n".join(map(escape_controls, description_lines)) + "\n")
     if isinstance(approval.transaction, ChangeBank | ChangeAsset):  # described above
         fields = {name: fields[name] for name in ("kind", "account", "id", "valid_until_ms")}
+    _format_fields_in_place(fields)
+    fields["signatures"] = f"{len(signers)} of {approval.threshold}"
+    fields["signed by"] = ", ".join(signers)
+    show_pairs(fields)
+
+
+def _format_fields_in_place(fields: dict[str, Any]) -> None:
+    """Prepare a transaction's fields for display: drop duplicates, and format legs and times."""
     if "decides" in fields:
         fields.pop("verdict" if "verdict" in fields else "action")  # "decides" as a number
-    fields |= {f"leg {index}": format_leg(leg) for index, leg in enumerate(fields.pop("legs", ()))}
+    for index, leg in enumerate(fields.pop("legs", ())):
+        fields[f"leg {index}"] = format_leg(leg)
     for duplicate_field in ("payer", "payee"):  # duplicates of "account" and "creditor"
         fields.pop(duplicate_field, None)
     if settle_by_ms := fields.pop("settle_by_ms", 0):
@@ -254,6 +261,3 @@ def _show_approval(approval: "Approval", wallet: "Wallet", json: bool) -> None:
     if fields.get("payload_root") == "00" * 32:
         del fields["payload_root"]
     fields["valid until"] = format_timestamp(fields.pop("valid_until_ms"))
-    fields["signatures"] = f"{len(signers)} of {approval.threshold}"
-    fields["signed by"] = ", ".join(signers)
-    show_pairs(fields)

@@ -49,11 +49,13 @@ def list_approvals(
 ) -> None:
     """List the transactions that await approval, newest first."""
 
-    async def call(wallet: "Wallet") -> None:
+    async def print_approvals(wallet: "Wallet") -> None:
+        # Fetch one extra approval to detect whether there are more.
         approvals = await wallet.list_approvals(limit=limit + 1)
         if includes_ended and len(approvals) <= limit:
             approvals += await wallet.list_approvals(ended=True, limit=limit + 1 - len(approvals))
-        approvals, has_more = approvals[:limit], len(approvals) > limit
+        has_more = len(approvals) > limit
+        approvals = approvals[:limit]
         with suppress(WalletError):  # without the names, the accounts appear as ids
             await wallet.learn_banks()
         if json:
@@ -77,7 +79,7 @@ def list_approvals(
                 typer.echo(f"There are more than {limit:,} approvals. Raise --limit to see them.")
 
     with report_errors(json):
-        reader.run(call, key=False)
+        reader.run(print_approvals, key=False)
 
 
 @expand_option_groups
@@ -132,7 +134,8 @@ def decline(
 
     async def call(wallet: "Wallet") -> None:
         approval = await wallet.fetch_approval(approval_id)
-        show_approval(await wallet.decline_approval(approval, reason), wallet, json)
+        declined_approval = await wallet.decline_approval(approval, reason)
+        show_approval(declined_approval, wallet, json)
 
     with report_errors(json):
         try:

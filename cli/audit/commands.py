@@ -44,13 +44,13 @@ def replay(
         typer.Option("--genesis", help="The network's genesis file. Needed without --config."),
     ] = None,
     key: KeyOption = None,
-    first: Annotated[
+    first_height: Annotated[
         int,
         typer.Option(
             "--from", min=1, metavar="HEIGHT", help="Start at the last snapshot before this block."
         ),
     ] = 1,
-    last: Annotated[
+    last_height: Annotated[
         int | None,
         typer.Option(
             "--to", min=1, metavar="HEIGHT", help="Stop at this block, which must be present."
@@ -77,7 +77,9 @@ def replay(
     """Re-execute the history in parallel, and report missing, forged or wrong data."""
     from tallystick.cli.audit.replay import ReplayOptions, replay_history
 
-    options = ReplayOptions(first, last, workers, ray, write_snapshots, snapshot_interval, as_json)
+    options = ReplayOptions(
+        first_height, last_height, workers, ray, write_snapshots, snapshot_interval, as_json
+    )
     replay_history(sources or (), config, genesis, key or (), options)
 
 
@@ -166,7 +168,8 @@ def query(
     if file is not None:
         try:
             data = file.read_bytes()
-            sql = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
+            has_utf16_bom = data[:2] in (b"\xff\xfe", b"\xfe\xff")
+            sql = data.decode("utf-16" if has_utf16_bom else "utf-8-sig")
         except OSError as error:
             fail(as_json, format_error(error))
         except UnicodeDecodeError:

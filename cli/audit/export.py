@@ -66,18 +66,18 @@ def export_days(sources: Sources, folder: Path, through: date | None, as_json: b
             message = "the node is running: pass --token to read its blocks through its API"
         fail(as_json, message)
     seconds = display.finish()
-    written = exporter.written
+    new_manifests = exporter.written
     document = {
         "complete": problem is None,
         "through": str(through),
-        "written": [str(manifest.day) for manifest in written],
+        "written": [str(manifest.day) for manifest in new_manifests],
         "already_exported": len(exporter.existing_manifests),
-        "transactions": sum(manifest.tables["transactions"].rows for manifest in written),
+        "transactions": sum(manifest.tables["transactions"].rows for manifest in new_manifests),
         "problem": problem,
         "seconds": round(seconds, 3),
     }
     summary = (
-        f"days written: {len(written):,}, with {document['transactions']:,} transactions, in "
+        f"days written: {len(new_manifests):,}, with {document['transactions']:,} transactions, in "
         f"{seconds:.1f} s; already exported: {len(exporter.existing_manifests):,}"
     )
     _report_result(as_json, document, problem, [summary], f"{folder} is complete through {through}")
@@ -102,23 +102,29 @@ def verify_export(folder: Path, genesis: Path, through: date | None, as_json: bo
         display.finish()
         fail(as_json, format_error(error, gettempdir()))
     seconds = display.finish()
-    days = verifier.verified
-    rows = sum(table.rows for manifest in days for table in manifest.tables.values())
+    manifests = verifier.verified
+    row_count = sum(table.rows for manifest in manifests for table in manifest.tables.values())
     document: dict[str, object] = {
         "sound": problem is None,
-        "days": len(days),
-        "rows": rows,
+        "days": len(manifests),
+        "rows": row_count,
         "verified": None,
         "problem": problem,
         "seconds": round(seconds, 3),
     }
-    lines = [f"days verified: {len(days):,}, with {rows:,} rows, in {seconds:.1f} s"]
-    if days:
-        last = days[-1]
-        reached = {"day": str(last.day), "height": last.last_height, "link": last.block_hash}
-        document["verified"] = reached | {"state_root": last.state_root}
-        lines.append(f"verified from genesis through {last.day}, block {last.last_height:,}")
-        lines.append(f"block hash {last.block_hash}")
+    lines = [f"days verified: {len(manifests):,}, with {row_count:,} rows, in {seconds:.1f} s"]
+    if manifests:
+        last_manifest = manifests[-1]
+        last_block = {
+            "day": str(last_manifest.day),
+            "height": last_manifest.last_height,
+            "link": last_manifest.block_hash,
+        }
+        document["verified"] = last_block | {"state_root": last_manifest.state_root}
+        lines.append(
+            f"verified from genesis through {last_manifest.day}, block {last_manifest.last_height:,}"
+        )
+        lines.append(f"block hash {last_manifest.block_hash}")
         if problem is None and through is None:
             lines.append("later days may have been removed: pass --through DATE to require them")
     _report_result(as_json, document, problem, lines, "sound")
@@ -165,10 +171,11 @@ def _open_block_source(sources: Sources, as_json: bool) -> Iterator[HistoryThenN
     if sources.token is None:
         if sources.node is not None or sources.certificate is not None:
             raise OperationalError("reading from a running node requires --token")
-        with open_history(
+        history_context = open_history(
             sources.folders, sources.config, sources.genesis, sources.keys
-        ) as history_and_keys:
-            yield HistoryThenNode(history_and_keys[0])
+        )
+        with history_context as (history, _):
+            yield HistoryThenNode(history)
         return
     token = sources.token.read_bytes().decode("ascii", "ignore").strip()
     if not token or not token.isprintable():
@@ -186,11 +193,12 @@ def _open_block_source(sources: Sources, as_json: bool) -> Iterator[HistoryThenN
     with ExitStack() as stack:
         if sources.folders:
             history_context = open_history(sources.folders, None, genesis, sources.keys)
-            history = stack.enter_context(history_context)[0]
+            history, _ = stack.enter_context(history_context)
         else:
             history = History(read_genesis(genesis))
         if settings is not None and settings.storage.archive is not None:
             keys = (*load_keys(sources.keys), *load_node_keys(settings))
-            if (archive := Archive(settings.storage.archive, keys)).has_files:
+            archive = Archive(settings.storage.archive, keys)
+            if archive.has_files:
                 history.add_archive(archive)
         yield HistoryThenNode(history, node)

@@ -32,13 +32,15 @@ def open_history(
     a source cannot be opened or belongs to another network.
     """
     keys = load_keys(key_sources)
-    optional = []
+    optional_folders = []
     if config is not None:
         settings = load_config(config)
         keys = (*keys, *load_node_keys(settings))
         genesis = genesis or settings.genesis
         folders = [settings.data, *folders]
-        optional = [path for path in (settings.storage.archive, settings.storage.snapshots) if path]
+        optional_folders = [
+            path for path in (settings.storage.archive, settings.storage.snapshots) if path
+        ]
     if not folders:
         raise OperationalError("name the folders to read, or a stopped node with --config")
     for folder in folders:
@@ -48,10 +50,12 @@ def open_history(
     if genesis is None:
         raise OperationalError("--genesis is required: give your own copy of the genesis file")
     history = History(read_genesis(genesis))
-    required = {path.resolve() for path in folders}
+    required_paths = {path.resolve() for path in folders}
+    unique_folders = {path.resolve(): path for path in (*folders, *optional_folders)}
     with ExitStack() as stack:
-        for resolved, folder in {path.resolve(): path for path in (*folders, *optional)}.items():
-            if not _add_folder(history, folder, keys, stack) and resolved in required:
+        for resolved_path, folder in unique_folders.items():
+            has_content = _add_folder(history, folder, keys, stack)
+            if not has_content and resolved_path in required_paths:
                 raise OperationalError(
                     f"{folder} does not contain a ledger, a backup, an archive or snapshots"
                 )
@@ -65,10 +69,12 @@ def _add_folder(history: History, folder: Path, keys: Keys, stack: ExitStack) ->
     if has_ledger:
         ledger_keys = keys if is_backup or has_keyring(folder) else ()
         location = LedgerLocation(folder, history.genesis, is_backup, ledger_keys)
-        history.add_ledger(str(folder), stack.enter_context(open_ledger_location(location))[0])
+        ledger = stack.enter_context(open_ledger_location(location))[0]
+        history.add_ledger(str(folder), ledger)
     archive = Archive(folder, keys)
     snapshots = list_snapshots(folder, keys)
-    if has_archive := archive.has_files:
+    has_archive = archive.has_files
+    if has_archive:
         history.add_archive(archive)
     history.add_snapshots(snapshots)
     return has_ledger or has_archive or bool(snapshots)

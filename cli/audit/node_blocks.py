@@ -36,66 +36,68 @@ class HistoryThenNode:
         return max(self.history.height, self._node_height)
 
     def blocks(self, first: int) -> Iterator[tuple[str, BlockRecord]]:
+        """Yield each block with its source: first the stored blocks, then the node's."""
         stored_count = max(0, self.history.height + 1 - first)
         for block in islice(self.history.blocks(first), stored_count):
             yield block.source, block.record
         height = first + stored_count
-        while self.node is not None and (run := self._fetch_blocks(self.node, height)) is not None:
-            for fetched in run.blocks:
-                parts = (
-                    fetched.header,
-                    fetched.result,
-                    run.certificate,
-                    fetched.bodies,
-                    fetched.outcomes,
+        while self.node is not None:
+            block_range = self._fetch_blocks(self.node, height)
+            if block_range is None:
+                break
+            for node_block in block_range.blocks:
+                record = BlockRecord(
+                    node_block.header,
+                    node_block.result,
+                    block_range.certificate,
+                    node_block.bodies,
+                    node_block.outcomes,
                 )
-                yield _describe_node(self.node), BlockRecord(*parts)
-            height += len(run.blocks)
+                yield _describe_node(self.node), record
+            height += len(block_range.blocks)
 
-    def _fetch_blocks(self, node: NodeClient, first: int) -> BlockRun | None:
+    def _fetch_blocks(self, node: NodeClient, first_height: int) -> BlockRun | None:
         """Return the node's next range of blocks, or None after its last block."""
         try:
-            response = msgspec.msgpack.decode(
-                _read_blocks_with_retry(node, first), type=BlockRangeResponse
-            )
-            run = (
-                None
-                if bytes(response.run) == _MSGPACK_NIL
-                else BLOCK_RUN.decode(bytes(response.run))
-            )
+            body = _read_blocks_with_retry(node, first_height)
+            response = msgspec.msgpack.decode(body, type=BlockRangeResponse)
+            encoded_range = bytes(response.run)
+            block_range = None if encoded_range == _MSGPACK_NIL else BLOCK_RUN.decode(encoded_range)
         except (msgspec.DecodeError, Refused):
-            message = f"the response for block {first} is malformed"
+            message = f"the response for block {first_height} is malformed"
             raise ProblemFound(
-                Problem(ProblemKind.BAD_BLOCK, first, message, _describe_node(node))
+                Problem(ProblemKind.BAD_BLOCK, first_height, message, _describe_node(node))
             ) from None
         self._node_height = response.height
         chain = chain_of(genesis_hash(self.history.genesis))
-        if run is not None and run.blocks[0].header.chain != chain:
+        if block_range is not None and block_range.blocks[0].header.chain != chain:
             raise OperationalError(
-                f"{_describe_node(node)} belongs to a different network than the genesis file. Use the "
-                "genesis file of its network"
+                f"{_describe_node(node)} belongs to a different network than the genesis file. "
+                "Use the genesis file of its network"
             )
-        return run
+        return block_range
 
 
 def _describe_node(node: NodeClient) -> str:
     return f"the node at {node.host}:{node.port}"
 
 
-def _read_blocks_with_retry(node: NodeClient, first: int) -> bytes:
+def _read_blocks_with_retry(node: NodeClient, height: int) -> bytes:
+    """Request the blocks from `height` on, retrying while the node is busy."""
     delays = iter(RETRY_DELAYS_S)
     while True:
         try:
-            return node.read(f"/v1/blocks?from={first}")
+            return node.read(f"/v1/blocks?from={height}")
         except OperationalError as error:
             if f": {RejectReason.BELOW_SNAPSHOT.code}: " in str(error):
                 message = (
-                    f"block {first} is no longer stored: add the archive or a backup that has it"
+                    f"block {height} is no longer stored: add the archive or a backup that has it"
                 )
                 raise ProblemFound(
-                    Problem(ProblemKind.MISSING_BLOCKS, first, message, _describe_node(node))
+                    Problem(ProblemKind.MISSING_BLOCKS, height, message, _describe_node(node))
                 ) from None
             is_busy = any(f": {reason.code}: " in str(error) for reason in _BUSY_REASONS)
-            if not is_busy or (delay_s := next(delays, None)) is None:
+            delay_s = next(delays, None)
+            if not is_busy or delay_s is None:
                 raise
             time.sleep(delay_s)

@@ -41,7 +41,7 @@ def run_query(folder: Path, sql: str, as_json: bool) -> None:
             if not connection.extract_statements(sql):
                 fail(as_json, "the query is empty")
             result = connection.execute(sql)
-            names = [column[0] for column in result.description or ()]
+            column_names = [column[0] for column in result.description or ()]
             rows = [
                 [_to_json_value(value, as_json) for value in row]
                 for row in result.fetchmany(ROWS_MAX + 1)
@@ -54,9 +54,8 @@ def run_query(folder: Path, sql: str, as_json: bool) -> None:
             f"the result has more than {ROWS_MAX:,} rows. Add a LIMIT, or write it to a file with "
             "COPY (SELECT …) TO 'result.csv'",
         )
-    print_result(
-        as_json, {"columns": names, "rows": rows}, *(() if as_json else _format_table(names, rows))
-    )
+    lines = () if as_json else _format_table(column_names, rows)
+    print_result(as_json, {"columns": column_names, "rows": rows}, *lines)
 
 
 def _to_json_value(value: object, is_strict: bool) -> object:

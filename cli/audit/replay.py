@@ -53,7 +53,8 @@ def replay_history(
             _open_worker_pool(history.genesis, options.ray) as (connect, cores),
         ):
             replay = ParallelReplay(history, connect, options.workers or cores, options.first)
-            replay.last, replay.progress = options.last, display
+            replay.last = options.last
+            replay.progress = display
             if options.write_snapshots is not None:
                 interval_ms = 1_000 * options.snapshot_interval_s
                 replay.output = SnapshotOutput(options.write_snapshots, interval_ms, keys)
@@ -72,13 +73,14 @@ def replay_history(
 
 @contextmanager
 def _open_worker_pool(
-    genesis: Genesis, ray: str | None
+    genesis: Genesis, ray_address: str | None
 ) -> Iterator[tuple[Callable[[], Transport], int]]:
     """Yield a function that starts a worker, and the number of available cores."""
-    encoded = GENESIS.encode(genesis)
-    if ray is None:
+    encoded_genesis = GENESIS.encode(genesis)
+    if ray_address is None:
         with TemporaryDirectory(prefix="tallystick-replay-") as folder:
-            yield partial(LocalProcess, encoded, verify_vote, folder), len(os.sched_getaffinity(0))
+            core_count = len(os.sched_getaffinity(0))
+            yield partial(LocalProcess, encoded_genesis, verify_vote, folder), core_count
         return
     # Ray reads this on import. By default, it tries a server that is not Ray's 20 times.
     os.environ.setdefault("RAY_NUM_REDIS_GET_RETRIES", "1")
@@ -88,8 +90,8 @@ def _open_worker_pool(
         if error.name != "ray":
             raise
         raise OperationalError(f"--ray needs Ray: {pip_install_command('ray')}") from None
-    with ray_workers.connect_to_cluster(ray) as cores:
-        yield partial(ray_workers.RayActor, encoded), max(1, cores)
+    with ray_workers.connect_to_cluster(ray_address) as cores:
+        yield partial(ray_workers.RayActor, encoded_genesis), max(1, cores)
 
 
 def _print_event(message: str) -> None:
@@ -97,16 +99,18 @@ def _print_event(message: str) -> None:
 
 
 def _report_to_json(report: ReplayReport, seconds: float) -> dict[str, object]:
-    verified = report.verified_height
+    verified_tip = report.verified_height
+    first_segment, _, _ = report.segments[0]
+    last_segment, _, _ = report.segments[-1]
     return {
         "sound": not report.problems,
-        "first": report.segments[0][0].first_height,
-        "last": report.segments[-1][0].last,
+        "first": first_segment.first_height,
+        "last": last_segment.last,
         "verified": {
-            "height": verified.height,
-            "link": verified.link.hex(),
-            "state_root": verified.state_root.hex(),
-            "time_ms": verified.time_ms,
+            "height": verified_tip.height,
+            "link": verified_tip.link.hex(),
+            "state_root": verified_tip.state_root.hex(),
+            "time_ms": verified_tip.time_ms,
         },
         "transactions": sum(position.transactions for _, _, position in report.segments),
         "problems": [asdict(problem) for problem in report.problems],
@@ -130,21 +134,28 @@ def _report_to_json(report: ReplayReport, seconds: float) -> dict[str, object]:
 
 
 def _format_report(report: ReplayReport, seconds: float) -> Iterator[str]:
-    verified, segments, problems = report.verified_height, report.segments, report.problems
-    first = segments[0][0].first_height
+    """Yield the lines of the text report of a replay."""
+    tip = report.verified_height
+    segments = report.segments
+    problems = report.problems
+    first_segment, _, _ = segments[0]
+    first_height = first_segment.first_height
     transactions = sum(position.transactions for _, _, position in segments)
     yield (
         f"{transactions:,} transactions in {seconds:.1f} s; segments: {len(segments):,}, workers: "
         f"{report.workers:,}, workers lost: {report.workers_lost:,}"
     )
-    if verified.height >= first:
-        time = datetime.fromtimestamp(verified.time_ms // 1_000, UTC)
-        yield f"blocks {first:,} to {verified.height:,} are verified, up to {time:%F %T} UTC"
-        yield f"block hash {verified.link.hex()}"
-    if first > 1:
-        yield f"the ids that were used before block {first:,} are taken from the snapshot, unproven"
-    if conditional := sum(status is Status.CONDITIONAL for _, status, _ in segments):
-        yield f"later segments that are consistent, but depend on a failed one: {conditional:,}"
+    if tip.height >= first_height:
+        time = datetime.fromtimestamp(tip.time_ms // 1_000, UTC)
+        yield (f"blocks {first_height:,} to {tip.height:,} are verified, up to {time:%F %T} UTC")
+        yield f"block hash {tip.link.hex()}"
+    if first_height > 1:
+        yield (
+            f"the ids that were used before block {first_height:,} are taken from the snapshot, "
+            "unproven"
+        )
+    if unproven_count := sum(status is Status.CONDITIONAL for _, status, _ in segments):
+        yield f"later segments that are consistent, but depend on a failed one: {unproven_count:,}"
     if report.snapshots_written:
         folder = report.snapshots_written[0].parent
         yield f"snapshots written to {folder}: {len(report.snapshots_written):,}"

@@ -84,18 +84,19 @@ def admit(
     async def check_applicant(wallet: "Wallet") -> "PartyDescriptor":
         applicant = _read_applicant(descriptor, wallet, fingerprint)
         draft = await wallet.plan_admission(applicant.entry, id=sender.id)
-        sentences = describe_bank_change(draft, wallet.terms, NameFormatter(None))
+        description = describe_bank_change(draft, wallet.terms, NameFormatter(None))
         if dry_run and sender.json:
-            document = {"fingerprint": applicant.fingerprint, "sentences": sentences}
+            document = {"fingerprint": applicant.fingerprint, "sentences": description}
             show_json({"dry_run": True} | document)
             return applicant
-        for line in (*sentences, f"Fingerprint of the descriptor: {applicant.fingerprint}"):
+        for line in (*description, f"Fingerprint of the descriptor: {applicant.fingerprint}"):
             typer.echo(escape_controls(line), err=sender.json)
         return applicant
 
     async def admit_applicant(wallet: "Wallet") -> "Outcome":
         applicant = await check_applicant(wallet)
-        if not (yes or fingerprint or sender.wallet_options.approvals):
+        can_skip_prompt = yes or fingerprint or sender.wallet_options.approvals
+        if not can_skip_prompt:
             confirm_signing()
         return await wallet.admit_bank(applicant.entry, id=sender.id, timeout_s=sender.timeout_s)
 

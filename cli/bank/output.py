@@ -15,6 +15,15 @@ BankName = Annotated[str, typer.Argument(metavar="BANK", help="The bank's name o
 def build_bank_document(bank: "BankStanding") -> dict[str, Any]:
     """Convert a bank's standing to a JSON object."""
     proposal = bank.proposal
+    proposal_document = None
+    if proposal is not None:
+        proposal_document = {
+            "keys": [key.hex() for key in proposal.keys],
+            "threshold": proposal.threshold,
+            "not_before_ms": proposal.not_before_ms,
+            "expires_ms": proposal.expires_ms,
+            "is_endorsed": proposal.is_endorsed,
+        }
     return {
         "id": bank.id,
         "name": bank.name,
@@ -25,14 +34,7 @@ def build_bank_document(bank: "BankStanding") -> dict[str, Any]:
         "admitted_height": bank.admitted_height,
         "endorser": None if bank.endorser is None else bank.endorser.hex(),
         "has_objected": bank.has_objected,
-        "proposal": proposal
-        and {
-            "keys": [key.hex() for key in proposal.keys],
-            "threshold": proposal.threshold,
-            "not_before_ms": proposal.not_before_ms,
-            "expires_ms": proposal.expires_ms,
-            "is_endorsed": proposal.is_endorsed,
-        },
+        "proposal": proposal_document,
     }
 
 
@@ -49,18 +51,17 @@ def show_bank(bank: "BankStanding") -> None:
     """Print a bank's standing, and how to object if new root keys are proposed for it."""
     from tallystick.wallet.core.bank_changes import describe_root_keys
 
-    status = (
-        "suspended and leaving" if bank.is_leaving and bank.status != "leaving" else bank.status
-    )
+    status: str = bank.status
+    if bank.is_leaving and status != "leaving":
+        status = "suspended and leaving"
+    if bank.status_height:
+        status = f"{status} since block {bank.status_height}"
+    admission = f"in block {bank.admitted_height}" if bank.admitted_height else "at genesis"
     show_pairs(
         {
             "bank": f"{bank.name} (participant {bank.id})",
-            "status": f"{status} since block {bank.status_height}"
-            if bank.status_height
-            else status,
-            "admitted": f"in block {bank.admitted_height}"
-            if bank.admitted_height
-            else "at genesis",
+            "status": status,
+            "admitted": admission,
             "root account": bank.root_account.hex(),
             "endorser": "none" if bank.endorser is None else bank.endorser.hex(),
             "objection": "the bank objects to any key recovery" if bank.has_objected else "none",
@@ -68,7 +69,8 @@ def show_bank(bank: "BankStanding") -> None:
     )
     if (proposal := bank.proposal) is None:
         return
-    start, end = map(format_timestamp, (proposal.not_before_ms, proposal.expires_ms))
+    start = format_timestamp(proposal.not_before_ms)
+    end = format_timestamp(proposal.expires_ms)
     if bank.has_objected and not proposal.is_endorsed:
         effect = f"The bank's objection blocks them. The proposal expires at {end}."
     else:

@@ -39,7 +39,9 @@ def show(
     """Show the open proposals of new root keys, with their keys and deadlines."""
 
     async def fetch_banks(wallet: "Wallet") -> "tuple[BankStanding, ...]":
-        return (await wallet.bank_standing(bank),) if bank else await wallet.list_bank_standings()
+        if bank:
+            return (await wallet.bank_standing(bank),)
+        return await wallet.list_bank_standings()
 
     with report_errors(json):
         banks = [standing for standing in reader.run(fetch_banks, key=False) if standing.proposal]
@@ -126,8 +128,10 @@ def appoint_endorser(
 
     async def appoint(wallet: "Wallet") -> "Outcome":
         account = endorser or None
-        if endorser and len(endorser.strip().removeprefix("0x")) != ACCOUNT_DIGITS:
-            account = (await wallet.bank_standing(endorser)).root_account.hex()
+        is_account_id = len(endorser.strip().removeprefix("0x")) == ACCOUNT_DIGITS
+        if endorser and not is_account_id:
+            bank = await wallet.bank_standing(endorser)
+            account = bank.root_account.hex()
         return await wallet.appoint_recovery_endorser(
             account, id=sender.id, timeout_s=sender.timeout_s
         )

@@ -82,10 +82,10 @@ def run(
 
     try:
         settings = load_config(config)
-        code = run_books(settings, config, follow, on_ready, GatewayMessages())
+        exit_code = run_books(settings, config, follow, on_ready, GatewayMessages())
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))
-    raise typer.Exit(code)
+    raise typer.Exit(exit_code)
 
 
 @books_app.command("follow")
@@ -107,10 +107,10 @@ def follow(
     from tallystick.services.books.config import load_config
 
     try:
-        code = run_follower(load_config(config), config, with_input)
+        exit_code = run_follower(load_config(config), config, with_input)
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))
-    raise typer.Exit(code)
+    raise typer.Exit(exit_code)
 
 
 @books_app.command("rebuild")
@@ -125,21 +125,21 @@ def rebuild(config: Config, as_json: Json = False) -> None:
     from tallystick.services.books.app.processes import run_rebuild
     from tallystick.services.books.config import load_config
 
-    heights = [0]
+    final_height = 0
 
-    def show_progress(height: int, last: int) -> None:
-        heights.append(height)
+    def show_progress(height: int, last_height: int) -> None:
+        nonlocal final_height
+        final_height = height
         if sys.stderr.isatty():
-            typer.echo(f"\rblock {height:,} of {last:,}", nl=False, err=True)
+            typer.echo(f"\rblock {height:,} of {last_height:,}", nl=False, err=True)
 
     try:
         seconds = run_rebuild(load_config(config), config, show_progress)
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))
-    document: dict[str, object] = {"height": heights[-1], "seconds": round(seconds, 1)}
-    print_result(
-        as_json, document, f"rebuilt the tables up to block {heights[-1]:,} in {seconds:.1f} s"
-    )
+    document: dict[str, object] = {"height": final_height, "seconds": round(seconds, 1)}
+    message = f"rebuilt the tables up to block {final_height:,} in {seconds:.1f} s"
+    print_result(as_json, document, message)
 
 
 @books_app.command("backup")
@@ -218,7 +218,8 @@ def restore(
     from tallystick.wallet.transport.network_file import NetworkFile
 
     with exit_on_expected_errors(as_json):
-        settings, created_at = load_config(config), read_manifest(folder).created_at
+        settings = load_config(config)
+        created_at = read_manifest(folder).created_at
         source = restoration.RestoreSource(
             folder, keys, read_erased_key_ids(certificates or ()), keys_only
         )
@@ -293,9 +294,9 @@ def prove(
     from tallystick.services.books.app.processes import run_proof_generation
     from tallystick.services.books.config import load_config
 
-    def show_progress(height: int, last: int) -> None:
+    def show_progress(height: int, last_height: int) -> None:
         if sys.stderr.isatty():
-            typer.echo(f"\rblock {height:,} of {last:,}", nl=False, err=True)
+            typer.echo(f"\rblock {height:,} of {last_height:,}", nl=False, err=True)
 
     if bool(account) != bool(period):
         raise typer.BadParameter("specify both an account and --period, or neither")
@@ -356,23 +357,22 @@ def init(
 
     if network.is_dir():
         network = network / "network.json"
-    if missing := [str(path) for path in (network, token, jwks) if not path.is_file()]:
-        fail(as_json, f"{missing[0]}: no such file")
+    if missing_paths := [str(path) for path in (network, token, jwks) if not path.is_file()]:
+        fail(as_json, f"{missing_paths[0]}: no such file")
     if not is_folder_unused(folder):
         fail(as_json, f"{folder} is not empty")
     _check_input_files(network, token, jwks, as_json)
     try:
-        shard = sorted(
-            resolve_configured_shard(banks or (), NetworkFile.load(network).genesis) or ()
-        )
-        if feed and len(shard) != 1:
+        genesis = NetworkFile.load(network).genesis
+        bank_ids = sorted(resolve_configured_shard(banks or (), genesis) or ())
+        if feed and len(bank_ids) != 1:
             fail(as_json, "--feed requires exactly one --bank")
-        name = "-".join([NAME, *map(str, shard[:4])])
-        plan = BooksPlan(folder, network, token, jwks, port, host, name, tuple(shard), feed)
+        name = "-".join([NAME, *map(str, bank_ids[:4])])
+        plan = BooksPlan(folder, network, token, jwks, port, host, name, tuple(bank_ids), feed)
         entry = create_books_folder(plan)
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))
-    network_entry = {"book_shards" if shard else "books": [entry]}
+    network_entry = {"book_shards" if bank_ids else "books": [entry]}
     entry_json = json.dumps(network_entry, indent=2)
     print_result(
         as_json,

@@ -151,7 +151,8 @@ def init(
         vote_key_uri=vote_key,
         confidential=bool(operators),
     )
-    _print_created_network(plan, _create_network(plan, force, latest_level, as_json), as_json)
+    network = _create_network(plan, force, latest_level, as_json)
+    _print_created_network(plan, network, as_json)
     if operators and not latest_level and not as_json:
         typer.echo(
             "\nThe root accounts' seeds are public until the network is at protocol level 7 and each"
@@ -166,14 +167,16 @@ def _count_validators(members: int, operators: int, as_json: bool) -> int:
 
 
 def _print_created_network(plan: "NetworkPlan", network: "CreatedNetwork", as_json: bool) -> None:
+    """Print a summary of a new network and the commands that start it."""
     from tallystick.cli.bootstrap.network_init import BANK_BOOKS
 
-    folder, members = plan.folder, plan.members
+    folder = plan.folder
+    validator_count = plan.members
     feed_banks = plan.bank_names if plan.confidential else ()
     books_ports = f"{plan.books_port} for the books service"
     if feed_banks:
         books_ports = f"{plan.books_port} to {plan.books_port + len(feed_banks)} for the books"
-    names = [member.name for member in network.members]
+    validator_names = [member.name for member in network.members]
     failures_max, byzantine_max = _compute_fault_tolerance(network.genesis)
     document: dict[str, object] = {
         "folder": str(folder),
@@ -182,21 +185,24 @@ def _print_created_network(plan: "NetworkPlan", network: "CreatedNetwork", as_js
         "engine": plan.engine,
         "confidential": plan.confidential,
         "tolerates": {"failing": failures_max, "lying": byzantine_max},
-        "members": names,
+        "members": validator_names,
         "observers": ["regulator"],
         "participants": [entry.name for entry in network.genesis.participants],
         "books": f"https://{plan.host}:{plan.books_port}",
-        "api": [f"https://{plan.host}:{plan.api_port(index)}" for index in range(members)],
+        "api": [f"https://{plan.host}:{plan.api_port(index)}" for index in range(validator_count)],
     }
+    kind = "confidential network" if plan.confidential else "network"
     print_result(
         as_json,
         document,
-        f"Created {'confidential ' if plan.confidential else ''}network {plan.name!r} (chain {network.chain}) in {folder}:",
-        f"  {members} validators   {', '.join(names)}",
-        f"  tolerates      {failures_max or 'none'} of {members} validators failing, {byzantine_max or 'none'} of them malicious",
+        f"Created {kind} {plan.name!r} (chain {network.chain}) in {folder}:",
+        f"  {validator_count} validators   {', '.join(validator_names)}",
+        f"  tolerates      {failures_max or 'none'} of {validator_count} validators failing, "
+        f"{byzantine_max or 'none'} of them malicious",
         "  1 observer     regulator",
         f"  participants   {', '.join(entry.name for entry in network.genesis.participants)}",
-        f"  ports          {plan.base_port} to {plan.api_port(members)} on {plan.host}, and {books_ports}",
+        f"  ports          {plan.base_port} to {plan.api_port(validator_count)} on {plan.host}, "
+        f"and {books_ports}",
         "",
         "Use this network only for tests: its folder holds every key. To found a network of",
         "separate institutions, start with `tallystick network charter`.",
@@ -204,7 +210,7 @@ def _print_created_network(plan: "NetworkPlan", network: "CreatedNetwork", as_js
         "Next, run each of these in a separate terminal:",
         *(
             f"  tallystick node run --config {folder}/nodes/{node_name}/node.toml"
-            for node_name in names
+            for node_name in validator_names
         ),
         f"  tallystick observer run --config {folder}/observers/regulator/node.toml",
         f"  tallystick books run --config {folder}/books/books.toml",
@@ -235,7 +241,7 @@ def _create_network(
     except OSError as error:
         fail(as_json, f"cannot create the network: {format_error(error)}")
     try:
-        created = create_network(plan, unix_ms())
+        network = create_network(plan, unix_ms())
         if latest_level:
             from tallystick.cli.bootstrap.local_network import run_validators
 
@@ -246,7 +252,7 @@ def _create_network(
         if isinstance(error, KeyboardInterrupt):
             raise
         fail(as_json, f"cannot create the network: {format_error(error)}")
-    return created
+    return network
 
 
 @network_app.command("up")
@@ -293,21 +299,24 @@ def _print_running_network(
     from tallystick.cli.bootstrap.local_network import build_first_payment_command
     from tallystick.cli.bootstrap.network_init import REGULATOR
 
-    bank = runner.file.genesis.participants[1].name
+    bank = runner.file.genesis.participants[1].name  # the first after the central bank
     with runner.blocking_wallet(bank) as wallet:
         level = wallet.level().level
     command = build_first_payment_command(runner)
     document = {"folder": str(runner.folder), "level": level, "members": list(runner.running)}
     books_url = books_urls.get(REGULATOR)
     bank_urls = {owner: url for owner, url in books_urls.items() if owner != REGULATOR}
-    pages = [
-        f"{url} (sign in with {runner.folder / 'tokens' / (owner if bank_urls else bank)}.jwt)"
-        for owner, url in books_urls.items()
-    ] or ["not running: install the extra `books`, which history and statements also need"]
+    pages = []
+    for owner, url in books_urls.items():
+        token_name = owner if bank_urls else bank
+        pages.append(f"{url} (sign in with {runner.folder / 'tokens' / token_name}.jwt)")
+    if not pages:
+        pages = ["not running: install the extra `books`, which history and statements also need"]
+    kind = "confidential network" if runner.is_confidential else "network"
     print_result(
         as_json,
         document | {"books": books_url, "bank_books": bank_urls, "first_payment": command},
-        f"The {'confidential ' if runner.is_confidential else ''}network in {runner.folder} is running at protocol level {level}.",
+        f"The {kind} in {runner.folder} is running at protocol level {level}.",
         f"  validators   {', '.join(runner.running)}",
         f"  web pages    {pages[0]}",
         *(f"               {page}" for page in pages[1:]),
@@ -341,16 +350,15 @@ def _prepare_folder(folder: Path, force: bool, as_json: bool) -> None:
     entry_names = {path.name for path in list_user_entries(folder)}
     if not entry_names:
         return
-    if not force or "genesis.json" not in entry_names:
-        hint = (
-            "add --force to delete it, including its keys and ledgers"
-            if "genesis.json" in entry_names
-            else "specify another directory"
-        )
+    if "genesis.json" not in entry_names:
+        fail(as_json, f"{folder} is not empty: specify another directory")
+    if not force:
+        hint = "add --force to delete it, including its keys and ledgers"
         fail(as_json, f"{folder} is not empty: {hint}")
-    for data in folder.glob("*/*/data"):
+    # Locking a data directory fails while its node is running.
+    for data_dir in folder.glob("*/*/data"):
         try:
-            FolderLock(data).release()
+            FolderLock(data_dir).release()
         except OperationalError as error:
             fail(as_json, str(error))
     _remove_created_files(folder)
@@ -405,11 +413,8 @@ def token(
 
     scopes = parse_known_scopes(scope)
     if len(scopes) != len(set(scope)):
-        fail(
-            as_json,
-            f"--scope must be one of {', '.join(valid_scope.value for valid_scope in Scope)}; got "
-            f"{', '.join(scope)}",
-        )
+        valid_scopes = ", ".join(valid_scope.value for valid_scope in Scope)
+        fail(as_json, f"--scope must be one of {valid_scopes}; got {', '.join(scope)}")
     try:
         accounts = validate_token_accounts(account or [], scopes)
     except ValueError as error:
@@ -442,11 +447,9 @@ def _load_genesis(folder: Path, as_json: bool) -> Genesis:
         with path.open("rb") as file:
             return genesis_from_json(file.read(bounds.GENESIS_FILE_BYTES_MAX + 1))
     except OSError as error:
-        hint = (
-            ". Was this directory created by `tallystick network init`?"
-            if isinstance(error, FileNotFoundError)
-            else ""
-        )
+        hint = ""
+        if isinstance(error, FileNotFoundError):
+            hint = ". Was this directory created by `tallystick network init`?"
         fail(as_json, f"{path}: {error.strerror}{hint}")
     except Refused as refusal:
         fail(as_json, f"{path} is not a genesis file: {refusal.detail}")

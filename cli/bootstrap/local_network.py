@@ -49,8 +49,9 @@ def finish_setup(runner: NetworkRunner) -> None:
     issuer_name, *banks = list_banks(runner)
     with runner.blocking_wallet(issuer_name) as issuer:
         for bank, asset in product(banks, ASSETS):
-            key = f"opening {asset} {bank}"
-            _require_success(issuer.issue(runner.account(bank), OPENING_BALANCE, asset, id=key))
+            idempotency_key = f"opening {asset} {bank}"
+            outcome = issuer.issue(runner.account(bank), OPENING_BALANCE, asset, id=idempotency_key)
+            _require_success(outcome)
     marker.unlink()
 
 

@@ -224,36 +224,35 @@ def _create_member(plan: NetworkPlan, index: int) -> Member:
 
 def _create_books_folders(plan: NetworkPlan) -> dict[str, object]:
     """Create the full books and any feed books, and return their fields of network.json."""
-    tokens = plan.folder / "tokens"
+    tokens_dir = plan.folder / "tokens"
     full_books = BooksPlan(
         plan.folder / "books",
         plan.folder / "network.json",
-        tokens / f"{BOOKS}.jwt",
-        tokens / "jwks.json",
+        tokens_dir / f"{BOOKS}.jwt",
+        tokens_dir / "jwks.json",
         plan.books_port,
         plan.host,
     )
     # Full books would give a bank state proofs, and figures that depend on other banks' queues.
-    issuers = tokens / SUPERVISOR_ISSUERS if plan.confidential else None
+    issuers = tokens_dir / SUPERVISOR_ISSUERS if plan.confidential else None
     fields: dict[str, object] = {
         "books": [create_books_folder(replace(full_books, issuers=issuers))]
     }
     if plan.confidential:
         fields["confidential"] = True
-        fields["book_shards"] = [
-            create_books_folder(
-                replace(
-                    full_books,
-                    folder=plan.folder / BANK_BOOKS / bank,
-                    token=tokens / f"{bank}-{BOOKS}.jwt",
-                    port=plan.books_port + number,
-                    name=f"{bank}-{BOOKS}",
-                    banks=(number,),
-                    follows_feed=True,
-                )
+        feed_entries = []
+        for bank_id, bank in enumerate(plan.bank_names, start=1):
+            feed_books = replace(
+                full_books,
+                folder=plan.folder / BANK_BOOKS / bank,
+                token=tokens_dir / f"{bank}-{BOOKS}.jwt",
+                port=plan.books_port + bank_id,
+                name=f"{bank}-{BOOKS}",
+                banks=(bank_id,),
+                follows_feed=True,
             )
-            for number, bank in enumerate(plan.bank_names, start=1)
-        ]
+            feed_entries.append(create_books_folder(feed_books))
+        fields["book_shards"] = feed_entries
     return fields
 
 
@@ -274,7 +273,8 @@ def _create_wallets(plan: NetworkPlan) -> Iterator[ParticipantEntry]:
         write_private(folder / f"{name}.password", password.encode())
         seed = secrets.token_bytes(16)
         public_key = key.public_key.format(compressed=True)
-        yield ParticipantEntry(ParticipantId(number), name, (public_key,), 1, seed)
+        threshold = 1
+        yield ParticipantEntry(ParticipantId(number), name, (public_key,), threshold, seed)
 
 
 def build_default_rules(assets: tuple[AssetEntry, ...]) -> tuple[RuleEntry, ...]:
@@ -295,7 +295,8 @@ def _build_genesis(
     participants: tuple[ParticipantEntry, ...],
     now_ms: int,
 ) -> Genesis:
-    assets = tuple(AssetEntry(code, 2, CENTRAL_BANK, SUPPLY_CAP_MINOR) for code in ASSETS)
+    decimals = 2
+    assets = tuple(AssetEntry(code, decimals, CENTRAL_BANK, SUPPLY_CAP_MINOR) for code in ASSETS)
     return Genesis(
         version=1,
         name=plan.name,
@@ -418,16 +419,13 @@ def _render_member_toml(plan: NetworkPlan, network: CreatedNetwork, index: int) 
     if plan.confidential:
         text += _CONFIDENTIAL_TOML
     text += _STORAGE_TOML + "".join(_render_peer_tables(plan, network, excluded_id=member.id))
-    return (
-        text
-        + _PEER_TOML.format(
-            id=OBSERVER,
-            name=REGULATOR,
-            tls_key_hash=network.observer_key_hash.hex(),
-            certificate=f"../../observers/{REGULATOR}/keys/tls.crt",
-        )
-        + 'role = "observer"           # connects to this node\n'
+    text += _PEER_TOML.format(
+        id=OBSERVER,
+        name=REGULATOR,
+        tls_key_hash=network.observer_key_hash.hex(),
+        certificate=f"../../observers/{REGULATOR}/keys/tls.crt",
     )
+    return text + 'role = "observer"           # connects to this node\n'
 
 
 def _render_observer_toml(plan: NetworkPlan, network: CreatedNetwork) -> str:
@@ -449,15 +447,13 @@ def _render_peer_tables(
     for index, member in enumerate(network.members):
         if member.id == excluded_id:
             continue
-        yield (
-            _PEER_TOML.format(
-                id=member.id,
-                name=member.name,
-                tls_key_hash=member.keys.tls_key_hash.hex(),
-                certificate=f"../../nodes/{member.name}/keys/tls.crt",
-            )
-            + f'host = "{plan.host}"\nport = {plan.peer_port(index)}\n'
+        table = _PEER_TOML.format(
+            id=member.id,
+            name=member.name,
+            tls_key_hash=member.keys.tls_key_hash.hex(),
+            certificate=f"../../nodes/{member.name}/keys/tls.crt",
         )
+        yield table + f'host = "{plan.host}"\nport = {plan.peer_port(index)}\n'
 
 
 def _create_tokens(plan: NetworkPlan, network: CreatedNetwork, now_ms: int) -> None:
@@ -476,12 +472,12 @@ def _create_tokens(plan: NetworkPlan, network: CreatedNetwork, now_ms: int) -> N
             name = f"{entry.name}-{BOOKS}"
             token = issue_token(key, network.chain, name, (Scope.READ_OWN,), entry.id, expires_s)
             write_private(folder / f"{name}.jwt", token.encode())
-    token = issue_token(key, network.chain, OPERATOR, (Scope.OPERATE,), None, expires_s)
-    write_private(folder / f"{OPERATOR}.jwt", token.encode())
-    for name, scopes in (
-        (REGULATOR, (Scope.READ_ALL, Scope.COMPLIANCE)),
-        (BOOKS, (Scope.READ_ALL,)),
-        (PROMETHEUS, (Scope.READ_METRICS,)),
-    ):
+    service_scopes = {
+        OPERATOR: [Scope.OPERATE],
+        REGULATOR: [Scope.READ_ALL, Scope.COMPLIANCE],
+        BOOKS: [Scope.READ_ALL],
+        PROMETHEUS: [Scope.READ_METRICS],
+    }
+    for name, scopes in service_scopes.items():
         token = issue_token(key, network.chain, name, scopes, None, expires_s)
         write_private(folder / f"{name}.jwt", token.encode())

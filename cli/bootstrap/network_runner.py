@@ -131,11 +131,11 @@ class NetworkRunner:
         Raises:
             ValueError: The asset is unknown, or the issuance did not settle.
         """
-        issuers = {asset.code: asset.issuer for asset in self.file.genesis.assets}
+        issuers = {entry.code: entry.issuer for entry in self.file.genesis.assets}
 
         async def issue(issuer: str) -> Outcome:
-            async with self.wallet(issuer) as mint:
-                return await mint.issue(account, amount, asset)
+            async with self.wallet(issuer) as wallet:
+                return await wallet.issue(account, amount, asset)
 
         if asset not in issuers:
             raise ValueError(
@@ -143,7 +143,8 @@ class NetworkRunner:
             )
         record = self._read_record(asset_key(asset))
         issuer_id = issuers[asset] if record is None else ASSET.decode(record).issuer
-        self._known(self._expect(self._wait(issue(self._find_bank(issuer_id).name))))
+        outcome = self._wait(issue(self._find_bank(issuer_id).name))
+        self._known(self._require_success(outcome))
 
     def open_account(self, participant: str, signer: Signer, tier: int = 1) -> AccountId:
         """Open a customer account at a participant.
@@ -161,11 +162,12 @@ class NetworkRunner:
             ValueError: The transaction did not settle.
         """
 
-        async def opened() -> Outcome:
-            async with self.wallet(participant) as bank:
-                return await bank.open_account([signer.key], tier=tier)
+        async def submit() -> Outcome:
+            async with self.wallet(participant) as wallet:
+                return await wallet.open_account([signer.key], tier=tier)
 
-        outcome = self._known(self._expect(self._wait(opened())))
+        outcome = self._require_success(self._wait(submit()))
+        self._known(outcome)
         return require_present(outcome.opened, "an opened account has no id")
 
     def _find_bank(self, name_or_id: str | int) -> Bank:
@@ -191,13 +193,13 @@ class NetworkRunner:
         """Wait until all running nodes and the books service have processed the block in which a
         transaction settled, so that a test can then query any of them.
         """
-        self._wait(self._come_to(outcome.receipt.outcome.height))
+        self._wait(self._wait_for_height(outcome.receipt.outcome.height))
         for books in self._books.values():
             self._wait(books.wait_for_height(outcome.receipt.outcome.height))
         return outcome
 
     @staticmethod
-    def _expect(outcome: Outcome) -> Settled:
+    def _require_success(outcome: Outcome) -> Settled:
         if not isinstance(outcome, Settled):
             raise ValueError(str(outcome))
         return outcome
@@ -215,15 +217,16 @@ class NetworkRunner:
             ValueError: An upgrade transaction did not settle.
         """
 
-        async def raised() -> Outcome | None:
+        async def upgrade_one_level() -> Outcome | None:
             async with self.wallet("central-bank") as governor:
-                following = (await governor.level()).level + 1
-                if following > level:
+                next_level = (await governor.level()).level + 1
+                if next_level > level:
                     return None
-                return await governor.raise_level(await governor.collect_readiness(following))
+                readiness = await governor.collect_readiness(next_level)
+                return await governor.raise_level(readiness)
 
-        while (outcome := self._wait(raised())) is not None:
-            self._known(self._expect(outcome))
+        while (outcome := self._wait(upgrade_one_level())) is not None:
+            self._known(self._require_success(outcome))
         if level >= SEEDS_LEVEL and self.is_confidential:
             self.replace_public_seeds()
 
@@ -246,7 +249,7 @@ class NetworkRunner:
 
         for outcome in self._wait(replace_all_seeds()):
             if outcome is not None:
-                self._known(self._expect(outcome))
+                self._known(self._require_success(outcome))
 
     def raise_to_latest_level(self) -> None:
         """Upgrade the network to the highest protocol level that this release supports.
@@ -292,13 +295,13 @@ class NetworkRunner:
             A bearer token that is valid for one day.
         """
         genesis = self.file.genesis
-        bound = parse_account_id(account).hex()
-        bank = self._find_bank(participant).id
+        account_hex = parse_account_id(account).hex()
+        bank_id = self._find_bank(participant).id
         scopes = frozenset({Scope.SUBMIT, Scope.READ_ACCOUNTS})
         key = tokens.load_issuer(self.folder / "tokens")
         expires_s = int(time.time()) + 86_400
         return tokens.issue_token(
-            key, Terms.of(genesis).chain, bound, scopes, bank, expires_s, [bound]
+            key, Terms.of(genesis).chain, account_hex, scopes, bank_id, expires_s, [account_hex]
         )
 
     def account(self, participant: str) -> AccountId:
@@ -336,10 +339,10 @@ class NetworkRunner:
         Raises:
             KeyError: The node is not running.
         """
-        composed = self._nodes.pop(name)
+        node = self._nodes.pop(name)
 
         async def stop() -> None:
-            for part in reversed(composed.parts):
+            for part in reversed(node.parts):
                 await part.stop()
 
         self._wait(stop())
@@ -375,7 +378,8 @@ class NetworkRunner:
         from tallystick.services.iso.message_source import GatewayMessages
 
         configs = self.books_configs
-        for name in configs if owner is None else [owner]:
+        owners = list(configs) if owner is None else [owner]
+        for name in owners:
             if name not in self._books:
                 self._books[name] = self._wait(start_books(configs[name], GatewayMessages()))
 
@@ -396,14 +400,14 @@ class NetworkRunner:
         self._thread.start()
         for path in sorted((self.folder / "nodes").iterdir()):
             self.start_node(path.name)
-        self._wait(self._first_block())
+        self._wait(self._wait_for_first_block())
 
-    async def _first_block(self) -> None:
+    async def _wait_for_first_block(self) -> None:
         async with asyncio.timeout(START_S_MAX):
             while not all(node.driver.status().height for node in self._nodes.values()):  # noqa: ASYNC110  # nodes raise no event
                 await asyncio.sleep(0.01)
 
-    async def _come_to(self, height: int) -> None:
+    async def _wait_for_height(self, height: int) -> None:
         """Wait until the running nodes reach `height`. Give up after `CATCH_UP_TIMEOUT_S`, because
         a test may have isolated or halted a node.
         """

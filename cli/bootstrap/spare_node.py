@@ -94,19 +94,16 @@ def prepare_spare(
     """
     if not is_folder_unused(folder):
         raise OperationalError(f"{folder} already exists; specify a new or empty directory")
-    if (
-        old_config.role != "member"
-        or not 0 <= spare_id <= bounds.MEMBER_ID_MAX
-        or spare_id == old_config.id
-    ):
+    is_valid_id = 0 <= spare_id <= bounds.MEMBER_ID_MAX and spare_id != old_config.id
+    if old_config.role != "member" or not is_valid_id:
         raise OperationalError(
-            f"spare id {spare_id} cannot replace {old_config.role} {old_config.id}: only a validator can be "
-            "replaced, and its replacement needs a different, valid node id"
+            f"spare id {spare_id} cannot replace {old_config.role} {old_config.id}: only a "
+            "validator can be replaced, and its replacement needs a different, valid node id"
         )
     if folder.resolve().parent != old_config.source.resolve().parent.parent:
         raise OperationalError(
-            f"{folder} must be in the same parent directory as {old_config.source.parent}, because the "
-            "configuration uses relative paths"
+            f"{folder} must be in the same parent directory as {old_config.source.parent}, "
+            "because the configuration uses relative paths"
         )
     if isinstance(old_config.vote_key, ExternalKey) and not vote_key_uri:
         raise OperationalError(
@@ -117,22 +114,27 @@ def prepare_spare(
     peer_port = peer_port or old_config.peer_port
     api_port = api_port or old_config.api_port
     overrides = {"id": spare_id, "peer_port": peer_port, "api_port": api_port}
-    text = _update_toml_settings(
+    config_text = _update_toml_settings(
         old_config.source.read_text("utf-8-sig"), {**_NODE_LOCAL_PATHS, **overrides}
     )
-    sources = [_localize_key_source(source) for source in old_config.storage.sources]
-    for old_source, source in zip(old_config.storage.sources, sources, strict=True):
-        text = text.replace(old_source, source)
+    key_sources = [_localize_key_source(source) for source in old_config.storage.sources]
+    for old_source, source in zip(old_config.storage.sources, key_sources, strict=True):
+        config_text = config_text.replace(old_source, source)
     keys = create_member_keys(
-        folder, old_config.name, vote_key_uri, lambda _: _provide_storage_key(sources, folder)
+        folder, old_config.name, vote_key_uri, lambda _: _provide_storage_key(key_sources, folder)
     )
     if keys.vote_key_uri:
-        text = _update_toml_settings(text, {"vote_key": keys.vote_key_uri})
-    (folder / "node.toml").write_text(text, "utf-8")
+        config_text = _update_toml_settings(config_text, {"vote_key": keys.vote_key_uri})
+    (folder / "node.toml").write_text(config_text, "utf-8")
     _copy_public_files(old_config, folder)
     peer_table = (
-        f'[[peers]]\nid = {spare_id}\nname = "{old_config.name}"\ntls_key_hash = "{keys.tls_key_hash.hex()}"\n'
-        f'certificate = "{folder / "keys" / "tls.crt"}"\nhost = "{old_config.peer_host}"\nport = {peer_port}\n'
+        "[[peers]]\n"
+        f"id = {spare_id}\n"
+        f'name = "{old_config.name}"\n'
+        f'tls_key_hash = "{keys.tls_key_hash.hex()}"\n'
+        f'certificate = "{folder / "keys" / "tls.crt"}"\n'
+        f'host = "{old_config.peer_host}"\n'
+        f"port = {peer_port}\n"
     )
     return PreparedSpare(folder, keys, peer_table, _find_missing_file_errors(folder / "node.toml"))
 
@@ -170,13 +172,14 @@ def _update_toml_settings(text: str, settings: Mapping[str, int | str]) -> str:
 
     Settings that the old configuration lacks are not added.
     """
-    top, separator, rest = text.partition("\n[")
+    top_level, separator, tables = text.partition("\n[")
     original = tomllib.loads(text)
     updates = {name: value for name, value in settings.items() if name in original or name == "id"}
     for name, value in updates.items():
         line = f"{name} = {json.dumps(value)}"
-        top = re.sub(rf"(?m)^[ \t]*{name}[ \t]*=[ \t]*{_TOML_VALUE_PATTERN}", line, top, count=1)
-    new_text = top + separator + rest
+        pattern = rf"(?m)^[ \t]*{name}[ \t]*=[ \t]*{_TOML_VALUE_PATTERN}"
+        top_level = re.sub(pattern, line, top_level, count=1)
+    new_text = top_level + separator + tables
     if tomllib.loads(new_text) != original | updates:
         raise OperationalError(
             "cannot update the old configuration for the replacement node: put each of "

@@ -94,11 +94,11 @@ def create_member_keys(
 
     if token_key is None:
         vote_key = write_vote_key(keys_dir / "vote.key", protect=protect)
-        setting = ""
+        portable_uri = ""
     else:
         vote_key = token_key.public_key
-        setting = token_key.uri.to_portable_uri()
+        portable_uri = token_key.uri.to_portable_uri()
     GuardFile.create(keys_dir / "guard")
     checkpoint_key, possession = write_checkpoint_key(keys_dir / "checkpoint.key", protect)
     tls_key_hash = create_identity(name, keys_dir / "tls.key", keys_dir / "tls.crt")
-    return MemberKeys(vote_key, tls_key_hash, checkpoint_key, possession, setting)
+    return MemberKeys(vote_key, tls_key_hash, checkpoint_key, possession, portable_uri)

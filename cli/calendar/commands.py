@@ -108,13 +108,19 @@ def show(
     with report_errors(json):
         time_zone = resolve_time_zone(zone) if zone else None
         calendar = reader.run(lambda wallet: wallet.calendar(asset), key=False)
-        today = (
-            None if calendar.today is None else date_from_number(calendar.today.date).isoformat()
-        )
+        today = None
+        if calendar.today is not None:
+            today = date_from_number(calendar.today.date).isoformat()
         if json:
-            position = {"asset": asset, "height": calendar.height, "time_ms": calendar.time_ms}
-            state = {"phase": calendar.phase.value, "business_date": today}
-            show_json(position | state | {"days": list(map(build_day_document, calendar.days))})
+            document = {
+                "asset": asset,
+                "height": calendar.height,
+                "time_ms": calendar.time_ms,
+                "phase": calendar.phase.value,
+                "business_date": today,
+                "days": [build_day_document(day) for day in calendar.days],
+            }
+            show_json(document)
             return
         phase = calendar.phase.value.replace("_", " ").replace("cutoff", "cut-off")
         state_text = f"{phase}, business date {today}" if today else "settles around the clock"
@@ -150,17 +156,19 @@ def set_(
     governor must sign.
     """
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def renew_calendar(wallet: "Wallet") -> "Outcome":
         holiday_file = holidays()
         current_calendar = await wallet.calendar(asset)
-        period = parse_date(first) if first else None, parse_date(last) if last else None
+        first_day = parse_date(first) if first else None
+        last_day = parse_date(last) if last else None
+        period = first_day, last_day
         renewal = plan_renewal(current_calendar, hours, period, holiday_file.dates, replace)
         preview = _describe_renewal(asset, renewal, holiday_file, resolve_time_zone(hours.zone))
         if renewal.refusal and not dry_run:
             raise Refused(RejectReason.BAD_FIELD, f"{renewal.refusal}, or {_REPLACE_HINT}")
         return await _show_and_sign(wallet, sender, asset, renewal.days, preview, dry_run, yes)
 
-    sender.send(call)
+    sender.send(renew_calendar)
 
 
 @app.command()
@@ -200,8 +208,8 @@ def extend(
     if (duration := parse_duration(by)) is None:
         raise typer.BadParameter(f"--by must be a duration such as 90m or 2h, not {by!r}")
 
-    async def call(wallet: "Wallet") -> "Outcome":
-        planned = await wallet.plan_extension(
+    async def prepare_extension(wallet: "Wallet") -> "Outcome":
+        extension = await wallet.plan_extension(
             asset,
             duration,
             day=parse_date(day) if day else None,
@@ -209,14 +217,14 @@ def extend(
             cosigner=cosigner,
             id=sender.id,
         )
-        if cosigner is None and await wallet.needs_cosigner(planned):
+        if cosigner is None and await wallet.needs_cosigner(extension):
             raise BadFile(
                 "an extension needs two operators, but the sending account counts as one",
                 hint="Name a second operator with --cosigner ACCOUNT.",
             )
-        return await wallet.send(wallet.sign(planned))
+        return await wallet.send(wallet.sign(extension))
 
-    sender.send(call)
+    sender.send(prepare_extension)
 
 
 async def _show_and_sign(
@@ -228,7 +236,8 @@ async def _show_and_sign(
     dry_run: bool,
     yes: bool,
 ) -> "Outcome":
-    planned = await wallet.plan_calendar(asset, days, id=sender.id)
+    """Preview a calendar change, then sign and send it. A dry run exits after the preview."""
+    transaction = await wallet.plan_calendar(asset, days, id=sender.id)
     if dry_run and sender.json:
         show_json({"dry_run": True, "asset": asset} | preview.fields)
         raise typer.Exit
@@ -238,12 +247,13 @@ async def _show_and_sign(
         raise typer.Exit
     if not yes and sender.wallet_options.approvals is None:
         confirm_signing()
-    return await wallet.set_calendar(planned, timeout_s=sender.timeout_s)
+    return await wallet.set_calendar(transaction, timeout_s=sender.timeout_s)
 
 
 def _describe_renewal(
     asset: str, renewal: Renewal, holidays: HolidayFile, zone: "ZoneInfo"
 ) -> _Preview:
+    """Return the preview of a calendar renewal, as text lines and as JSON fields."""
     first_day, last_day = renewal.period
     closed_days = [day for day in sorted(holidays.dates) if first_day <= day <= last_day]
     changes = (
@@ -278,6 +288,7 @@ def _format_dates(dates: Sequence[date]) -> str:
 
 
 def _read_holidays(texts: Sequence[str], file: Path | None, order: DateOrder) -> HolidayFile:
+    """Combine the holidays from the command line with those in `file`."""
     from tallystick.wallet.core.payment_table import read_tables
     from tallystick.wallet.transport.network_file import read_bounded
 

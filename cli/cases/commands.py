@@ -63,11 +63,11 @@ def verify(
     with exit_on_expected_errors(as_json):
         result = verify_export(read_export(export), load_genesis(genesis), digest)
     if not result.ok:
-        verdict = "NOT VERIFIED"
+        conclusion = "NOT VERIFIED"
     elif digest:
-        verdict = "VERIFIED: the payments are on the ledger, and the export is unchanged"
+        conclusion = "VERIFIED: the payments are on the ledger, and the export is unchanged"
     else:
-        verdict = (
+        conclusion = (
             "VERIFIED: the payments are on the ledger. To check the alerts, notes and decisions, "
             f"compare this digest with the bank's access log:\n{result.digest}"
         )
@@ -75,7 +75,7 @@ def verify(
         _escape_control_chars(f"{'ok  ' if check.ok else 'FAIL'} {check.name:<9} {check.sentence}")
         for check in result.checks
     )
-    print_result(as_json, {"verified": result.ok, **asdict(result)}, *lines, verdict)
+    print_result(as_json, {"verified": result.ok, **asdict(result)}, *lines, conclusion)
     raise typer.Exit(0 if result.ok else 1)
 
 
@@ -109,15 +109,17 @@ def access_log(
         page = await books.database.read(list_access_entries, books.keys, institution_id, query)
         view_record = Access(institution_id, unix_ms(), OPERATOR_AUTHOR, "view", "access log")
         await books.database.write_durably(append_access, view_record)
-        lines = [
-            _escape_control_chars(
-                f"{entry.number:>6}  {_format_timestamp(entry.time_ms)}  {entry.user}  {entry.action}  "
-                f"{entry.subject}  {entry.digest if entry.action == 'export' else ''}".rstrip()
+        lines = []
+        for entry in page.entries:
+            digest = entry.digest if entry.action == "export" else ""
+            line = (
+                f"{entry.number:>6}  {_format_timestamp(entry.time_ms)}  {entry.user}  "
+                f"{entry.action}  {entry.subject}  {digest}"
             )
-            for entry in page.entries
-        ]
-        paging_hint = [] if page.next is None else [f"older entries: --before {page.next}"]
-        print_result(as_json, asdict(page), *lines, *paging_hint, f"head: {page.head}")
+            lines.append(_escape_control_chars(line.rstrip()))
+        if page.next is not None:
+            lines.append(f"older entries: --before {page.next}")
+        print_result(as_json, asdict(page), *lines, f"head: {page.head}")
 
     run_with_books(config, as_json, show_entries)
 

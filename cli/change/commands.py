@@ -63,59 +63,56 @@ def change(
     """
 
     async def apply_change(wallet: "Wallet") -> "Outcome":
-        planned = await wallet.plan_change(file, id=sender.id)
-        replay_result = await build_replay_document(wallet, planned, days) if replay else {}
+        plan = await wallet.plan_change(file, id=sender.id)
+        replay_result = await build_replay_document(wallet, plan, days) if replay else {}
         if dry_run and sender.json:
-            account = planned.transaction.account.hex()
+            account = plan.transaction.account.hex()
             show_json(
-                {"dry_run": True, "account": account, "sentences": planned.sentences}
-                | replay_result
+                {"dry_run": True, "account": account, "sentences": plan.sentences, **replay_result}
             )
             raise typer.Exit
-        for message in (
-            *planned.sentences,
-            *(format_replay_lines(replay_result) if replay_result else ()),
-        ):
+        replay_lines = format_replay_lines(replay_result) if replay_result else ()
+        for message in (*plan.sentences, *replay_lines):
             typer.echo(escape_controls(message), err=sender.json)
         if dry_run:
             typer.echo("This was a dry run: nothing was signed or sent.")
             raise typer.Exit
         if sender.wallet_options.approvals is not None:  # signing writes the approval file
-            return await wallet.send(wallet.sign(planned.transaction))
-        await _check_signer(wallet, planned)
+            return await wallet.send(wallet.sign(plan.transaction))
+        await _check_signer(wallet, plan)
         if not yes:
             confirm_signing()
-        return await wallet.apply_change(planned, timeout_s=sender.timeout_s)
+        return await wallet.apply_change(plan, timeout_s=sender.timeout_s)
 
     sender.send(apply_change)
 
 
-async def _check_signer(wallet: "Wallet", planned: "PlannedChange") -> None:
+async def _check_signer(wallet: "Wallet", plan: "PlannedChange") -> None:
     """Raise `BadFile` unless the wallet's key alone can sign for the account that holds the
     required role.
     """
     try:
-        account = await wallet.balance(planned.transaction.account)
+        holder = await wallet.balance(plan.transaction.account)
     except Denied as error:
         if error.reason is not RejectReason.FOREIGN_ACCOUNT:
             raise
         raise BadFile(
-            f"only account {planned.transaction.account.hex()} holds the role required for "
+            f"only account {plan.transaction.account.hex()} holds the role required for "
             "this change, and your access token cannot act for that account: nothing was "
             "signed",
             hint="Ask the holder of the role to make the change, or use --approvals FILE to "
             "collect their signature. `tallystick record show role/compliance` shows the "
             "holder; if the role is unassigned, the network's governor account must sign.",
         ) from None
-    if account.threshold > 1:
+    if holder.threshold > 1:
         raise BadFile(
-            f"this change must be signed by account {account.account.hex()}, which requires "
-            f"{account.threshold} signatures; nothing was signed",
+            f"this change must be signed by account {holder.account.hex()}, which requires "
+            f"{holder.threshold} signatures; nothing was signed",
             hint="Pass --approvals FILE, then have each signer run: tallystick approval sign FILE.",
         )
-    if wallet.signer is None or wallet.signer.key not in account.keys:
+    if wallet.signer is None or wallet.signer.key not in holder.keys:
         raise BadFile(
-            f"this change must be signed by account {account.account.hex()}, and your key does "
+            f"this change must be signed by account {holder.account.hex()}, and your key does "
             "not belong to it; nothing was signed",
             hint="Select that account's key with --as or --keystore, or pass --approvals FILE so "
             "that its owner can sign.",

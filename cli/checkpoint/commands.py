@@ -71,29 +71,25 @@ def verify(
         trusted_genesis = load_genesis_file(genesis)
         content = read_proof(file)
         try:
-            keys = [parse_vkey(vkey) for vkey in witness or ()]
-            if content.lstrip()[:1] == b"{":
-                if keys:
+            witness_keys = [parse_vkey(vkey) for vkey in witness or ()]
+            is_json_document = content.lstrip().startswith(b"{")
+            if is_json_document:
+                if witness_keys:
                     raise Refused(
                         RejectReason.BAD_CERTIFICATE,
                         "a JSON checkpoint document has no cosignatures; to check witnesses, "
                         "verify the note (the checkpoint's signed text form) instead",
                     )
                 document = checkpoints.document_from_bytes(content)
-                verdict = checkpoints.verify_checkpoint(document, trusted_genesis)
-                checks = list(verdict.checks)
+                result = checkpoints.verify_checkpoint(document, trusted_genesis)
+                checks = list(result.checks)
                 summary = _summarize_checkpoint(document)
             else:
                 note = parse_note(content)
-                epoch_document = (
-                    None if by is None else checkpoints.document_from_bytes(read_proof(by))
+                epochs = (
+                    () if by is None else checkpoints.document_from_bytes(read_proof(by)).epochs
                 )
-                checks = _verify_note(
-                    note,
-                    trusted_genesis,
-                    keys,
-                    () if epoch_document is None else epoch_document.epochs,
-                )
+                checks = _verify_note(note, trusted_genesis, witness_keys, epochs)
                 summary = {
                     "height": note.head.size - 1,
                     "link": None,
@@ -148,18 +144,23 @@ def audit(
         fetch = make_tile_fetcher(tiles)
         try:
             document = document_from_bytes(fetch("checkpoint.json"))
-            verdict = verify_checkpoint(document, trusted_genesis)
-            checks = list(verdict.checks)
-            if verdict.ok:
+            result = verify_checkpoint(document, trusted_genesis)
+            checks = list(result.checks)
+            if result.ok:
                 head = document.checkpoint.statement.head(trusted_genesis)
                 target_height = head.size - 1 if height is None else height
-                link = fetch_verified_block_hash(fetch, head, target_height)
-                message = f"block hash {link.hex()} is included at height {target_height} of {head.size - 1}"
+                block_hash = fetch_verified_block_hash(fetch, head, target_height)
+                message = (
+                    f"block hash {block_hash.hex()} is included at height {target_height} "
+                    f"of {head.size - 1}"
+                )
                 checks.append(Check("tiles", True, message))
                 if since is not None:
-                    older = parse_note(read_proof(since)).head
-                    verify_log_growth(fetch, older, head)
-                    message = f"the earlier history of {older.size} blocks is a prefix of this one"
+                    old_head = parse_note(read_proof(since)).head
+                    verify_log_growth(fetch, old_head, head)
+                    message = (
+                        f"the earlier history of {old_head.size} blocks is a prefix of this one"
+                    )
                     checks.append(Check("growth", True, message))
         except Refused as refusal:
             hint = "Do not trust these files. Try another source for the same network."
@@ -190,6 +191,7 @@ def _verify_note(
     witnesses: "list[NoteKey]",
     epochs: "tuple[EpochStep, ...]",
 ) -> "list[Check]":
+    """Verify a note's validator signatures and then each witness's cosignature."""
     from tallystick.network.proofs.checkpoints import verify_signed_note
     from tallystick.network.proofs.signed_notes import (
         COSIGNATURE_V1,
@@ -202,17 +204,17 @@ def _verify_note(
     from tallystick.network.wire.reason_codes import RejectReason
 
     def check_signatures(members: "MemberSet") -> str:
-        names = ", ".join(map(str, verify_signed_note(note, genesis, members)))
+        signers = ", ".join(map(str, verify_signed_note(note, genesis, members)))
         return (
-            f"validators {names} signed tree size {note.head.size}; {members.quorum} of "
+            f"validators {signers} signed tree size {note.head.size}; {members.quorum} of "
             f"{len(members)} are needed"
         )
 
-    verdict = Verifier(genesis).verify_signed_statement(
+    result = Verifier(genesis).verify_signed_statement(
         epochs, note.head.size - 1, check_signatures, "note"
     )
-    checks = list(verdict.checks)
-    if not verdict.ok:
+    checks = list(result.checks)
+    if not result.ok:
         return checks
     for key in witnesses:
         if key.type != COSIGNATURE_V1 or not verify_note_signatures(note, [key]):
@@ -228,20 +230,20 @@ def _print_verification(
     """Print whether a checkpoint passed verification. Its contents are printed only if every check
     passed.
     """
-    verified = all(check.ok for check in checks)
+    is_verified = all(check.ok for check in checks)
     fields = {
         name: value.hex() if isinstance(value, bytes) else value
         for name, value in summary.items()
-        if verified
+        if is_verified
     }
     if json:
         output: dict[str, Any] = {
-            "verified": verified,
+            "verified": is_verified,
             "checks": build_check_documents(checks),
             **fields,
         }
         show_json(output)
         return
     show_checks(checks)
-    typer.echo("VERIFIED" if verified else "NOT VERIFIED: this checkpoint proves nothing.")
+    typer.echo("VERIFIED" if is_verified else "NOT VERIFIED: this checkpoint proves nothing.")
     show_pairs({name.replace("_", " "): value for name, value in fields.items()})

@@ -33,6 +33,8 @@ def show_checkpoint(
 
     settings = load_node_settings(config, as_json)
     path = "/v1/checkpoints/" + ("latest" if height is None else str(height))
+    if note:
+        path += "?form=note"
     try:
         if out is not None:
             check_writable(out)
@@ -42,7 +44,7 @@ def show_checkpoint(
             settings.tls_certificate,
             token.read_text().strip(),
         )
-        checkpoint = client.read(path + ("?form=note" if note else ""))
+        checkpoint = client.read(path)
         if out is not None:
             write_output(out, checkpoint)
     except (OSError, OperationalError) as error:

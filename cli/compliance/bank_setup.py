@@ -82,9 +82,14 @@ class BankSetup:
         return [*commands, f"tallystick compliance check{option}"]
 
     async def _set_up_screening(self) -> FraudConfig:
+        """Set up screening in the books and on the ledger, and return the service's settings."""
         options = self._options
-        if is_new := not options.config.exists():
-            config = setup_options.parse_config(self._render_config(bytes(20)), options.config)
+        is_new = not options.config.exists()
+        if is_new:
+            placeholder_account = bytes(20)  # the attester's account is opened later
+            config = setup_options.parse_config(
+                self._render_config(placeholder_account), options.config
+            )
         else:
             config = load_config(options.config)
             setup_options.check_options_match(options, config)
@@ -118,8 +123,10 @@ class BankSetup:
 
     async def _check_ledger(self, ledger: LedgerSetup, account: str | None) -> None:
         """Raise `OperationalError` if the set-up would fail, or displace another service."""
-        wallet, config = self._wallet, self._options.config
-        if (level := (await wallet.level()).level) < CONTROLS_LEVEL:
+        wallet = self._wallet
+        config_path = self._options.config
+        level = (await wallet.level()).level
+        if level < CONTROLS_LEVEL:
             raise OperationalError(
                 f"screening requires protocol level {CONTROLS_LEVEL}, but the network is at level "
                 f"{level}; ask the governor to upgrade it"
@@ -135,11 +142,11 @@ class BankSetup:
                 f"{self._bank_name} already has the attester {attester.hex()}; pass its service's "
                 "fraud.toml with --config, or vacate the role first"
             )
-        for own_account in (account, *setup_options.read_opened_accounts(config).values()):
+        for own_account in (account, *setup_options.read_opened_accounts(config_path).values()):
             if own_account and not await _is_account_of(wallet, own_account, self._bank):
                 raise OperationalError(
-                    f"the files in {config.parent.resolve()} belong to another bank; pass a path "
-                    "in another directory with --config"
+                    f"the files in {config_path.parent.resolve()} belong to another bank; pass a "
+                    "path in another directory with --config"
                 )
 
     async def _check_books(self, books: Books, config: FraudConfig) -> None:
@@ -159,11 +166,13 @@ class BankSetup:
         if self._options.if_missing == "report":
             lines.append("A payment that cannot be screened will settle, even to a listed party.")
         else:
-            unnamed = await count_unnamed_customers(books, config, self._options.config, self._bank)
+            unnamed_count = await count_unnamed_customers(
+                books, config, self._options.config, self._bank
+            )
             lines.append(
                 "A payment will be held or declined while the fraud service is not running, or if "
                 "the name of its payer or payee is unknown. The payee directory lacks the names of "
-                f"{unnamed:,} of the bank's accounts."
+                f"{unnamed_count:,} of the bank's accounts."
             )
         typer.echo("\n".join(lines), err=True)
         if not self._options.is_confirmed:
@@ -214,13 +223,15 @@ class BankSetup:
             return None
         workspace = Workspace(config)
         store = workspace.open_store(self._bank)
-        if (state := store.read_state()).authors:
+        state = store.read_state()
+        if state.authors:
             return state.shadow
         path = self._options.config.with_name(RULES_FILE)
         if not path.exists():
             assets = [asset.code for asset in self._wallet.network.genesis.assets]
-            default = "USD" if "USD" in assets else assets[0], DEFAULT_THRESHOLD
-            asset, threshold = next(iter(config.thresholds.items()), default)
+            default_asset = "USD" if "USD" in assets else assets[0]
+            thresholds = config.thresholds or {default_asset: DEFAULT_THRESHOLD}
+            asset, threshold = next(iter(thresholds.items()))
             content = workspace.build_starter_file(self._bank, asset, threshold)
             write_output(path, content, private=True, replace=False)
         content, _ = workspace.read_draft(path)

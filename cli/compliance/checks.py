@@ -100,17 +100,20 @@ class _BankChecks:
         self, config: FraudConfig, config_option: str, bank: int, name: str, books: Books
     ) -> None:
         self._config, self._bank, self._genesis = config, bank, books.genesis
-        self._option = config_option
+        self._config_option = config_option
         self._name = name
-        self._init = f"tallystick compliance init --as {self._name}{config_option}"
+        self._init_command = f"tallystick compliance init --as {self._name}{config_option}"
 
     def check_ledger(self, snapshot: ReadSnapshot) -> Iterator[Finding]:
+        """Check that the ledger's rules, roles and protocol level enforce screening."""
         if unix_ms() - snapshot.as_of.time_ms > BOOKS_LAG_MS_MAX:
             message = "The books service is behind the ledger, so these findings may be outdated."
             yield error_finding("books", message, "Start the books service, or see its log.")
         coverage = read_coverage(snapshot, self._bank)
         gaps = coverage.describe_gaps()
-        remedy = f"{self._init}{' --if-missing hold' if coverage.fail_open else ''}"
+        remedy = (
+            f"{self._init_command} --if-missing hold" if coverage.fail_open else self._init_command
+        )
         yield from (error_finding("ledger", gap, remedy) for gap in gaps)
         if coverage.attester is not None and coverage.attester.hex() != self._config.account:
             message = f"The attester is {coverage.attester.hex()}, not the `account` in fraud.toml."
@@ -141,10 +144,11 @@ class _BankChecks:
                 readiness = msgspec.json.decode(await response.read(), type=_Readiness)
         except (aiohttp.ClientError, TimeoutError, msgspec.DecodeError):
             message = f"The fraud service does not respond at {listen}."
-            return error_finding("service", message, f"tallystick fraud run{self._option}")
+            return error_finding("service", message, f"tallystick fraud run{self._config_option}")
         if response.status != 200:
             return error_finding("service", "The fraud service is not ready.", "See its log.")
-        if not self._config.connect or (validators := readiness.validators) is None:
+        validators = readiness.validators
+        if not self._config.connect or validators is None:
             message = "Only payments sent to a node with `score_service` are screened."
             return error_finding("service", message, "Set `connect = true` in fraud.toml.")
         message = f"Connected to {validators.connected} of {validators.total} validators."
@@ -154,7 +158,9 @@ class _BankChecks:
         return build_finding("service", message, "See the fraud service's log for the reason.")
 
     def check_lists(self, status: BankStatus) -> Iterator[Finding]:
-        now_ms, bank_options = unix_ms(), f"--bank {self._name}{self._option}"
+        """Check the sanctions lists, the embargoes and the undecided hits."""
+        now_ms = unix_ms()
+        bank_options = f"--bank {self._name}{self._config_option}"
         name_lists = [version for version in status.lists if version.has_names]
         if problem := status.describe_problem(now_ms):
             yield error_finding("lists", problem)
@@ -165,7 +171,8 @@ class _BankChecks:
             if staleness := version.describe_staleness(now_ms):
                 remedy = f"tallystick fraud screening import FORMAT PATH {bank_options}"
                 yield error_finding("lists", f"{staleness[0].upper()}{staleness[1:]}.", remedy)
-        if len(name_lists) == len(status.lists):
+        has_embargo_list = len(name_lists) < len(status.lists)
+        if not has_embargo_list:
             remedy = f"tallystick fraud screening embargo COUNTRIES {bank_options}"
             yield warning_finding("embargoes", "No country is embargoed.", remedy)
         if open_count := status.hits["open"]:
@@ -191,7 +198,8 @@ class _BankChecks:
     def check_dual_clearing(self, is_required: bool) -> Finding:
         if is_required:
             return ok_finding("clearing", "Clearing a hit needs two officers.")
-        remedy = f"tallystick fraud screening set --dual-clearing --bank {self._name}{self._option}"
+        bank_options = f"--bank {self._name}{self._config_option}"
+        remedy = f"tallystick fraud screening set --dual-clearing {bank_options}"
         return warning_finding("clearing", "One officer can clear a hit alone.", remedy)
 
     def check_monitoring(self) -> Finding:
@@ -222,4 +230,4 @@ class _BankChecks:
         return ok_finding("model", message)
 
     def _format_approval(self, arguments: str) -> str:
-        return f"tallystick fraud {arguments} --as OFFICER --keystore FILE{self._option}"
+        return f"tallystick fraud {arguments} --as OFFICER --keystore FILE{self._config_option}"

@@ -136,7 +136,8 @@ def init(
         )
         commands = BankSetup(options, report).run()
     except WalletError as error:
-        fail(as_json, " ".join(filter(None, (f"{error.message.rstrip('.')}.", error.hint))))
+        message = f"{error.message.rstrip('.')}."
+        fail(as_json, f"{message} {error.hint}" if error.hint else message)
     except (OSError, OperationalError, Refused) as error:
         fail(as_json, format_error(error))
     document = {"config": str(config), "steps": steps, "next": commands}
@@ -176,11 +177,10 @@ def check(
         }
         for finding in findings
     ]
-    lines = [
-        f"{finding.verdict.name.lower():<8}{finding.about}: {finding.says}"
-        + (f"\n        → {finding.do}" if finding.do else "")
-        for finding in findings
-    ]
+    lines = []
+    for finding in findings:
+        remedy = f"\n        → {finding.do}" if finding.do else ""
+        lines.append(f"{finding.verdict.name.lower():<8}{finding.about}: {finding.says}{remedy}")
     is_protected = all(finding.verdict is not Verdict.ERROR for finding in findings)
     print_result(as_json, {"protected": is_protected, "findings": documents}, *lines)
-    raise typer.Exit(int(not is_protected))
+    raise typer.Exit(0 if is_protected else 1)

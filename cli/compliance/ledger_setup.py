@@ -108,19 +108,25 @@ class LedgerSetup:
         await self._wallet.learn_assets()
         tables = {}
         for asset in sorted(self._wallet.terms.exponents):
-            value = (await self._wallet.state_record(f"bank-limits/{self._bank}/{asset}")).value
-            policy = NO_POLICY if value is None else POLICY_RECORD.decode(value)
-            unscreened, unmonitored = [], []
-            for tier, stored in enumerate(policy.tiers):
-                rows = stored.rows if stored else ()
+            record = await self._wallet.state_record(f"bank-limits/{self._bank}/{asset}")
+            policy = NO_POLICY if record.value is None else POLICY_RECORD.decode(record.value)
+            unscreened_tiers = []
+            unmonitored_tiers = []
+            for tier, limit_set in enumerate(policy.tiers):
+                rows = limit_set.rows if limit_set else ()
                 rule = next(filter(is_screening_rule, rows), None)
-                is_kept = rule is not None and rule.wait_ms > 0
-                if not is_kept or (rule and if_missing and rule.if_missing != _ACTIONS[if_missing]):
-                    unscreened.append(tier)
+                waits_for_result = rule is not None and rule.wait_ms > 0
+                if not waits_for_result or (
+                    rule and if_missing and rule.if_missing != _ACTIONS[if_missing]
+                ):
+                    unscreened_tiers.append(tier)
                 if all(row.measure != MONITORING.number for row in rows):
-                    unmonitored.append(tier)
-            text = _render_rules(asset, unscreened, "screening", "reject", if_missing or "hold")
-            if text := text + _render_rules(asset, unmonitored, "monitoring", "hold", "allow"):
+                    unmonitored_tiers.append(tier)
+            text = _render_rules(
+                asset, unscreened_tiers, "screening", "reject", if_missing or "hold"
+            )
+            text += _render_rules(asset, unmonitored_tiers, "monitoring", "hold", "allow")
+            if text:
                 tables[asset] = text
         return tables
 
@@ -128,7 +134,8 @@ class LedgerSetup:
         """Apply the result of `plan_rules`, in as many changes as the ledger's limit requires."""
         path = self._config.with_name(POLICY_FILE)
         assets = iter(tables)
-        while batch := list(islice(assets, bounds.LIMIT_SETS_CHANGED_MAX // len(TIERS))):
+        batch_size = bounds.LIMIT_SETS_CHANGED_MAX // len(TIERS)
+        while batch := list(islice(assets, batch_size)):
             write_output(path, "".join(tables[asset] for asset in batch).encode())
             try:
                 outcome = await self._wallet.apply_change(path, timeout_s=TIMEOUT_S)
@@ -146,6 +153,8 @@ class LedgerSetup:
 def _render_rules(
     asset: str, tiers: Sequence[int], measure: str, action: str, if_missing: str
 ) -> str:
+    """Return a change file's rule for each tier, or a single rule if it covers all tiers."""
+    tier_values = ['"all"'] if len(tiers) == len(TIERS) else [str(tier) for tier in tiers]
     return "".join(
         _RULE.format(
             asset=asset,
@@ -155,7 +164,7 @@ def _render_rules(
             if_missing=if_missing,
             wait_ms=bounds.ASSESSMENT_WAIT_MS_MAX,
         )
-        for tier in (['"all"'] if len(tiers) == len(TIERS) else tiers)
+        for tier in tier_values
     )
 
 

@@ -131,11 +131,12 @@ def render_config(
             f"{paths['books']} does not exist; pass your books.toml with --books"
         )
     folder = options.config.parent.resolve()
+    relative_paths = {
+        name: _quote(os.path.relpath(path.parent.resolve() / path.name, folder))
+        for name, path in paths.items()
+    }
     return _TEMPLATE.format(
-        **{
-            name: _quote(os.path.relpath(path.parent.resolve() / path.name, folder))
-            for name, path in paths.items()
-        },
+        **relative_paths,
         bank=bank,
         bank_name=_quote(bank_name),
         listen=_quote(options.listen or FraudConfig().listen),
@@ -166,6 +167,11 @@ def check_options_match(options: SetupOptions, config: FraudConfig) -> None:
     def is_other_file(option: Path | None, setting: Path | None) -> bool:
         return option is not None and (setting is None or option.resolve() != setting.resolve())
 
+    def is_other_key(option: str) -> bool:
+        if not isinstance(config.keystore, ExternalKey):
+            return True
+        return config.keystore.uri != _parse_attester_key(option).uri
+
     conflicts = {
         "--officer": any(
             config.people.get(name) != key.lower().removeprefix("0x")
@@ -176,11 +182,7 @@ def check_options_match(options: SetupOptions, config: FraudConfig) -> None:
         ),
         "--books": is_other_file(options.books, config.books),
         "--service-token": is_other_file(options.service_token, config.token),
-        "--attester-key": bool(options.attester_key)
-        and not (
-            isinstance(config.keystore, ExternalKey)
-            and config.keystore.uri == _parse_attester_key(options.attester_key).uri
-        ),
+        "--attester-key": bool(options.attester_key) and is_other_key(options.attester_key),
         "--listen": options.listen not in ("", config.listen),
     }
     if names := [name for name, differs in conflicts.items() if differs]:

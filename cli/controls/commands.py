@@ -102,12 +102,14 @@ def _send_restriction(
     customer: bool = False,
     blocked: tuple[str | None, str] = (None, ""),
 ) -> None:
+    amount, asset = blocked
+
     async def restrict_account(wallet: "Wallet") -> "Outcome":
         return await wallet.restrict(
             holder,
             flag,
-            amount=blocked[0],
-            asset=blocked[1],
+            amount=amount,
+            asset=asset,
             customer=customer,
             reference=grounds.reference,
             order=grounds.read_order_hash(),
@@ -170,11 +172,12 @@ def lift(
     Lifting `block` frees the amounts in all assets. To keep one asset blocked, lower the other's
     amount with `controls block` instead.
     """
-    if unknown := set(only or ()) - FLAGS_BY_COMMAND.keys():
+    if unknown_names := set(only or ()) - FLAGS_BY_COMMAND.keys():
         raise typer.BadParameter(
-            f"--only must be one of {', '.join(FLAGS_BY_COMMAND)}, not {min(unknown)!r}"
+            f"--only must be one of {', '.join(FLAGS_BY_COMMAND)}, not {min(unknown_names)!r}"
         )
-    flags = RestrictionFlag(sum(FLAGS_BY_COMMAND[name] for name in set(only or FLAGS_BY_COMMAND)))
+    names = set(only or FLAGS_BY_COMMAND)
+    flags = RestrictionFlag(sum(FLAGS_BY_COMMAND[name] for name in names))
 
     async def lift_restriction(wallet: "Wallet") -> "Outcome":
         return await wallet.lift(
@@ -221,7 +224,7 @@ def seize(
         raise typer.BadParameter("a seizure needs two signatures: pass --approvals FILE")
 
     async def prepare_seizure(wallet: "Wallet") -> "Outcome":
-        planned = await wallet.plan_seizure(
+        seizure = await wallet.plan_seizure(
             holder,
             to,
             amount,
@@ -231,14 +234,14 @@ def seize(
             cosigner=cosigner,
             id=sender.id,
         )
-        if cosigner is None and await wallet.needs_cosigner(planned):
+        if cosigner is None and await wallet.needs_cosigner(seizure):
             raise BadFile(
                 "a seizure needs two signatures, but the sending account counts as one",
                 hint="Name a second reviewer with --cosigner ACCOUNT. The freeze authority can "
                 "also name the governor, or have the governor confirm its keys by assigning the "
                 "role again.",
             )
-        return await wallet.send(wallet.sign(planned))
+        return await wallet.send(wallet.sign(seizure))
 
     sender.send(prepare_seizure)
 
@@ -303,16 +306,20 @@ def link(
     """
     from tallystick.wallet.core import control_builder
 
-    if (number is None, customer_key is None) != (same_as is not None,) * 2:
+    by_number = number is not None and customer_key is not None and same_as is None
+    by_account = number is None and customer_key is None and same_as is not None
+    if not (by_number or by_account):
         raise typer.BadParameter("pass either --number with --customer-key, or --same-as")
 
     async def link_accounts(wallet: "Wallet") -> "Outcome":
         if customer_key is not None:
-            customer = control_builder.customer_pseudonym(
-                _read_customer_key(customer_key), number or ""
-            )
-        elif not (customer := (await wallet.controls(same_as or "")).own.customer):
-            raise NotFound(f"account {same_as} is not linked to a customer; nothing was sent")
+            key = _read_customer_key(customer_key)
+            customer = control_builder.customer_pseudonym(key, number or "")
+        else:
+            controls = await wallet.controls(same_as or "")
+            customer = controls.own.customer
+            if not customer:
+                raise NotFound(f"account {same_as} is not linked to a customer; nothing was sent")
         return await wallet.link_customer(
             customer, accounts, id=sender.id, timeout_s=sender.timeout_s
         )

@@ -55,45 +55,46 @@ def show(
             show_json(document)
             return
         typer.echo(f"customer: {document['customer'] or 'not linked'}")
-        for title, lines in (
-            ("accounts of the customer", document["customer_accounts"]),
-            (
-                "restrictions",
-                [restriction["description"] for restriction in document["restrictions"]],
-            ),
-            ("rules for this account alone", document["rules"]),
-            (
-                "latest findings on incoming payments (the books service lists all)",
-                document["incoming"],
-            ),
-        ):
-            typer.echo("\n  ".join([f"{title}:{'' if lines else ' none'}", *lines]))
+        findings_title = "latest findings on incoming payments (the books service lists all)"
+        sections = {
+            "accounts of the customer": document["customer_accounts"],
+            "restrictions": [entry["description"] for entry in document["restrictions"]],
+            "rules for this account alone": document["rules"],
+            findings_title: document["incoming"],
+        }
+        for title, lines in sections.items():
+            heading = f"{title}:" if lines else f"{title}: none"
+            typer.echo("\n  ".join([heading, *lines]))
         typer.echo(f"as of block {document['height']}")
 
 
 def _build_controls_document(controls: "AccountControls", terms: "Terms") -> dict[str, Any]:
     from tallystick.contracts.aml.explanations import explain_control
 
-    own, customer = controls.own, controls.customer
+    own_controls = controls.own
+    customer_accounts = controls.customer.members if controls.customer else ()
+    findings = []
+    for finding in own_controls.incoming:
+        format_amount = partial(format_grouped_amount, asset=finding.asset, terms=terms)
+        explanation = explain_control(finding, format_amount)
+        findings.append(f"block {finding.height}, payment {finding.payment.hex()}: {explanation}")
     return {
         "account": controls.account.hex(),
         "height": controls.height,
-        "customer": own.customer.hex() or None,
-        "customer_accounts": [member.hex() for member in (customer.members if customer else ())],
+        "customer": own_controls.customer.hex() or None,
+        "customer_accounts": [account.hex() for account in customer_accounts],
         "restrictions": [
-            _build_restriction_document(restriction, index >= len(own.restrictions), terms)
+            _build_restriction_document(
+                restriction, on_customer=index >= len(own_controls.restrictions), terms=terms
+            )
             for index, restriction in enumerate(controls.restrictions)
         ],
         "rules": [
             f"{asset}: {format_limit_row(row, asset, terms)}"
-            for asset, stored in own.limits
-            for row in stored.rows
+            for asset, limit_set in own_controls.limits
+            for row in limit_set.rows
         ],
-        "incoming": [
-            f"block {finding.height}, payment {finding.payment.hex()}: "
-            f"{explain_control(finding, partial(format_grouped_amount, asset=finding.asset, terms=terms))}"
-            for finding in own.incoming
-        ],
+        "incoming": findings,
     }
 
 
@@ -103,26 +104,25 @@ def _build_restriction_document(
     from tallystick.contracts.aml.explanations import format_restrictions
 
     description = format_restrictions(restriction.flags)
+    amount = None
     if restriction.asset:
-        description += (
-            f" ({format_grouped_amount(restriction.amount_minor, restriction.asset, terms)})"
-        )
+        grouped_amount = format_grouped_amount(restriction.amount_minor, restriction.asset, terms)
+        description += f" ({grouped_amount})"
+        amount = terms.text(restriction.amount_minor, restriction.asset)
     if restriction.creditor:
         description += f" after a screening hit on a payment to {restriction.creditor.hex()}"
-    description += (
-        f", on the {'customer' if on_customer else 'account'}, as of block {restriction.height}"
-    )
+    target = "customer" if on_customer else "account"
+    grounds = format_grounds(restriction.by_authority, restriction.reference)
+    description += f", on the {target}, as of block {restriction.height} ({grounds})"
     flags = RestrictionFlag.__members__.items()
     return {
         "flags": [name.lower() for name, flag in flags if restriction.flags & flag],
         "whole_customer": on_customer,
         "by_authority": restriction.by_authority,
         "reference": restriction.reference.hex(),
-        "amount": terms.text(restriction.amount_minor, restriction.asset)
-        if restriction.asset
-        else None,
+        "amount": amount,
         "asset": restriction.asset or None,
-        "description": f"{description} ({format_grounds(restriction.by_authority, restriction.reference)})",
+        "description": description,
     }
 
 
@@ -190,9 +190,8 @@ def history(
 
     async def fetch_changes(wallet: "Wallet") -> "tuple[list[RestrictionChange], Terms]":
         filters = {"account": holder} if holder else {}
-        return await wallet.books.control_history.fetch_restriction_changes(
-            filters, limit
-        ), wallet.terms
+        changes = await wallet.books.control_history.fetch_restriction_changes(filters, limit)
+        return changes, wallet.terms
 
     with report_errors(json):
         changes, terms = reader.run(fetch_changes, key=False)
@@ -206,12 +205,14 @@ def history(
 
 
 def _format_history_row(change: "RestrictionChange", terms: "Terms") -> tuple[str, ...]:
-    before, after = (", ".join(flags) or "none" for flags in (change.flags_before, change.flags))
+    before = ", ".join(change.flags_before) or "none"
+    after = ", ".join(change.flags) or "none"
     if change.asset:
         after += f" ({format_grouped_amount(int(change.amount_minor), change.asset, terms)})"
     target = f"customer {change.customer[:12]}…" if change.customer else ", ".join(change.accounts)
     grounds = "order" if change.by_authority else "bank"
-    grounds += f" {change.reference[:12]}…" if change.reference.strip("0") else ""
+    if change.reference.strip("0"):  # all zeros means no reference
+        grounds += f" {change.reference[:12]}…"
     signer = "" if change.signed_by is None else f"{change.signed_by.account[:12]}…"
     return (
         format_timestamp(change.time_ms)[:16],
@@ -255,22 +256,19 @@ def rules(*, reader: Reader, json: Json = False) -> None:
 
 
 async def _fetch_policy_rules(wallet: "Wallet", owner: str, prefix: str) -> list[dict[str, Any]]:
+    """Return one table row for each rule in the policies that are stored under `prefix`."""
     from tallystick.network.proofs.control_records import NO_POLICY, POLICY_RECORD
 
     rows: list[dict[str, Any]] = []
     for asset in sorted(wallet.terms.exponents):
-        value = (await wallet.state_record(f"{prefix}/{asset}")).value
-        policy = NO_POLICY if value is None else POLICY_RECORD.decode(value)
-        rows += (
-            {
-                "set_by": owner,
-                "asset": asset,
-                "tier": tier,
-                "rule": format_limit_row(row, asset, wallet.terms),
-            }
-            for tier, stored in enumerate(policy.tiers)
-            for row in (stored.rows if stored else ())
-        )
+        record = await wallet.state_record(f"{prefix}/{asset}")
+        policy = NO_POLICY if record.value is None else POLICY_RECORD.decode(record.value)
+        for tier, limit_set in enumerate(policy.tiers):
+            if not limit_set:
+                continue
+            for row in limit_set.rows:
+                rule = format_limit_row(row, asset, wallet.terms)
+                rows.append({"set_by": owner, "asset": asset, "tier": tier, "rule": rule})
     return rows
 
 

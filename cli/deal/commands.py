@@ -119,7 +119,7 @@ def commit(
         bool, typer.Option("--yes", help="Commit without confirming the terms.")
     ] = False,
     *,
-    who: Payer,
+    payer: Payer,
     timeout: Timeout = TIMEOUT_S,
     json: Json = False,
 ) -> None:
@@ -131,7 +131,8 @@ def commit(
 
     async def commit_deal(wallet: "Wallet") -> "Outcome":
         terms = _read_deal(deal)
-        if not (json or yes or who.approvals) and is_interactive():
+        can_skip_prompt = json or yes or payer.approvals
+        if not can_skip_prompt and is_interactive():
             typer.echo(_describe_deal(terms), err=True)
             if not typer.confirm(f"Commit as {wallet.account.hex()}?", err=True):
                 typer.echo("Nothing was signed or sent.", err=True)
@@ -139,11 +140,12 @@ def commit(
         outcome = await wallet.commit(terms, again=again, timeout_s=timeout)
         if getattr(outcome, "reason", None) is RejectReason.TERMS_DIFFER:
             with suppress(WalletError):  # The outcome's own advice names `deal status`.
-                for difference in (await wallet.deal_status(terms, timeout_s=timeout)).differences:
+                deal_status = await wallet.deal_status(terms, timeout_s=timeout)
+                for difference in deal_status.differences:
                     typer.echo(f"differs: {escape_controls(difference)}", err=True)
         return outcome
 
-    send_and_report(who, commit_deal, json)
+    send_and_report(payer, commit_deal, json)
 
 
 @app.command()
@@ -154,7 +156,7 @@ def cancel(
     again: Annotated[
         bool, typer.Option("--again", help="Cancel although these terms have ended earlier.")
     ] = False,
-    who: Payer,
+    payer: Payer,
     timeout: Timeout = TIMEOUT_S,
     json: Json = False,
 ) -> None:
@@ -167,7 +169,7 @@ def cancel(
     async def cancel_deal(wallet: "Wallet") -> "Outcome":
         return await wallet.cancel_deal(_read_deal(deal), again=again, timeout_s=timeout)
 
-    send_and_report(who, cancel_deal, json)
+    send_and_report(payer, cancel_deal, json)
 
 
 @app.command()
@@ -190,17 +192,15 @@ def status(
     with report_errors(json):
         deal_status, terms = holder.run(fetch_status, key=not holder.account)
         if json:
-            own_outcome = (
-                None
-                if deal_status.outcome is None
-                else build_outcome_document(deal_status.outcome, terms)
-            )
-            state = {
+            outcome = deal_status.outcome
+            document = {
                 "state": deal_status.state,
                 "paid": deal_status.paid,
                 "reserved": deal_status.reserved,
+                "differences": deal_status.differences,
+                "outcome": None if outcome is None else build_outcome_document(outcome, terms),
             }
-            show_json(state | {"differences": deal_status.differences, "outcome": own_outcome})
+            show_json(document)
         else:
             typer.secho(deal_status.state.value, bold=True)
             show_pairs({"paid": YES_NO[deal_status.paid], "reserved": YES_NO[deal_status.reserved]})
@@ -231,20 +231,20 @@ def list_(
         return await wallet.pending_deals(awaiting_me=awaiting_me)
 
     with report_errors(json):
-        pending = holder.run(fetch_pending_deals, key=not holder.account)
+        pending_deals = holder.run(fetch_pending_deals, key=not holder.account)
         if json:
             deals = [
-                _build_deal_document(item.deal)
-                | {"committed": item.committed.hex(), "awaiting": item.awaiting.hex()}
-                for item in pending
+                _build_deal_document(entry.deal)
+                | {"committed": entry.committed.hex(), "awaiting": entry.awaiting.hex()}
+                for entry in pending_deals
             ]
             show_json({"deals": deals})
             return
-        if not pending:
+        if not pending_deals:
             typer.echo("no pending deals")
-        for item in pending:
-            typer.secho(f"awaiting {item.awaiting.hex()}", bold=True)
-            typer.echo(f"{_describe_deal(item.deal)}\n{item.deal}")
+        for entry in pending_deals:
+            typer.secho(f"awaiting {entry.awaiting.hex()}", bold=True)
+            typer.echo(f"{_describe_deal(entry.deal)}\n{entry.deal}")
 
 
 def _read_deal(text_or_path: str) -> "Deal":

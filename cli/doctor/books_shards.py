@@ -27,23 +27,28 @@ def diagnose_shards(path: Path, token_path: Path | None = None) -> Finding:
     if network.confidential:  # a bank's file lists only its own books, and operators need none
         return ok_finding(_SUBJECT, f"feed books listed: {len(network.book_shards) or 'none'}")
     if not network.book_shards:
-        return ok_finding(
-            _SUBJECT,
-            "none are listed" + (", and full books serve every bank" if network.books else ""),
-        )
-    covered = {bank for shard in network.book_shards for bank in shard.banks}
+        suffix = ", and full books serve every bank" if network.books else ""
+        return ok_finding(_SUBJECT, f"none are listed{suffix}")
+    covered_ids = {bank for shard in network.book_shards for bank in shard.banks}
     banks = _load_banks(network, token_path)
-    missing = ", ".join(bank.name for bank in banks if bank.id not in covered)
-    if not missing and (unknown := [str(bank) for bank in covered if bank not in banks]):
-        message = f"a shard lists bank {', '.join(sorted(unknown))}, which is not known to exist"
-        fix = "correct the number, unless the bank joins later; pass --as to check admitted banks"
-        return warning_finding(_SUBJECT, message, fix)
-    if not missing:
-        return ok_finding(_SUBJECT, f"all {len(covered)} banks have a shard")
-    fix = "add each to a shard's `banks`, in books.toml and under `book_shards`, and rebuild it"
+    missing_names = ", ".join(bank.name for bank in banks if bank.id not in covered_ids)
+    unknown_ids = sorted(str(bank) for bank in covered_ids if bank not in banks)
+    if unknown_ids and not missing_names:
+        message = f"a shard lists bank {', '.join(unknown_ids)}, which is not known to exist"
+        remedy = (
+            "correct the number, unless the bank joins later; pass --as to check admitted banks"
+        )
+        return warning_finding(_SUBJECT, message, remedy)
+    if not missing_names:
+        return ok_finding(_SUBJECT, f"all {len(covered_ids)} banks have a shard")
+    remedy = "add each to a shard's `banks`, in books.toml and under `book_shards`, and rebuild it"
     if network.books:
-        return warning_finding(_SUBJECT, f"no shard covers {missing}; full books serve them", fix)
-    return error_finding(_SUBJECT, f"no shard covers {missing}, and no full books are listed", fix)
+        return warning_finding(
+            _SUBJECT, f"no shard covers {missing_names}; full books serve them", remedy
+        )
+    return error_finding(
+        _SUBJECT, f"no shard covers {missing_names}, and no full books are listed", remedy
+    )
 
 
 def _load_banks(network: NetworkFile, token_path: Path | None) -> Banks:

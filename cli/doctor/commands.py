@@ -69,10 +69,10 @@ def doctor(
         typer.echo(
             "Pass --as or --token-file to also check your root account's seed and keys.", err=True
         )
-    worst = max(finding.verdict for finding in findings)
+    worst_severity = max(finding.verdict for finding in findings)
     document = {
-        "severity": worst.name.lower(),
-        "verdict": EARLIER_SEVERITY_NAMES[worst],
+        "severity": worst_severity.name.lower(),
+        "verdict": EARLIER_SEVERITY_NAMES[worst_severity],
         "findings": [
             {
                 "about": finding.about,
@@ -85,7 +85,7 @@ def doctor(
         ],
     }
     print_result(as_json, document, *map(_format_finding, findings))
-    raise typer.Exit(EXIT_CODES[worst])
+    raise typer.Exit(EXIT_CODES[worst_severity])
 
 
 def _collect_findings(config: Path | None, as_json: bool) -> Iterator[Finding]:

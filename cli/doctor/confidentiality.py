@@ -87,11 +87,12 @@ def diagnose_bank_access(network_path: Path, token_file: Path) -> list[Finding]:
 
 
 async def _check_servers(wallet: Wallet) -> list[Finding]:
+    """Check that no node or full books service shows other banks' data to the wallet's token."""
     network = wallet.network
     bank = parse_token_bank(await wallet.endpoints.credentials.get_bearer_token())
     if bank is None:
         return [unchecked_finding(_SUBJECT, "the token names no bank", "use a bank's token")]
-    root = wallet.terms.root_account(ParticipantId(bank)).hex()
+    root_account = wallet.terms.root_account(ParticipantId(bank)).hex()
     nodes = wallet.endpoints.like((*network.endpoints, *network.observers))
     books = wallet.endpoints.like(network.books)
     try:
@@ -102,13 +103,15 @@ async def _check_servers(wallet: Wallet) -> list[Finding]:
             return [ok_finding(_SUBJECT, f"{message}; it must be a neutral operator")]
         results = await asyncio.gather(
             *(_check_node(nodes, node, node.entry in network.observers) for node in nodes.all),
-            *(_check_full_books(books, server, root) for server in books.all),
+            *(_check_full_books(books, server, root_account) for server in books.all),
         )
     finally:
         await nodes.close()
         await books.close()
-    passed = ok_finding(_SUBJECT, f"none of {len(results)} servers shows this token other banks")
-    findings = [finding for finding in results if finding is not None] or [passed]
+    findings = [finding for finding in results if finding is not None]
+    if not findings:
+        message = f"none of {len(results)} servers shows this token other banks"
+        findings.append(ok_finding(_SUBJECT, message))
     if roles := await _list_hosted_roles(wallet):
         message = f"this bank receives the transactions of the network's roles {', '.join(roles)}"
         remedy = "unless it competes with no bank, ask the governor to move them to an operator"
@@ -143,16 +146,20 @@ async def _has_validator(wallet: Wallet, bank: int) -> bool:
 
 
 async def _check_node(nodes: Endpoints, node: Endpoint, is_observer: bool) -> Finding | None:
+    """Return a finding unless the node withholds blocks and state paths from a bank's token."""
     subject = f"{_SUBJECT} of {node.name}"
     try:
-        blocks = await nodes.call(node, "GET", _FUTURE_BLOCK)
-        if blocks.status == 200:
+        block_response = await nodes.call(node, "GET", _FUTURE_BLOCK)
+        if block_response.status == 200:
             remedy = "its operator must withdraw the token, and issue one with read:own"
             return error_finding(subject, "it grants this bank's token read:all", remedy)
-        if blocks.status not in _DENIED:
-            raise error_from_http_response(blocks)
+        if block_response.status not in _DENIED:
+            raise error_from_http_response(block_response)
         response = await nodes.call(node, "GET", "/v1/records?name=members")
-        if (is_observer and response.status in _DENIED) or read_json(response, _Record).version > 1:
+        if is_observer and response.status in _DENIED:
+            return None
+        has_state_path = read_json(response, _Record).version <= 1
+        if not has_state_path:
             return None
     except (Silent, WalletError) as error:
         return unchecked_finding(subject, str(error))

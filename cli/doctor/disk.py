@@ -96,8 +96,8 @@ def _check_file_system(folder: Path) -> Finding:
     if fs_type in CONTAINER_FILE_SYSTEMS:
         return warning_finding(
             "file system",
-            f"{folder} is in the container's writable layer ({fs_type}) and would be deleted with it: "
-            "mount a volume",
+            f"{folder} is in the container's writable layer ({fs_type}) and would be deleted "
+            "with it: mount a volume",
         )
     if detect_network_file_system(folder):
         return error_finding(
@@ -113,8 +113,8 @@ def _check_file_system(folder: Path) -> Finding:
     if risky_options:
         return error_finding(
             "file system",
-            f"{fs_type} is mounted with {', '.join(risky_options)}: a power failure could lose acknowledged "
-            "writes",
+            f"{fs_type} is mounted with {', '.join(risky_options)}: a power failure could lose "
+            "acknowledged writes",
             "remove the option from /etc/fstab and reboot",
         )
     return ok_finding("file system", f"{fs_type} under {folder}")
@@ -154,7 +154,10 @@ def _check_sync_latency(folder: Path, measure: Callable[[Path], list[float]]) ->
             "synced writes", f"{folder}: {error.strerror}", "run this as root or as the node's user"
         )
     median_s = median(durations)
-    summary = f"median {median_s * 1e3:.2f} ms, slowest of {len(durations)} writes {max(durations) * 1e3:.1f} ms"
+    summary = (
+        f"median {median_s * 1e3:.2f} ms, "
+        f"slowest of {len(durations)} writes {max(durations) * 1e3:.1f} ms"
+    )
     if median_s < IMPLAUSIBLE_SYNC_S:
         return warning_finding(
             "synced writes",

@@ -13,7 +13,8 @@ def diagnose_standing(bank: BankStanding) -> Iterator[Finding]:
     if bank.status != "active":
         message = f"{bank.status} since block {bank.status_height}"
         yield warning_finding(f"status of {bank.name}", message, show_command)
-    subject, proposal = f"root key recovery of {bank.name}", bank.proposal
+    subject = f"root key recovery of {bank.name}"
+    proposal = bank.proposal
     if proposal is None:
         yield ok_finding(subject, "none is pending")
     elif bank.has_objected and not proposal.is_endorsed:
@@ -21,10 +22,11 @@ def diagnose_standing(bank: BankStanding) -> Iterator[Finding]:
         yield warning_finding(subject, message, show_command)
     else:
         start = format_timestamp(proposal.not_before_ms)
-        remedy = (
-            "the bank's endorser has overridden any objection; if the bank did not ask for this, "
-            "contact the endorser and the governor"
-            if proposal.is_endorsed
-            else "if the bank did not ask for this, run: tallystick bank recovery object"
-        )
+        if proposal.is_endorsed:
+            remedy = (
+                "the bank's endorser has overridden any objection; if the bank did not ask for "
+                "this, contact the endorser and the governor"
+            )
+        else:
+            remedy = "if the bank did not ask for this, run: tallystick bank recovery object"
         yield error_finding(subject, f"the governor can replace the root keys from {start}", remedy)

@@ -96,9 +96,8 @@ def diagnose_node(settings: NodeConfig) -> Iterator[Finding]:
         yield _check_certificate_expiry(settings.tls_certificate)
         return
     yield ownership_finding
-    yield from _convert_check_result(
-        settings, run_check_as_user(uid, gid, settings.source.resolve())
-    )
+    check_result = run_check_as_user(uid, gid, settings.source.resolve())
+    yield from _convert_check_result(settings, check_result)
     yield _check_certificate_expiry(settings.tls_certificate)
     if settings.vote_key is not None:
         yield _ask_about_key_backup(settings)
@@ -157,11 +156,10 @@ def _check_ownership(settings: NodeConfig, uid: int) -> Finding:
     group = "observer" if settings.role == "observer" else "node"
     install_command = f"tallystick {group} install --config {quote(str(settings.source))}"
     if foreign_path is not None:
-        return error_finding(
-            "owner",
-            f"the data belongs to {_get_user_name(uid)}, but {foreign_path} belongs to {_get_user_name(_get_file_uid(foreign_path, uid))}",
-            install_command,
-        )
+        data_owner = _get_user_name(uid)
+        file_owner = _get_user_name(_get_file_uid(foreign_path, uid))
+        message = f"the data belongs to {data_owner}, but {foreign_path} belongs to {file_owner}"
+        return error_finding("owner", message, install_command)
     if uid == 0:
         return warning_finding(
             "owner",
@@ -190,18 +188,13 @@ def _get_user_name(uid: int) -> str:
 
 def _convert_check_result(settings: NodeConfig, result: NodeCheckResult) -> Iterator[Finding]:
     """Convert the result of `node check` into findings, naming the process that occupies a port."""
-    ports_by_prefix = {
-        f"cannot listen on {host}:{port}:": port
-        for host, port in (
-            (settings.peer_host, settings.peer_port),
-            (settings.api_host, settings.api_port),
-        )
-    }
+    addresses = [(settings.peer_host, settings.peer_port), (settings.api_host, settings.api_port)]
+    ports_by_prefix = {f"cannot listen on {host}:{port}:": port for host, port in addresses}
     for message in result.stops:
         prefix = next((prefix for prefix in ports_by_prefix if message.startswith(prefix)), None)
-        holder = "" if prefix is None else find_listening_process(ports_by_prefix[prefix])
-        if prefix is not None and holder:
-            conflict = f"{ports_by_prefix[prefix]} is in use by {holder}"
+        process = "" if prefix is None else find_listening_process(ports_by_prefix[prefix])
+        if prefix is not None and process:
+            conflict = f"{ports_by_prefix[prefix]} is in use by {process}"
             yield error_finding(
                 "port", conflict, "stop that process, or choose another port in node.toml"
             )

@@ -55,7 +55,8 @@ class _PeerResponse:
 
 def _check_peer(node_id: NodeId, identity: Identity, precision_ms: int, peer: Peer) -> Finding:
     """Connect to one peer and return the finding."""
-    subject, address = f"peer {peer.name}", f"{peer.host}:{peer.port}"
+    subject = f"peer {peer.name}"
+    address = f"{peer.host}:{peer.port}"
     try:
         response = _probe_peer(identity, peer)
     except (OSError, OperationalError) as error:
@@ -117,7 +118,9 @@ def _check_peer_clock(
         peer_time = parsedate_to_datetime(response.date).timestamp()
     except ValueError:
         return ok_finding(subject, f"{address} answers")
-    skew_s = max(peer_time - response.ended, response.began - (peer_time + 1), 0.0)
+    ahead_s = peer_time - response.ended
+    behind_s = response.began - (peer_time + 1)
+    skew_s = max(ahead_s, behind_s, 0.0)
     if skew_s * 1_000 > precision_ms:
         direction = "ahead of" if peer_time > response.ended else "behind"
         return error_finding(

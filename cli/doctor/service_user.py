@@ -54,10 +54,10 @@ def run_check_as_user(
         document = json.loads(process.stdout or process.stderr)
         if "errors" in document:
             return NodeCheckResult(tuple(document["errors"]))
-        startup_errors, peer_errors = document["stops_the_start"], document["costs_a_link"]
+        startup_errors = document["stops_the_start"]
+        peer_errors = document["costs_a_link"]
         return NodeCheckResult(tuple(startup_errors), tuple(peer_errors), bool(document["running"]))
     except (ValueError, KeyError, TypeError):
-        last_lines = (process.stderr or process.stdout).strip().splitlines()[-1:] or [
-            f"exit code {process.returncode}"
-        ]
-        return NodeCheckResult((f"the check could not be run: {last_lines[0]}",))
+        output_lines = (process.stderr or process.stdout).strip().splitlines()
+        reason = output_lines[-1] if output_lines else f"exit code {process.returncode}"
+        return NodeCheckResult((f"the check could not be run: {reason}",))

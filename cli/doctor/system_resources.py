@@ -75,12 +75,11 @@ def _check_memory(root: Path) -> Finding:
         free_mb = meminfo["MemAvailable"] // 1_024
     except (OSError, KeyError, ValueError) as error:
         return unchecked_finding("memory", f"{root / 'proc/meminfo'}: {error}")
-    limits = [
-        int(limit) >> 20 for limit in _read_cgroup_limits(root, "memory.max") if limit.isdigit()
-    ]
-    usable_mb = min([total_mb, *limits])
+    cgroup_limits = _read_cgroup_limits(root, "memory.max")
+    limits_mb = [int(limit) // 2**20 for limit in cgroup_limits if limit.isdigit()]
+    usable_mb = min([total_mb, *limits_mb])
     summary = f"{usable_mb:,} MB, of which {min(free_mb, usable_mb):,} MB are free"
-    if limits and min(limits) < total_mb:
+    if limits_mb and min(limits_mb) < total_mb:
         summary = f"limited by a cgroup to {usable_mb:,} MB of {total_mb:,}"
     if usable_mb < MEMORY_MB_MIN:
         return error_finding("memory", f"{summary}; {MEMORY_MB_RECOMMENDED:,} MB are recommended")
@@ -93,6 +92,7 @@ def _check_memory(root: Path) -> Finding:
 
 
 def _check_swap(root: Path) -> Finding:
+    """Warn of swap space on a plain disk, to which keys could be written unencrypted."""
     try:
         lines = (root / "proc/swaps").read_text("utf-8", "replace").splitlines()[1:]
     except OSError as error:
@@ -135,13 +135,13 @@ def _check_open_file_limits(root: Path) -> Finding:
             f"ulimit -Hn {OPEN_FILES_TARGET}",
         )
     try:
-        used, _, system_max = map(int, (root / "proc/sys/fs/file-nr").read_text().split())
+        open_count, _, system_max = map(int, (root / "proc/sys/fs/file-nr").read_text().split())
     except (OSError, ValueError) as error:
         return unchecked_finding("open files", str(error))
-    if system_max - used < OPEN_FILES_TARGET:
+    if system_max - open_count < OPEN_FILES_TARGET:
         return error_finding(
             "open files",
-            f"{used:,} of the system-wide limit of {system_max:,} are in use",
+            f"{open_count:,} of the system-wide limit of {system_max:,} are in use",
             f"sysctl fs.file-max={system_max * 4}",
         )
     return ok_finding("open files", f"a process can open {OPEN_FILES_TARGET:,} files")
@@ -161,7 +161,8 @@ def _read_cgroup_limits(root: Path, name: str) -> Iterator[str]:
         groups = (root / "proc/self/cgroup").read_text().splitlines()
     except OSError:
         return
-    cgroup_path = next((line[3:] for line in groups if line.startswith("0::")), None)
+    unified_paths = (line.removeprefix("0::") for line in groups if line.startswith("0::"))
+    cgroup_path = next(unified_paths, None)
     if cgroup_path is None:
         return
     cgroup_root = root / "sys/fs/cgroup"

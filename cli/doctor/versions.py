@@ -39,23 +39,20 @@ def diagnose_software() -> Iterator[Finding]:
 
 
 def _check_libraries() -> Finding:
-    installed, errors = [], {}
+    versions = []
+    errors = {}
     for name in LIBRARIES:
         try:
             import_module(name)
-            installed.append(f"{name} {version(name)}")
+            versions.append(f"{name} {version(name)}")
         except (ImportError, PackageNotFoundError) as error:
             errors[name] = str(error)
     if not errors:
-        return ok_finding("libraries", ", ".join(installed))
-    build_deps_command = (
-        "apt-get install g++ libleveldb-dev python3-dev && " if "plyvel" in errors else ""
-    )
-    return error_finding(
-        "libraries",
-        "; ".join(errors.values()),
-        f"{build_deps_command}pip install {' '.join(errors)}",
-    )
+        return ok_finding("libraries", ", ".join(versions))
+    remedy = f"pip install {' '.join(errors)}"
+    if "plyvel" in errors:
+        remedy = f"apt-get install g++ libleveldb-dev python3-dev && {remedy}"
+    return error_finding("libraries", "; ".join(errors.values()), remedy)
 
 
 def _check_c_extensions() -> Finding:

@@ -99,23 +99,21 @@ def find_shared_host_name(certificates: Sequence[bytes]) -> str:
     """Return a host name that all of these PEM certificates cover. Raise `OperationalError` if
     there is none.
     """
-    shared: set[str] | None = None
+    shared_hosts: set[str] | None = None
     for pem in certificates:
         try:
-            certificate = x509.load_pem_x509_certificate(pem)
-            names = certificate.extensions.get_extension_for_class(
-                x509.SubjectAlternativeName
-            ).value
+            extensions = x509.load_pem_x509_certificate(pem).extensions
+            alt_names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         except (ValueError, x509.ExtensionNotFound):
             raise OperationalError(
                 "a books service certificate is invalid or has no host name"
             ) from None
-        hosts = set(names.get_values_for_type(x509.DNSName))
-        shared = hosts if shared is None else shared & hosts
-    usable = sorted(name for name in shared or () if _HOST.fullmatch(name))
-    if not usable:
+        hosts = set(alt_names.get_values_for_type(x509.DNSName))
+        shared_hosts = hosts if shared_hosts is None else shared_hosts & hosts
+    valid_hosts = sorted(name for name in shared_hosts or () if _HOST.fullmatch(name))
+    if not valid_hosts:
         raise OperationalError("the books service certificates have no host name in common")
-    return "localhost" if "localhost" in usable else usable[0]
+    return "localhost" if "localhost" in valid_hosts else valid_hosts[0]
 
 
 def validate_host(text: str) -> str:
@@ -163,15 +161,13 @@ def _make_unique_labels(names: Sequence[str]) -> list[str]:
     labels get a number.
     """
     labels: list[str] = []
-    used = {"server"}
+    used_labels = {"server"}
     for name in names:
         base = re.sub(r"[^A-Za-z0-9]+", "-", name).strip("-")[:LABEL_LENGTH_MAX] or "server"
-        numbered = (f"{base}-{number}" for number in count(1))
-        label = (
-            base
-            if base.lower() not in used
-            else next(candidate for candidate in numbered if candidate.lower() not in used)
-        )
-        used.add(label.lower())
+        label = base
+        suffixes = count(1)
+        while label.lower() in used_labels:
+            label = f"{base}-{next(suffixes)}"
+        used_labels.add(label.lower())
         labels.append(label)
     return labels

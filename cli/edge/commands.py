@@ -132,18 +132,18 @@ def nginx(
     ca_bundle = out.absolute().with_name(f"{out.name}.books.pem")
     try:
         files = (path.absolute() for path in (certificate, key, cache, log))
-        plan = build_nginx_plan(
-            network, Site(parse_address(listen), validate_host(name), *files), ca_bundle, bank
-        )
+        site = Site(parse_address(listen), validate_host(name), *files)
+        plan = build_nginx_plan(network, site, ca_bundle, bank)
         write_output(ca_bundle, plan.certificates)
         write_output(out, plan.text.encode())
     except (OSError, OperationalError, BadFile) as error:
         fail(as_json, format_error(error))
+    url = f"https://{name}:{site.listen.port}/"
     print_result(
         as_json,
-        {"file": str(out), "address": f"https://{name}:{parse_address(listen).port}/"},
+        {"file": str(out), "address": url},
         f"Wrote {out} and {ca_bundle}. Include the first file in nginx's http {{ … }} block.",
-        f"The pages will be served at https://{name}:{parse_address(listen).port}/",
+        f"The pages will be served at {url}",
     )
 
 
@@ -172,14 +172,8 @@ def drain(
             terminated_count = HaproxyAdmin(socket).drain(name, wait)
     except (OSError, OperationalError) as error:
         fail(as_json, f"{socket}: {error.strerror}" if isinstance(error, OSError) else str(error))
-    detail = (
-        f"{terminated_count} connections were terminated"
-        if terminated_count
-        else "no connections were terminated"
-    )
-    message = (
-        f"{name} will receive connections once it is ready"
-        if back
-        else f"{name} can be stopped: {detail}"
-    )
+    if back:
+        message = f"{name} will receive connections once it is ready"
+    else:
+        message = f"{name} can be stopped: {terminated_count or 'no'} connections were terminated"
     print_result(as_json, {"name": name, "drained": not back, "cut": terminated_count}, message)

@@ -51,8 +51,8 @@ defaults
     timeout connect 1s
     timeout queue 5s
     timeout check 3s
-    timeout client {silent}s
-    timeout server {silent}s
+    timeout client {idle_timeout}s
+    timeout server {idle_timeout}s
     # Retry only connections that no server accepted, on a different server each time.
     retries 3
     option redispatch 1
@@ -132,7 +132,7 @@ def render_haproxy_config(
     if socket is not None:
         owner = f" user {quote_argument(user)}" if user else ""
         text += f"    stats socket {quote_argument(str(socket))} mode 600 level admin{owner}\n"
-    text += _DEFAULTS.format(silent=IDLE_TIMEOUT_S)
+    text += _DEFAULTS.format(idle_timeout=IDLE_TIMEOUT_S)
     if any(backend.address.is_dns_name for service in services for backend in service.backends):
         text += _RESOLVERS
     return text + "".join(_render_service(service) for service in services)
@@ -172,8 +172,11 @@ def _render_backend(
             f"ca-file {quote_argument(str(backend.certificate))}",
             f"maxconn {service.connections_max + SPARE_CONNECTIONS}",
         ]
-        options += ["on-marked-down shutdown-sessions"] if disconnects_unready else []
-        options += ["inter 10s"] if name.endswith("-alive") else []
-        options += ["resolvers system"] if backend.address.is_dns_name else []
+        if disconnects_unready:
+            options.append("on-marked-down shutdown-sessions")
+        if name.endswith("-alive"):
+            options.append("inter 10s")
+        if backend.address.is_dns_name:
+            options.append("resolvers system")
         lines.append(f"    {' '.join(options)}\n")
     return "".join(lines)

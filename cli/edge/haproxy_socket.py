@@ -63,10 +63,10 @@ class HaproxyAdmin:
         server_paths = self._resolve_server_paths(name)
         self._send_server_command(server_paths, "set server {} state drain")
         deadline_s = time.monotonic() + wait_s
-        while (
-            open_connections := self._count_connections(server_paths)
-        ) and time.monotonic() < deadline_s:
+        open_connections = self._count_connections(server_paths)
+        while open_connections and time.monotonic() < deadline_s:
             time.sleep(POLL_INTERVAL_S)
+            open_connections = self._count_connections(server_paths)
         if open_connections:
             self._send_server_command(server_paths, "shutdown sessions server {}")
         return open_connections

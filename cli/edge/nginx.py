@@ -50,8 +50,8 @@ server {{
     proxy_http_version 1.1;
     proxy_ssl_verify on;
     proxy_ssl_protocols TLSv1.3;
-    proxy_ssl_trusted_certificate {trusted};
-    proxy_ssl_name {shown};
+    proxy_ssl_trusted_certificate {ca_bundle};
+    proxy_ssl_name {upstream_name};
     proxy_ssl_session_reuse off;
     proxy_connect_timeout 2s;
     proxy_read_timeout 90s;
@@ -135,9 +135,8 @@ def render_nginx_config(
     servers = "".join(
         f"    server {address} max_fails=2 fail_timeout=5s;\n" for address in books_addresses
     )
-    proxy_headers = {"Host": "$http_host", "Connection": '""'} | dict.fromkeys(
-        _DROPPED_HEADERS, '""'
-    )
+    cleared_headers = dict.fromkeys(_DROPPED_HEADERS, '""')
+    proxy_headers = {"Host": "$http_host", "Connection": '""', **cleared_headers}
     headers = "".join(
         f"        proxy_set_header {name} {value};\n" for name, value in proxy_headers.items()
     )
@@ -150,8 +149,8 @@ def render_nginx_config(
         log=quote_path(site.log),
         certificate=quote_path(site.certificate),
         key=quote_path(site.key),
-        trusted=quote_path(ca_bundle),
-        shown=upstream_name,
+        ca_bundle=quote_path(ca_bundle),
+        upstream_name=upstream_name,
         body=BODY_BYTES_MAX,
     )
 

@@ -58,36 +58,29 @@ def build_haproxy_plan(
     file = _resolve_network_path(network)
     network_file = NetworkFile.load(file)
     base_address = parse_address(listen)
-    services = [
-        haproxy.build_nodes_service(
-            base_address, build_backends(network_file.endpoints, file.parent)
-        )
-    ]
+    node_backends = build_backends(network_file.endpoints, file.parent)
+    services = [haproxy.build_nodes_service(base_address, node_backends)]
     balancers = {"endpoints": [f"https://{base_address}"]}
     if books := _select_books(network_file, bank):
         books_backends = build_backends(books, file.parent)
-        services.append(
-            haproxy.build_books_service(base_address.with_port_offset(1), books_backends)
-        )
+        books_address = base_address.with_port_offset(1)
+        services.append(haproxy.build_books_service(books_address, books_backends))
         if books == network_file.books:  # wallets fail over between a shard's servers by themselves
-            balancers["books"] = [f"https://{base_address.with_port_offset(1)}"]
+            balancers["books"] = [f"https://{books_address}"]
         if web3:
-            services.append(
-                haproxy.build_web3_service(
-                    base_address.with_port_offset(2), _build_web3_backends(web3, books_backends)
-                )
-            )
+            web3_address = base_address.with_port_offset(2)
+            web3_backends = _build_web3_backends(web3, books_backends)
+            services.append(haproxy.build_web3_service(web3_address, web3_backends))
     elif web3:
         raise OperationalError(
             f"--web3 requires a books service in {file}, because a web3 server uses the books "
             "service's TLS certificate"
         )
-    for path in (socket,) if socket is not None else ():
-        if not str(path).isprintable():
-            raise OperationalError(
-                f"{str(path)!r}: the path contains characters that are not allowed in a "
-                "configuration file"
-            )
+    if socket is not None and not str(socket).isprintable():
+        raise OperationalError(
+            f"{str(socket)!r}: the path contains characters that are not allowed in a "
+            "configuration file"
+        )
     return HaproxyPlan(haproxy.render_haproxy_config(services, user, socket), balancers, file)
 
 
@@ -158,13 +151,13 @@ def _build_web3_backends(addresses: Sequence[str], books: Sequence[Backend]) -> 
     list index.
     """
     backends = []
-    for number, text in enumerate(addresses):
+    for index, text in enumerate(addresses):
         address = parse_address(text)
-        same_host = next(
+        same_host_backend = next(
             (backend for backend in books if backend.address.host == address.host), None
         )
-        books_backend = same_host or books[number % len(books)]
-        backends.append(Backend(f"door-{number + 1}", address, books_backend.certificate))
+        books_backend = same_host_backend or books[index % len(books)]
+        backends.append(Backend(f"door-{index + 1}", address, books_backend.certificate))
     return tuple(backends)
 
 

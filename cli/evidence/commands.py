@@ -51,14 +51,14 @@ def verify(
     from tallystick.wallet.errors import Untrusted
 
     with report_errors(json):
-        document = load_genesis_file(genesis)
+        trusted_genesis = load_genesis_file(genesis)
         content = read_proof(file)
         problem = ""
         try:
             evidence_file = evidence_from_bytes(content)
-            verdict = verify_evidence_file(evidence_file, document)
-            if verdict.failed is not None:
-                problem = f"{verdict.failed.name}: {verdict.failed.sentence}"
+            result = verify_evidence_file(evidence_file, trusted_genesis)
+            if result.failed is not None:
+                problem = f"{result.failed.name}: {result.failed.sentence}"
         except Refused as error:
             problem = error.detail
         if problem:
@@ -69,7 +69,7 @@ def verify(
                 EXIT_NOT_VERIFIED,
             )
         evidence = evidence_file.evidence
-        name = get_signer_name(evidence_file, document)
+        name = get_signer_name(evidence_file, trusted_genesis)
         if json:
             show_json(
                 {

@@ -79,16 +79,22 @@ class Founding(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
         return self.descriptors[self.charter.parties.index(self.charter.get_party(name))]
 
     def build_genesis(self) -> Genesis:
+        """Build the genesis document from the charter and the parties' descriptors."""
         charter = self.charter
-        members, checkpoint_keys = [], []
+        members = []
+        checkpoint_keys = []
         for descriptor in self.descriptors:
-            if descriptor.node is not None and (keys := descriptor.validator) is not None:
-                identity = descriptor.node.id, descriptor.name, descriptor.participant
-                tls_key_hash = bytes.fromhex(build_card(descriptor).key_hash)
-                members.append(MemberEntry(*identity, keys.vote_key, tls_key_hash))
-                checkpoint_keys.append(
-                    CheckpointKey(descriptor.node.id, keys.checkpoint_key, keys.possession)
+            node = descriptor.node
+            keys = descriptor.validator
+            if node is None or keys is None:
+                continue
+            tls_key_hash = bytes.fromhex(build_card(descriptor).key_hash)
+            members.append(
+                MemberEntry(
+                    node.id, descriptor.name, descriptor.participant, keys.vote_key, tls_key_hash
                 )
+            )
+            checkpoint_keys.append(CheckpointKey(node.id, keys.checkpoint_key, keys.possession))
         return Genesis(
             version=1,
             name=charter.name,
@@ -153,18 +159,27 @@ def assemble_founding(exchange: Path, now_ms: int) -> Founding:
             _check_descriptor(descriptor, charter)
         except OperationalError as error:
             raise OperationalError(f"{path}: {error}") from None
-        if earlier := descriptors.get(descriptor.name):
-            advice = "delete one" if earlier == descriptor else "ask the party which one is theirs"
+        if duplicate := descriptors.get(descriptor.name):
+            advice = (
+                "delete one" if duplicate == descriptor else "ask the party which one is theirs"
+            )
             raise OperationalError(
                 f"duplicate descriptor: {files[descriptor.name]} and {path} both describe "
                 f"{descriptor.name}; {advice}"
             )
-        files[descriptor.name], descriptors[descriptor.name] = path, descriptor
+        files[descriptor.name] = path
+        descriptors[descriptor.name] = descriptor
     if missing := [party.name for party in charter.parties if party.name not in descriptors]:
         raise OperationalError(f"{exchange} lacks the descriptor of {', '.join(missing)}")
-    ordered = tuple(descriptors[party.name] for party in charter.parties)
-    _check_exclusive_resources(ordered)
-    founding = Founding("tallystick/founding", 1, charter, ordered, ())
+    ordered_descriptors = tuple(descriptors[party.name] for party in charter.parties)
+    _check_exclusive_resources(ordered_descriptors)
+    founding = Founding(
+        format="tallystick/founding",
+        version=1,
+        charter=charter,
+        descriptors=ordered_descriptors,
+        countersignatures=(),
+    )
     if errors := validate_genesis(founding.build_genesis()):
         raise OperationalError(f"the genesis document would be invalid: {'; '.join(errors)}")
     return founding
@@ -218,7 +233,7 @@ def _iter_exclusive_resources(descriptor: PartyDescriptor) -> Iterator[str]:
 def collect_countersignatures(founding: Founding, exchange: Path) -> Founding:
     """Return the founding with every party's verified countersignature, or name those missing."""
     digest = founding.digest
-    valid: dict[str, Countersignature] = {}
+    verified_by_party: dict[str, Countersignature] = {}
     problems: dict[str, str] = {}
     for path in find_files(exchange, "countersignature"):
         document = read_document(path, Countersignature, "a countersignature")
@@ -233,11 +248,12 @@ def collect_countersignatures(founding: Founding, exchange: Path) -> Founding:
         elif len(signers & set(descriptor.keys)) < descriptor.threshold:
             problems[document.party] = f"{path} is not signed by the keys of {document.party}"
         else:
-            valid[document.party] = document
+            verified_by_party[document.party] = document
     names = [party.name for party in founding.charter.parties]
-    if missing := [name for name in names if name not in valid]:
-        causes = "".join(f"; {problems[name]}" for name in missing if name in problems)
+    if missing_names := [name for name in names if name not in verified_by_party]:
+        causes = "".join(f"; {problems[name]}" for name in missing_names if name in problems)
         raise OperationalError(
-            f"{exchange} lacks the countersignature of {', '.join(missing)}{causes}"
+            f"{exchange} lacks the countersignature of {', '.join(missing_names)}{causes}"
         )
-    return msgspec.structs.replace(founding, countersignatures=tuple(map(valid.get, names)))
+    countersignatures = tuple(verified_by_party[name] for name in names)
+    return msgspec.structs.replace(founding, countersignatures=countersignatures)

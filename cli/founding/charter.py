@@ -135,7 +135,7 @@ def build_charter(options: CharterOptions, now_ms: int) -> Charter:
         raise OperationalError("--threshold requires several --governor options")
     parties = tuple(_assign_ids(options))
     for name in options.governors:
-        _get_party(parties, name)
+        _get_party(parties, name)  # raises for an unknown name
     assets = tuple(_parse_asset(text, parties, is_joint) for text in options.assets)
     majority = len(options.governors) // 2 + 1
     charter = Charter(
@@ -158,6 +158,7 @@ def build_charter(options: CharterOptions, now_ms: int) -> Charter:
 
 
 def _assign_ids(options: CharterOptions) -> Iterator[Party]:
+    """Yield each party with its participant id and node id: the banks, then other observers."""
     hosted_banks = [_parse_hosted_bank(text, options.confidential) for text in options.banks]
     sole_governor = options.governors[0] if len(options.governors) == 1 else None
     key_holders = () if sole_governor else options.governors
@@ -166,13 +167,13 @@ def _assign_ids(options: CharterOptions) -> Iterator[Party]:
         (name, index, None) for index, name in enumerate(options.validators)
     ]
     for name, host in hosted_banks:
-        own_observer = next((entry for entry in observers if entry[1] == name), None)
-        if own_observer is not None:
-            observers.remove(own_observer)
-        banks.append((name, None if own_observer is None else own_observer[0], host))
-    numbers = iter(range(GOVERNOR + 1, GOVERNOR + 1 + len(banks)))
+        observer_id = next((number for number, owner in observers if owner == name), None)
+        if observer_id is not None:
+            observers.remove((observer_id, name))
+        banks.append((name, observer_id, host))
+    free_ids = iter(range(GOVERNOR + 1, GOVERNOR + 1 + len(banks)))
     for name, node, hosted_by in banks:
-        number = GOVERNOR if name == sole_governor else ParticipantId(next(numbers))
+        number = GOVERNOR if name == sole_governor else ParticipantId(next(free_ids))
         node_id = None if node is None else NodeId(node)
         yield Party(name, number, node_id, hosted_by, name in key_holders)
     for node, name in observers:
@@ -194,7 +195,9 @@ def _parse_hosted_bank(text: str, is_confidential: bool) -> tuple[str, str | Non
 
 
 def _parse_asset(text: str, parties: Sequence[Party], is_joint: bool) -> AssetEntry:
-    code, issuer_name, decimals, cap = (*text.split(":", 3), "", "", "")[:4]
+    """Parse an `--asset` value of the form `CODE[:ISSUER[:DECIMALS[:CAP]]]`."""
+    fields = text.split(":", 3)
+    code, issuer_name, decimals, cap = fields + [""] * (4 - len(fields))
     issuer = GOVERNOR
     if issuer_name and not (is_joint and issuer_name == JOINT_GOVERNOR_NAME):
         issuer = _get_party(parties, issuer_name).participant
@@ -204,9 +207,9 @@ def _parse_asset(text: str, parties: Sequence[Party], is_joint: bool) -> AssetEn
         )
     exponent = int(decimals or 2)
     try:
-        asset = AssetEntry(
-            code, exponent, issuer, parse_amount(cap, exponent) if cap else SUPPLY_CAP_MINOR
-        )
+        cap_minor = parse_amount(cap, exponent) if cap else SUPPLY_CAP_MINOR
+        asset = AssetEntry(code, exponent, issuer, cap_minor)
+        # Decoding validates the fields.
         codec = Codec(AssetEntry, CHARTER_BYTES_MAX)
         return codec.decode(codec.encode(asset))
     except Refused as error:
@@ -257,7 +260,7 @@ def check_charter(charter: Charter, now_ms: int) -> None:
         if message := next(find_errors(charter), None):
             raise OperationalError(message)
     try:
-        _CODEC.decode(_CODEC.encode(charter))
+        _CODEC.decode(_CODEC.encode(charter))  # decoding validates the fields
     except Refused as error:
         raise OperationalError(f"the charter has an invalid value: {error.detail}") from None
     if charter.created_ms > now_ms + CLOCK_SKEW_MS_MAX:
@@ -324,10 +327,9 @@ def _find_role_errors(charter: Charter) -> Iterator[str]:
     for party in charter.parties:
         if not party.participant and (party.node is None or party.has_validator):
             yield f"{party.name} is not a bank, so it must run an observer"
-        needs_host = bool(party.participant) and not party.has_validator
-        if party.hosted_by not in (
-            validators if needs_host and not charter.confidential else [None]
-        ):
+        needs_host = party.participant and not party.has_validator and not charter.confidential
+        is_host_valid = party.hosted_by in validators if needs_host else party.hosted_by is None
+        if not is_host_valid:
             yield f"the host of {party.name}, {party.hosted_by!r}, is not one of the validators"
     banks = {GOVERNOR, *(party.participant for party in charter.parties if party.participant)}
     for asset in charter.assets:

@@ -115,8 +115,18 @@ def write_charter(
     parameters = Parameters(max_validity_ms=validity * 1_000, window_ms=window * 1_000)
     if bool(validators) == bool(operators):
         fail(as_json, "specify either --validator or, for a confidential network, --operator")
-    parties = validators or operators or (), banks or (), observers or (), governors
-    options = CharterOptions(name, engine, parameters, *parties, threshold, assets, bool(operators))
+    options = CharterOptions(
+        name=name,
+        engine=engine,
+        parameters=parameters,
+        validators=validators or operators or (),
+        banks=banks or (),
+        observers=observers or (),
+        governors=governors,
+        threshold=threshold,
+        assets=assets,
+        confidential=bool(operators),
+    )
     file = exchange / "charter.json"
     with exit_on_error(as_json):
         charter = build_charter(options, unix_ms())
@@ -178,24 +188,27 @@ def countersign(
     with exit_on_error(as_json):
         party = PartyFolder.load(folder, password_file)
         founding = _assemble_for_party(exchange, party)
-        if not (as_json and (yes or fingerprint)):
+        must_confirm = not (fingerprint or yes)
+        if must_confirm or not as_json:
             typer.echo("\n".join(describe_founding(founding)), err=as_json)
         if fingerprint and not is_same_fingerprint(founding.fingerprint, fingerprint):
             raise OperationalError(
                 f"the founding fingerprint is {founding.fingerprint}, not {fingerprint}; compare "
                 "the descriptors' fingerprints with the other parties to find the difference"
             )
-        if not (fingerprint or yes):
+        if must_confirm:
             question = "Has every other party confirmed this founding fingerprint?"
             typer.confirm(question, abort=True, err=True)
         signatures = sign_digest(founding.digest, party.open_root_keys())
         file = exchange / f"{party.name}.countersignature.json"
-        write_document(
-            file,
-            Countersignature(
-                "tallystick/countersignature", 1, party.name, founding.digest, signatures
-            ),
+        countersignature = Countersignature(
+            format="tallystick/countersignature",
+            version=1,
+            party=party.name,
+            founding=founding.digest,
+            signatures=signatures,
         )
+        write_document(file, countersignature)
     next_step = f"Send {file} to every party. Each then runs `tallystick network launch`."
     print_result(as_json, build_founding_document(founding) | {"file": str(file)}, next_step)
 
@@ -209,18 +222,20 @@ def _assemble_for_party(exchange: Path, party: "PartyFolder") -> "Founding":
     from tallystick.wallet.transport.network_file import load_genesis
 
     founding = assemble_founding(exchange, unix_ms())
-    own, published = party.read_descriptor(), founding.get_descriptor(party.name)
-    if own.digest != published.digest:
+    own_copy = party.read_descriptor()
+    published_copy = founding.get_descriptor(party.name)
+    if own_copy.digest != published_copy.digest:
         raise OperationalError(
             f"the descriptor of {party.name} in {exchange} is not the one in {party.path}: its "
-            f"fingerprint is {published.fingerprint}, and yours is {own.fingerprint}"
+            f"fingerprint is {published_copy.fingerprint}, and yours is {own_copy.fingerprint}"
         )
-    genesis_file, invitation_file = exchange / "genesis.json", exchange / "invitation.json"
+    genesis_file = exchange / "genesis.json"
+    invitation_file = exchange / "invitation.json"
     advice = "does not follow from the descriptors; run `tallystick network assemble` again"
     if genesis_file.exists() and load_genesis(genesis_file) != founding.build_genesis():
         raise OperationalError(f"{genesis_file} {advice}")
-    expected = founding.build_invitation().fingerprint
-    if invitation_file.exists() and read_invitation(invitation_file).fingerprint != expected:
+    fingerprint = founding.build_invitation().fingerprint
+    if invitation_file.exists() and read_invitation(invitation_file).fingerprint != fingerprint:
         raise OperationalError(f"{invitation_file} {advice}")
     return founding
 
@@ -269,7 +284,8 @@ def launch(
             return
         procedure = Launch(party, founding, exchange or party.path, start_only=start_only)
         node = None
-        if start and (config := party.node_config).exists() and not is_node_running(config):
+        config = party.node_config
+        if start and config.exists() and not is_node_running(config):
             if founding is None and not from_snapshot:
                 from_snapshot = asyncio.run(needs_snapshot(config, timeout, _report))
             node = start_node(config, from_snapshot=from_snapshot)
@@ -309,17 +325,16 @@ def _print_launch_result(
     configs = {"node": party.node_config, "books": party.path / "books" / "books.toml"}
     paths = {name: str(path) if path.exists() else None for name, path in configs.items()}
     options = f"--network {quote(str(party.path))} --as {quote(party.name)}"
-    lines = [
-        f"{party.path} is configured."
-        if level is None
-        else f"The network is running at protocol level {level}, and {party.name} is ready.",
-        f"  wallet commands   tallystick status {options}",
-    ]
     if start_only:
-        lines[0] = (
+        headline = (
             f"The node of {party.name} is following the network. Once the governor has made it a "
             "validator, repeat this command without --start-only to replace your public seed."
         )
+    elif level is None:
+        headline = f"{party.path} is configured."
+    else:
+        headline = f"The network is running at protocol level {level}, and {party.name} is ready."
+    lines = [headline, f"  wallet commands   tallystick status {options}"]
     if paths["node"] is not None:
         lines.append(f"  node              {paths['node']}")
     if paths["books"] is not None:

@@ -106,9 +106,18 @@ def describe(
     """
     from tallystick.cli.founding.party_folder import DescriptorOptions, PartyFolder, PartySettings
 
-    addresses = host, peer_port, api_port, books_port
-    keys = tuple(keystores or ()), governor_keystore, str(Path.cwd()), vote_key
-    party = PartyFolder(folder.resolve(), name, PartySettings(1, *addresses, *keys), password_file)
+    settings = PartySettings(
+        version=1,
+        host=host,
+        peer_port=peer_port,
+        api_port=api_port,
+        books_port=books_port,
+        keystores=tuple(keystores or ()),
+        governor_keystore=governor_keystore,
+        working_directory=str(Path.cwd()),
+        vote_key_uri=vote_key,
+    )
+    party = PartyFolder(folder.resolve(), name, settings, password_file)
     with exit_on_error(as_json):
         basis = _read_basis(source, name, bank_id, node_id, via)
         exchange = source if source.is_dir() else source.parent
@@ -130,34 +139,40 @@ def describe(
 def _read_basis(
     source: Path, name: str, bank_id: int, node_id: int | None, via: Path | None
 ) -> _Basis:
+    """Read what a new descriptor refers to: a charter, or a network that is already running."""
     from tallystick.cli.founding.assembly import read_charter
     from tallystick.cli.founding.exchange import has_format
     from tallystick.cli.founding.later_party import build_later_party, read_running_network
     from tallystick.cli.founding.summary import describe_charter
 
-    is_folder = source.is_dir()
-    if not (source / "network.json").exists() if is_folder else has_format(source, "charter"):
+    if source.is_dir():
+        is_founding = not (source / "network.json").exists()
+    else:
+        is_founding = has_format(source, "charter")
+    if is_founding:
         if bank_id or node_id is not None or via is not None:
             raise OperationalError("the charter assigns ids; omit --bank-id, --node-id and --via")
         charter = read_charter(source, unix_ms())
         return _Basis(charter.get_party(name), charter.digest, None, [*describe_charter(charter)])
     network = read_running_network(source, via)
     digest = genesis_hash(network.genesis)
-    check = (
+    value_to_confirm = (
         f"the invitation's fingerprint. It must be: {network.invitation.fingerprint}"
         if network.invitation.peers
         else f"the network's genesis hash. It must be: {digest.hex()}"
     )
     party = build_later_party(network, name, bank_id, node_id)
-    return _Basis(party, digest, network, [f"Ask a member to read out {check}"])
+    return _Basis(party, digest, network, [f"Ask a member to read out {value_to_confirm}"])
 
 
 def _check_options(folder: "PartyFolder", basis: _Basis, exchange: Path) -> None:
+    """Raise `OperationalError` if the options of `describe` do not fit the party's roles."""
     from tallystick.cli.onboarding.commands import UNREACHABLE_HOSTS
     from tallystick.cli.onboarding.node_descriptors import check_node_address
     from tallystick.cli.onboarding.node_setup import validate_new_node
 
-    party, settings = basis.party, folder.settings
+    party = basis.party
+    settings = folder.settings
     if party.has_validator and settings.host in ("", *UNREACHABLE_HOSTS):
         raise OperationalError(
             "a validator requires --host: the address at which other banks' nodes can reach it"
@@ -184,6 +199,7 @@ def _is_shared(folder: Path, exchange: Path) -> bool:
 def _create_and_publish(
     folder: "PartyFolder", options: "DescriptorOptions", network: "RunningNetwork | None", out: Path
 ) -> "PartyDescriptor":
+    """Create the party's folder and keys, and write its descriptor to `out`."""
     from msgspec.structs import replace
 
     from tallystick.cli.founding.exchange import write_document

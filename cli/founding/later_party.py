@@ -31,10 +31,8 @@ class RunningNetwork:
 
 def read_running_network(source: Path, via: Path | None) -> RunningNetwork:
     """Read an invitation and the host's network file `via`, or only a network file."""
-    is_network_file = source.is_dir() or b'"endpoints"' in to_utf8(
-        read_bounded(source, FILE_BYTES_MAX)
-    )
-    if is_network_file:
+    if source.is_dir() or b'"endpoints"' in to_utf8(read_bounded(source, FILE_BYTES_MAX)):
+        # The source is a network file or its folder.
         network = NetworkFile.load(source)
         genesis_json = msgspec.Raw(genesis_to_json(network.genesis))
         invitation = Invitation(genesis=genesis_json, peers=(), confidential=network.confidential)
@@ -62,18 +60,21 @@ def build_later_party(
     """Return the joining party's roles. Raise `OperationalError` if they are impossible."""
     check_party_name(name)
     party = Party(
-        name, ParticipantId(bank_id), None if node_id is None else NodeId(node_id), None, False
+        name=name,
+        participant=ParticipantId(bank_id),
+        node=None if node_id is None else NodeId(node_id),
+        hosted_by=None,
+        holds_governor_key=False,
     )
     banks = Banks.of(network.genesis)
-    for other in (
-        *(bank.name for bank in banks),
-        *(card.name for card in network.invitation.peers),
-    ):
-        if fold_name(other) == fold_name(name):
-            similarity = (
-                "is already in use" if other == name else f"differs only in case from {other!r}"
+    used_names = [bank.name for bank in banks] + [peer.name for peer in network.invitation.peers]
+    for used_name in used_names:
+        if used_name == name:
+            raise OperationalError(f"the name {name!r} is already in use; choose another")
+        if fold_name(used_name) == fold_name(name):
+            raise OperationalError(
+                f"the name {name!r} differs only in case from {used_name!r}; choose another"
             )
-            raise OperationalError(f"the name {name!r} {similarity}; choose another")
     if (bank := banks.get(party.participant)) is not None:
         raise OperationalError(f"--bank-id {bank_id} belongs to {bank.name}; ask the governor")
     if not bank_id and (node_id is None or party.has_validator):

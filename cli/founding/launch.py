@@ -59,21 +59,21 @@ class Launch:
 
         With `start_only`, a later party is done once its node follows the network.
         """
-        self._folder, self._founding, self._exchange = folder, founding, exchange
+        self._folder = folder
+        self._founding = founding
+        self._exchange = exchange
         self._descriptor = folder.read_descriptor()
         self._target_level = SEEDS_LEVEL if founding is None else founding.charter.level
         self._is_coordinator = (
             founding is not None and founding.charter.coordinator.name == folder.name
         )
         self._seed_marker = folder.path / _SEED_MARKER
-        self._must_replace_seed = (
-            bool(self._descriptor.participant) and not self._seed_marker.exists()
-        )
-        self._must_replace_seed &= not start_only
+        is_bank = bool(self._descriptor.participant)
+        self._must_replace_seed = is_bank and not self._seed_marker.exists() and not start_only
         self._root_keys = folder.open_root_keys() if self._must_replace_seed else []
-        self._holder = None
+        self._key_holder = None
         if founding is not None and self._descriptor.governor_key is not None:
-            self._holder = KeyHolder(folder, founding, exchange, folder.open_governor_key())
+            self._key_holder = KeyHolder(folder, founding, exchange, folder.open_governor_key())
         self._wallets: dict[str, Wallet] = {}
         self._node_errors: list[str] = []
 
@@ -84,7 +84,8 @@ class Launch:
 
         `report` receives each new reason for waiting. Raises `Waiting` after `timeout_s`.
         """
-        deadline_s, last_reason = time.monotonic() + timeout_s, ""
+        deadline_s = time.monotonic() + timeout_s
+        last_reason = ""
         async with AsyncExitStack() as open_wallets:
             for name in (self._folder.name, OPERATOR, JOINT_GOVERNOR_NAME):
                 if (self._folder.path / "tokens" / f"{name}.jwt").exists():
@@ -128,8 +129,8 @@ class Launch:
                 await self._publish_readiness()
             if self._is_coordinator:
                 level = await self._send_governor_transactions(level)
-            elif self._holder is not None:
-                self._holder.sign_proposal(wallet)
+            elif self._key_holder is not None:
+                self._key_holder.sign_proposal(wallet)
         if level < self._target_level:
             if self._founding is None:
                 raise Waiting(f"the node to catch up to protocol level {self._target_level}")
@@ -144,15 +145,16 @@ class Launch:
 
         A bank on a confidential network lists every validator, and one of them must not block it.
         """
-        network = await wallet.level()
+        status = await wallet.level()
         self._node_errors = [
             self._describe_node_error(node.name, node.error)
-            for node in network.nodes
+            for node in status.nodes
             if node.error is not None
         ]
-        if self._node_errors and len(network.knowing(1)) < network.quorum:
+        responding_nodes = status.knowing(1)  # every release supports level 1
+        if self._node_errors and len(responding_nodes) < status.quorum:
             raise Waiting(self._node_errors[0])
-        return network.level
+        return status.level
 
     def _describe_node_error(self, name: str, error: WalletError) -> str:
         message = f"the node of {name}: {error.message}"
@@ -161,9 +163,11 @@ class Launch:
         return message
 
     async def _publish_readiness(self) -> None:
+        """Write the validator's readiness file, unless the exchange folder has a current one."""
         wallet = self._wallets[OPERATOR]
-        genesis, terms = wallet.network.genesis, wallet.terms
-        published = verify_readiness(
+        genesis = wallet.network.genesis
+        terms = wallet.terms
+        current_readiness = verify_readiness(
             self._target_level,
             self._read_published_readiness(),
             MemberSet.from_genesis(genesis),
@@ -172,7 +176,7 @@ class Launch:
             wallet.now_ms() + READINESS_RENEWAL_MS,
         )
         own_id = require_present(self._descriptor.node, "a validator has no node").id
-        if any(statement.member == own_id for statement in published.ready):
+        if any(statement.member == own_id for statement in current_readiness.ready):
             return
         levels = await collect_latest_readiness(wallet)
         for readiness in levels:
@@ -186,37 +190,45 @@ class Launch:
 
     async def _send_governor_transactions(self, level: int) -> int:
         """Send the missing upgrades and replace a joint governor's seed. Return the new level."""
-        wallet = self._wallets[self._folder.name if self._holder is None else JOINT_GOVERNOR_NAME]
+        wallet = self._wallets[
+            self._folder.name if self._key_holder is None else JOINT_GOVERNOR_NAME
+        ]
         account = wallet.terms.root_account(GOVERNOR)
-        needs_seed = self._holder is not None and (
+        needs_seed = self._key_holder is not None and (
             level < SEEDS_LEVEL or await wallet.has_public_seed(account)
         )
         if level >= self._target_level and not needs_seed:
             return level
-        if self._holder is None:
+        if self._key_holder is None:
             transactions = await self._build_upgrades(wallet, level)
-            pending = [await _sign(wallet, entry, self._root_keys) for entry in transactions]
+            signed_approvals = [
+                await _sign(wallet, entry, self._root_keys) for entry in transactions
+            ]
         else:
-            pending = await self._collect_joint_signatures(self._holder, wallet, level)
-        for approval in pending:
+            signed_approvals = await self._collect_joint_signatures(self._key_holder, wallet, level)
+        for approval in signed_approvals:
             await _send(wallet, approval)
         return max(level, self._target_level)
 
     async def _build_upgrades(self, wallet: Wallet, level: int) -> list[Transaction]:
-        answers = self._read_published_readiness()
-        members, terms = MemberSet.from_genesis(wallet.network.genesis), wallet.terms
+        """Build one upgrade for each missing level. Raise `Waiting` if too few nodes are ready."""
+        statements = self._read_published_readiness()
+        members = MemberSet.from_genesis(wallet.network.genesis)
+        terms = wallet.terms
         upgrades: list[Transaction] = []
         for next_level in range(level + 1, self._target_level + 1):
             now_ms = wallet.now_ms()
-            ready = verify_readiness(next_level, answers, members, terms.chain, terms.lane, now_ms)
-            if not ready.enough:
+            readiness = verify_readiness(
+                next_level, statements, members, terms.chain, terms.lane, now_ms
+            )
+            if not readiness.enough:
                 names = get_validator_names(wallet)
-                missing = ", ".join(names[member] for member in ready.missing)
+                missing = ", ".join(names[member] for member in readiness.missing)
                 raise Waiting(f"a current readiness file in {self._exchange} from {missing}")
             account = terms.root_account(GOVERNOR)
             upgrades.append(
                 tx_builder.build_raise_level(
-                    terms, account=account, ready=ready, id=_generate_id(), now_ms=now_ms
+                    terms, account=account, ready=readiness, id=_generate_id(), now_ms=now_ms
                 )
             )
         return upgrades
@@ -234,8 +246,8 @@ class Launch:
         ]
         now_ms = wallet.now_ms()
         if not pending or any(entry.transaction.valid_until_ms <= now_ms for entry in pending):
-            seed = _build_seed_replacement(wallet, wallet.terms.root_account(GOVERNOR))
-            transactions = (*await self._build_upgrades(wallet, level), seed)
+            seed_replacement = _build_seed_replacement(wallet, wallet.terms.root_account(GOVERNOR))
+            transactions = (*await self._build_upgrades(wallet, level), seed_replacement)
             pending = [await _sign(wallet, entry, [holder.signer]) for entry in transactions]
             holder.propose(pending)
         if missing := max(approval.missing for approval in pending):
@@ -251,16 +263,17 @@ class Launch:
     async def _replace_own_seed(self, wallet: Wallet) -> None:
         account = wallet.terms.root_account(self._descriptor.participant)
         try:
-            approval = await _sign(
-                wallet, _build_seed_replacement(wallet, account), self._root_keys
-            )
+            transaction = _build_seed_replacement(wallet, account)
+            approval = await _sign(wallet, transaction, self._root_keys)
         except NotFound:
             raise Waiting(f"the governor to admit {self._folder.name}") from None
-        if self._descriptor.validator is not None and not (await wallet.level()).nodes[0].votes:
-            raise Waiting(
-                f"the governor to make the node of {self._folder.name} a validator with "
-                "`tallystick members change`, because only a validator accepts transactions"
-            )
+        if self._descriptor.validator is not None:
+            own_node = (await wallet.level()).nodes[0]
+            if not own_node.votes:
+                raise Waiting(
+                    f"the governor to make the node of {self._folder.name} a validator with "
+                    "`tallystick members change`, because only a validator accepts transactions"
+                )
         await _send(wallet, approval)
         self._seed_marker.touch()
         self._must_replace_seed = False

@@ -80,8 +80,10 @@ async def _probe_first_block(settings: NodeConfig, deadline_s: float) -> bool | 
                 await client.ask(validator, BlocksRequest(1))
                 for validator in await client.list_validators()
             ]
-            if any(isinstance(response, Blocks | BelowSnapshot) for response in responses):
-                return any(isinstance(response, Blocks) for response in responses)
+            if any(isinstance(response, Blocks) for response in responses):
+                return True
+            if any(isinstance(response, BelowSnapshot) for response in responses):
+                return False
             if time.monotonic() >= deadline_s:
                 return None
     finally:

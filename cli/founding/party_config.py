@@ -58,7 +58,7 @@ def configure_founder(folder: PartyFolder, founding: Founding, now_ms: int) -> N
             f"{folder.path / NETWORK_FILE} is missing, but the node has already run; restore that "
             "file, because configuring the party again would discard later changes"
         )
-    guests = [
+    hosted_banks = [
         founding.get_descriptor(party.name)
         for party in charter.parties
         if own_party in charter.list_hosts(party)
@@ -70,7 +70,7 @@ def configure_founder(folder: PartyFolder, founding: Founding, now_ms: int) -> N
         endpoints = _list_endpoints(founding, operators)
         _write_json(folder.path / OPERATORS_FILE, document | {"endpoints": endpoints})
     write_document(folder.path / _FOUNDING_FILE, founding)
-    configure_party(folder, founding.build_invitation(), hosts, guests, now_ms)
+    configure_party(folder, founding.build_invitation(), hosts, hosted_banks, now_ms)
 
 
 def _list_endpoints(founding: Founding, validators: Sequence[Party]) -> list[Endpoint]:
@@ -94,11 +94,13 @@ def configure_party(
     `hosts` are the validators that a bank without its own uses. `guests` are the banks that use
     this party's validator.
     """
-    genesis, descriptor = invitation.parse_genesis(), folder.read_descriptor()
+    genesis = invitation.parse_genesis()
+    descriptor = folder.read_descriptor()
     chain = chain_of(genesis_hash(genesis))
     write_output(folder.path / "genesis.json", bytes(invitation.genesis))
     _write_tokens(folder, descriptor, invitation, now_ms)
-    own_nodes, books = [], []
+    own_nodes = []
+    books = []
     if (node := descriptor.node) is not None:
         settings = folder.build_node_settings(node.id, descriptor.participant, node.host)
         issuers = render_issuer_tables(descriptor, is_own=True)
@@ -118,8 +120,8 @@ def configure_party(
         "endpoints": hosts or own_nodes,
         "books": books,
         "participants": [
-            {"id": number, "name": name, "root_account": account_id(chain, number, 0).hex()}
-            for number, name in banks.items()
+            {"id": bank_id, "name": name, "root_account": account_id(chain, bank_id, 0).hex()}
+            for bank_id, name in banks.items()
         ],
     }
     if invitation.confidential:
@@ -127,8 +129,8 @@ def configure_party(
         if descriptor.node is None:
             document["book_shards"] = [_create_books(folder, descriptor, is_observing=False)]
     if hosts and own_nodes:  # only the books service has a token that an observer accepts
-        observed = document | {"genesis": "../genesis.json", "observers": own_nodes}
-        _write_json(folder.path / "books" / NETWORK_FILE, observed)
+        books_document = document | {"genesis": "../genesis.json", "observers": own_nodes}
+        _write_json(folder.path / "books" / NETWORK_FILE, books_document)
     _write_json(folder.path / NETWORK_FILE, document)
 
 
@@ -145,16 +147,17 @@ def _build_endpoint(descriptor: PartyDescriptor, host: str, port: int) -> Endpoi
 def _write_tokens(
     folder: PartyFolder, descriptor: PartyDescriptor, invitation: Invitation, now_ms: int
 ) -> None:
+    """Issue the access tokens that the party's roles need, and write them to its folder."""
     genesis = invitation.parse_genesis()
     # An operator uses only its own validator, so it needs proofs instead of f+1 signatures.
     is_operator = invitation.confidential and descriptor.validator is not None
     proof_scopes = frozenset({Scope.READ_ALL} if is_operator else ())
     scopes = BANK_SCOPES | proof_scopes
-    grants: dict[str, tuple[frozenset[Scope], ParticipantId | None]] = {
-        descriptor.name: (scopes, descriptor.participant)
-        if descriptor.participant
-        else (SUPERVISOR_SCOPES, None)
-    }
+    grants: dict[str, tuple[frozenset[Scope], ParticipantId | None]] = {}
+    if descriptor.participant:
+        grants[descriptor.name] = scopes, descriptor.participant
+    else:
+        grants[descriptor.name] = SUPERVISOR_SCOPES, None
     if descriptor.node is not None:
         grants[OPERATOR] = proof_scopes | {Scope.OPERATE}, None
         grants[BOOKS] = frozenset({Scope.READ_ALL}), None
@@ -164,12 +167,13 @@ def _write_tokens(
         grants[PROMETHEUS] = frozenset({Scope.READ_METRICS}), None
     if descriptor.validator is not None and descriptor.governor_key is not None:
         grants[JOINT_GOVERNOR_NAME] = scopes, genesis.governor
-    tokens = folder.path / "tokens"
-    key, chain = load_issuer(tokens), chain_of(genesis_hash(genesis))
+    tokens_dir = folder.path / "tokens"
+    key = load_issuer(tokens_dir)
+    chain = chain_of(genesis_hash(genesis))
     expires_s = now_ms // 1000 + TOKEN_DAYS * 86_400
     for name, (granted_scopes, bank) in grants.items():
         token = issue_token(key, chain, name, granted_scopes, bank, expires_s)
-        write_output(tokens / f"{name}.jwt", token.encode(), private=True)
+        write_output(tokens_dir / f"{name}.jwt", token.encode(), private=True)
 
 
 def _create_books(
@@ -177,22 +181,23 @@ def _create_books(
 ) -> Endpoint:
     """Create the folder of a books service that follows the party's own node, or else its feed."""
     follows_feed = descriptor.node is None
-    books, tokens = folder.path / "books", folder.path / "tokens"
-    shutil.rmtree(books / "keys", ignore_errors=True)  # left by an interrupted run
+    books_dir = folder.path / "books"
+    tokens_dir = folder.path / "tokens"
+    shutil.rmtree(books_dir / "keys", ignore_errors=True)  # left by an interrupted run
     host = folder.settings.host or LOOPBACK
     plan = BooksPlan(
-        books,
-        (books if is_observing else folder.path) / NETWORK_FILE,
-        tokens / f"{BOOKS}.jwt",
-        tokens / "jwks.json",
+        books_dir,
+        (books_dir if is_observing else folder.path) / NETWORK_FILE,
+        tokens_dir / f"{BOOKS}.jwt",
+        tokens_dir / "jwks.json",
         folder.settings.books_port,
         host,
         banks=(descriptor.participant,) if follows_feed else (),
         follows_feed=follows_feed,
     )
     endpoint = create_books_folder(plan)
-    write_output(books / ISSUERS_FILE, render_issuer_tables(descriptor, is_own=True).encode())
-    _extend_books_config(books / "books.toml", [] if follows_feed else [descriptor.name], host)
+    write_output(books_dir / ISSUERS_FILE, render_issuer_tables(descriptor, is_own=True).encode())
+    _extend_books_config(books_dir / "books.toml", [] if follows_feed else [descriptor.name], host)
     return {**endpoint, "certificate": "books/keys/tls.crt"}
 
 

@@ -173,9 +173,11 @@ def create_party(folder: PartyFolder, options: DescriptorOptions) -> PartyDescri
     if party.holds_governor_key:
         governor_key, encryption_key = _provide_governor_keys(folder)
     signers = root_keys if governor_key is None else [*root_keys, governor_key]
-    threshold = options.threshold or len(root_keys) // 2 + 1
+    majority = len(root_keys) // 2 + 1
+    threshold = options.threshold or majority
     _check_account_keys(signers, len(root_keys), threshold)
     create_issuer(folder.path / "tokens")
+    jwks = json.loads((folder.path / "tokens" / "jwks.json").read_bytes())
     descriptor = PartyDescriptor(
         format="tallystick/descriptor",
         version=1,
@@ -188,7 +190,7 @@ def create_party(folder: PartyFolder, options: DescriptorOptions) -> PartyDescri
         governor_key=None if governor_key is None else governor_key.key,
         encryption_key=encryption_key,
         node=None,
-        token_keys=json.dumps(json.loads((folder.path / "tokens" / "jwks.json").read_bytes())),
+        token_keys=json.dumps(jwks),
         identity_provider=options.identity_provider,
         signatures=(),
     )

@@ -16,9 +16,8 @@ if TYPE_CHECKING:
 
 def describe_charter(charter: Charter) -> Iterator[str]:
     """Yield the lines that state all terms of a charter."""
-    names = {GOVERNOR: JOINT_GOVERNOR_NAME} | {
-        party.participant: party.name for party in charter.parties
-    }
+    names = {party.participant: party.name for party in charter.parties}
+    names.setdefault(GOVERNOR, JOINT_GOVERNOR_NAME)
     yield (
         f"Network {charter.name!r}: engine {charter.engine}, protocol level {charter.level}, "
         f"created {format_timestamp(charter.created_ms)}"
@@ -34,15 +33,17 @@ def describe_charter(charter: Charter) -> Iterator[str]:
     for asset in charter.assets:
         cap = format_amount(asset.supply_cap_minor, asset.exponent)
         yield f"  {asset.code}: issued by {names[asset.issuer]}, up to {cap}"
-        for rule, label in ((1, "per payment"), (4, "per 24 hours")):
+        for rule_number, label in ((1, "per payment"), (4, "per 24 hours")):
             limits = ", ".join(
                 f"tier {entry.tier} {format_amount(entry.limit_minor, asset.exponent)}"
                 for entry in charter.rules
-                if (entry.rule, entry.asset) == (rule, asset.code)
+                if (entry.rule, entry.asset) == (rule_number, asset.code)
             )
             yield f"    limits {label}: {limits or 'none'}"
+    defaults = Parameters()
     for field in Parameters.__struct_fields__:
-        if (value := getattr(charter.parameters, field)) != getattr(Parameters(), field):
+        value = getattr(charter.parameters, field)
+        if value != getattr(defaults, field):
             yield f"  {field}: {value}"
     yield f"Charter fingerprint: {format_fingerprint(charter.digest)}"
 

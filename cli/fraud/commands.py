@@ -117,10 +117,10 @@ def run(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
         signer = None
         if settings.keystore is not None:
             signer = load_signer(settings.keystore, settings.password_file)
-        code = run_fraud(settings, signer, on_ready)
+        exit_code = run_fraud(settings, signer, on_ready)
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))
-    raise typer.Exit(code)
+    raise typer.Exit(exit_code)
 
 
 @fraud_app.command("train", cls=CommandWithEarlierFlags)
@@ -169,13 +169,15 @@ def train(
         options = files.build_history_options(
             columns, asset, time_zone, date_order, encoding, skip_bad_rows
         )
-        settings, signer = load_settings(config), load_signer(keystore, password_file)
+        settings = load_settings(config)
+        signer = load_signer(keystore, password_file)
         # Training is slow, so check first that its result can be signed and recorded.
         check_signer(settings.keys, name, signer)
         read_approval_state(settings.models, settings.keys, settings.trusted_until)
         size = DatasetSize(days, people, populations)
         # An earlier release had only version 1, and its commands must give the same scores.
-        version = features or (2 if history or settings.thresholds or settings.customers else 1)
+        default_version = 2 if history or settings.thresholds or settings.customers else 1
+        version = features or default_version
         real_examples = _load_real_examples(settings, ledger, history, options, before)
         examples, source = combine_training_data(
             None if no_synthetic else size, seed, version, *real_examples
@@ -215,9 +217,8 @@ def _load_real_examples(
     ledger_examples = file_examples = None
     if history is not None:
         payments = read_history(history, options, load_feature_settings(settings))
-        file_examples = build_history_examples(
-            payments, parse_start_time(before, options) if before else None
-        )
+        before_ms = parse_start_time(before, options) if before else None
+        file_examples = build_history_examples(payments, before_ms)
     if ledger:
         ledger_examples = query_books(
             settings,
@@ -358,16 +359,12 @@ def status(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     health, reported_ms = report
     silent_s = time.time_ns() // 1_000_000_000 - reported_ms // 1_000
     is_silent = silent_s * 1_000 > UNRESPONSIVE_AFTER_MS
-    silence_warning = [
-        f"The service has not reported for {silent_s} s. Last known status:"
-    ] * is_silent
-    print_result(
-        as_json,
-        msgspec.to_builtins(health) | {"silent": is_silent},
-        *silence_warning,
-        *_format_health(health),
-    )
-    raise typer.Exit(int(is_silent or health.is_score_drift or bool(health.drifted)))
+    lines = _format_health(health)
+    if is_silent:
+        lines.insert(0, f"The service has not reported for {silent_s} s. Last known status:")
+    print_result(as_json, msgspec.to_builtins(health) | {"silent": is_silent}, *lines)
+    has_drift = health.is_score_drift or health.drifted
+    raise typer.Exit(1 if is_silent or has_drift else 0)
 
 
 @fraud_app.command("replay")
@@ -376,16 +373,14 @@ def replay(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     any feature or score differs.
     """
     from tallystick.services.books.database.cursor import decode_position
-    from tallystick.services.fraud import replay as replaying
+    from tallystick.services.fraud.replay import make_model_loader, replay_scores
     from tallystick.services.fraud.settings_log import SettingsLog
 
     try:
         settings = load_settings(config)
-        model_loader = replaying.make_model_loader(settings.models)
+        model_loader = make_model_loader(settings.models)
         log = SettingsLog(settings.settings_log)
-        result = query_books(
-            settings, lambda books: replaying.replay_scores(books, model_loader, log)
-        )
+        result = query_books(settings, lambda books: replay_scores(books, model_loader, log))
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))
     if not result.payments and not result.differ:
@@ -403,7 +398,7 @@ def replay(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     )
     document = {"payments": result.payments, "models": result.models, "differ": mismatches}
     print_result(as_json, document, *(lines or [success_message]))
-    raise typer.Exit(int(bool(mismatches)))
+    raise typer.Exit(1 if mismatches else 0)
 
 
 def _format_health(health: "Health") -> list[str]:
@@ -416,10 +411,10 @@ def _format_health(health: "Health") -> list[str]:
         "is normal."
     )
     if health.shadow:
-        lines.append(
-            f"Shadow model {health.shadow[:12]} rates {health.shadow_odd_per_mille / 10} % as anomalous."
-        )
-    lines += ["Drift: far more payments are anomalous than expected."] * health.is_score_drift
+        shadow_percent = health.shadow_odd_per_mille / 10
+        lines.append(f"Shadow model {health.shadow[:12]} rates {shadow_percent} % as anomalous.")
+    if health.is_score_drift:
+        lines.append("Drift: far more payments are anomalous than expected.")
     lines += [
         f"Drift: {feature.words} (stability index {feature.index / 100})."
         for feature in health.drifted
@@ -441,6 +436,7 @@ def _record_decision(
     password_file: Path | None,
     as_json: bool,
 ) -> None:
+    """Sign and record the approval or rollback of a model, and print the new state."""
     from tallystick.services.fraud.model_approval import record_decision
     from tallystick.services.fraud.models.model_store import load_model
 

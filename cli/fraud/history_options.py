@@ -2,7 +2,7 @@
 
 from enum import StrEnum
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import typer
 
@@ -139,12 +139,18 @@ def build_history_options(
     def report_skipped_row(message: str) -> None:
         typer.echo(f"skipped {message}", err=True)
 
+    def report_warning(message: str) -> None:
+        typer.echo(f"warning: {message}", err=True)
+
+    order: Literal["", "dmy", "mdy"] = ""
+    if date_order is not None:
+        order = "dmy" if date_order is DayOrder.DMY else "mdy"
     return HistoryOptions(
         parse_column_options(columns),
         asset,
         time_zone,
-        "" if date_order is None else "dmy" if date_order is DayOrder.DMY else "mdy",
+        order,
         encoding,
         report_skipped_row if skip_bad_rows else None,
-        lambda message: typer.echo(f"warning: {message}", err=True),
+        report_warning,
     )

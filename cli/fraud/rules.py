@@ -74,10 +74,10 @@ def variables(as_json: Json = False) -> None:
         }
         for name, variable in VARIABLES.items()
     }
-    lines = (
-        f"{name:<21}{variable.unit.name.lower():<10}{variable.label}{' (outgoing only)' * variable.is_outgoing_only}"
-        for name, variable in sorted(VARIABLES.items())
-    )
+    lines = []
+    for name, variable in sorted(VARIABLES.items()):
+        suffix = " (outgoing only)" if variable.is_outgoing_only else ""
+        lines.append(f"{name:<21}{variable.unit.name.lower():<10}{variable.label}{suffix}")
     print_result(as_json, document, *lines)
 
 
@@ -225,6 +225,7 @@ def status(config: Config = DEFAULT_CONFIG, bank: Bank = None, as_json: Json = F
 
 
 def _print_status(as_json: bool, store: "RuleStore", *advice: str) -> None:
+    """Print a bank's active and proposed monitoring rules, followed by `advice`."""
     approval = store.read_state()
     document: dict[str, object] = {"bank": store.bank, "last": approval.last}
     lines = [] if approval.active else [f"Bank {store.bank} has no active monitoring rules."]
@@ -237,7 +238,8 @@ def _print_status(as_json: bool, store: "RuleStore", *advice: str) -> None:
             document[state] = {"version": version, "author": author, "file": path, "rules": actions}
             lines += [f"{version[:12]}: {state}; written by {author}", f"  file: {path}"]
             lines += [f"  {rule}: {action}" for rule, action in actions.items()]
-    lines += [f"last decision: {approval.last}"] if approval.last else []
+    if approval.last:
+        lines.append(f"last decision: {approval.last}")
     print_result(as_json, document, *lines, *advice)
 
 

@@ -73,14 +73,14 @@ def import_(
         fail(as_json, "a list's name must not contain spaces, for example --name eu")
 
     async def store_list(
-        books: "Books", number: int, _: "FraudConfig"
+        books: "Books", bank_id: int, _: "FraudConfig"
     ) -> "tuple[ListVersion, bool, tuple[str, ...]]":
         parsed_list = READERS[list_format](path)
         list_name = name.strip().lower() or list_format.value
-        stored = await books.database.write_durably(
-            import_list, number, list_name, parsed_list, unix_ms(), force=force
+        version, is_new = await books.database.write_durably(
+            import_list, bank_id, list_name, parsed_list, unix_ms(), force=force
         )
-        return *stored, parsed_list.warnings
+        return version, is_new, parsed_list.warnings
 
     version, is_new, warnings = _run_for_bank(
         config, bank, as_json, store_list, "Nothing was imported."
@@ -110,10 +110,10 @@ def embargo(
     """
     from tallystick.services.fraud.screening.embargoes import read_embargoes, replace_embargoes
 
-    async def update_embargoes(books: "Books", number: int, _: "FraudConfig") -> list[str]:
+    async def update_embargoes(books: "Books", bank_id: int, _: "FraudConfig") -> list[str]:
         if countries:
-            await books.database.write_durably(replace_embargoes, number, countries, unix_ms())
-        return await books.database.read(read_embargoes, number)
+            await books.database.write_durably(replace_embargoes, bank_id, countries, unix_ms())
+        return await books.database.read(read_embargoes, bank_id)
 
     codes = _run_for_bank(config, bank, as_json, update_embargoes)
     print_result(
@@ -131,8 +131,8 @@ def remove(
     """Take a list out of force. Its hits and their alerts are kept."""
     from tallystick.services.fraud.screening.list_import import remove_list
 
-    async def deactivate_list(books: "Books", number: int, _: "FraudConfig") -> None:
-        await books.database.write_durably(remove_list, number, name.strip().lower(), unix_ms())
+    async def deactivate_list(books: "Books", bank_id: int, _: "FraudConfig") -> None:
+        await books.database.write_durably(remove_list, bank_id, name.strip().lower(), unix_ms())
 
     _run_for_bank(config, bank, as_json, deactivate_list)
     print_result(as_json, {"removed": name}, f"{name} is no longer in force.")
@@ -163,13 +163,15 @@ def status(
             )
         versions = await books.database.read(list_versions, bank_id, ended=history)
         gaps = await describe_coverage_gaps(books, bank_id)
-        return await books.database.read(read_bank_status, bank_id), versions, unnamed_count, gaps
+        bank_status = await books.database.read(read_bank_status, bank_id)
+        return bank_status, versions, unnamed_count, gaps
 
     screening_status, versions, unnamed_count, gaps = _run_for_bank(
         config, bank, as_json, read_status
     )
     problem = screening_status.describe_problem(unix_ms())
     lists = list(map(_list_version_to_json, versions))
+    hit_counts = ", ".join(f"{count:,} {state}" for state, count in screening_status.hits.items())
     print_result(
         as_json,
         {
@@ -182,12 +184,12 @@ def status(
         },
         *map(_format_list_version, versions),
         problem or "The whole directory has been screened against the lists in force.",
-        f"Hits: {', '.join(f'{count:,} {state}' for state, count in screening_status.hits.items())}.",
+        f"Hits: {hit_counts}.",
         f"Accounts that cannot be screened because the directory has no name: {unnamed_count:,}.",
         *(f"warning: {warning}" for warning in _list_stale_warnings(versions)),
         *(f"warning: {gap} See `tallystick compliance check`." for gap in gaps),
     )
-    raise typer.Exit(int(bool(problem)))
+    raise typer.Exit(1 if problem else 0)
 
 
 @screening_app.command("check")
@@ -232,11 +234,8 @@ def check(
         | {"fingerprint": match.fingerprint.hex(), "details": dict(match.details)}
         for match in matches
     ]
-    print_result(
-        as_json,
-        {"matches": documents},
-        *(map(_strip_control_chars, lines) if lines else ["No match."]),
-    )
+    printable_lines = [_strip_control_chars(line) for line in lines] or ["No match."]
+    print_result(as_json, {"matches": documents}, *printable_lines)
     raise typer.Exit(EXIT_HIT if matches else 0)
 
 
@@ -279,9 +278,9 @@ def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False)
     amounts = _run_for_bank(config, bank, as_json, read_blocked_amounts)
     documents = list(map(_blocked_amount_to_json, amounts))
     lines = []
-    for blocked, document in zip(amounts, documents, strict=True):
+    for amount, document in zip(amounts, documents, strict=True):
         lines.append("{step:8}{amount} {asset} on account {account}".format_map(document))
-        lines += [f"        {line}" for line in _format_next_steps(blocked)]
+        lines += [f"        {line}" for line in _format_next_steps(amount)]
     print_result(as_json, {"payments": documents}, *(lines or ["No amount is blocked by a hit."]))
 
 
@@ -349,39 +348,36 @@ def evaluate(
         ("cross_validated", "Cross-validated, tuned for F1", report.cross_validated),
         ("high_recall", "Cross-validated, tuned for recall 0.95", report.high_recall),
     )
-    missed = [pair._asdict() | {"score": score} for pair, score in report.missed]
-    print_result(
-        as_json,
-        {key: metrics._asdict() | {"f1": metrics.f1} for key, _, metrics in results}
-        | {"missed": missed},
-        *(
-            f"{label}: precision {metrics.precision:.3f}, recall {metrics.recall:.3f}, F1 {metrics.f1:.3f}"
-            for _, label, metrics in results
-        ),
-        f"Missed at threshold {threshold}: {len(missed)}",
-        *(
-            _strip_control_chars(
-                f"  line {missed_pair.line}, score {score}: {missed_pair.screened} / {missed_pair.listed}"
-            )
-            for missed_pair, score in report.missed
-        ),
-    )
+    document: dict[str, object] = {}
+    lines = []
+    for key, label, metrics in results:
+        document[key] = metrics._asdict() | {"f1": metrics.f1}
+        lines.append(
+            f"{label}: precision {metrics.precision:.3f}, recall {metrics.recall:.3f}, "
+            f"F1 {metrics.f1:.3f}"
+        )
+    document["missed"] = [pair._asdict() | {"score": score} for pair, score in report.missed]
+    lines.append(f"Missed at threshold {threshold}: {len(report.missed)}")
+    for pair, score in report.missed:
+        line = f"  line {pair.line}, score {score}: {pair.screened} / {pair.listed}"
+        lines.append(_strip_control_chars(line))
+    print_result(as_json, document, *lines)
 
 
 def _run_for_bank(
     config: Path,
     bank: str,
     as_json: bool,
-    work: "Callable[[Books, int, FraudConfig], Awaitable[T]]",
+    operation: "Callable[[Books, int, FraudConfig], Awaitable[T]]",
     consequence: str = "",
 ) -> T:
-    """Run `work` with the books database and the bank's number, or exit with its error."""
+    """Run `operation` with the books database and the bank's number, or exit with its error."""
     from tallystick.services.fraud.screening.administration import check_tables, resolve_bank
 
     async def run_checked(books: "Books") -> T:
         bank_id = resolve_bank(await books.load_banks(), bank)
         await books.database.read(check_tables)
-        return await work(books, bank_id, settings)
+        return await operation(books, bank_id, settings)
 
     try:
         settings = load_settings(config)

@@ -74,19 +74,19 @@ def list_(
     Your token needs the scopes compliance and read:own.
     """
     with report_errors(json):
-        fetched = reader.run(
+        # Fetch one extra hit to detect whether there are more.
+        page = reader.run(
             lambda wallet: wallet.books.hits.listed(decided=decided, limit=limit + 1), key=False
         )
-        hits = fetched[:limit]
-        has_more = len(fetched) > limit
+        hits = page[:limit]
+        has_more = len(page) > limit
         if json:
             show_json({"hits": hits, "more": has_more})
         elif not hits:
             typer.echo("no hits" if decided else "no open hits")
         else:
-            show_table(
-                ("case", "hit", "state", "deadline", "lists", "name"), [*map(_format_hit_row, hits)]
-            )
+            columns = ("case", "hit", "state", "deadline", "lists", "name")
+            show_table(columns, [_format_hit_row(hit) for hit in hits])
             if has_more:
                 typer.echo(f"There are more than {limit:,} hits. Raise --limit to see them.")
 
@@ -114,7 +114,8 @@ def show(case: Case, hit: Hit, *, reader: Reader, json: Json = False) -> None:
             | _describe_pending_steps(screening_hit)
         )
         decisions = (
-            f"{format_timestamp(decision.time_ms)}  {decision.state} by {decision.officer}: {decision.reason}"
+            f"{format_timestamp(decision.time_ms)}  {decision.state} by {decision.officer}: "
+            f"{decision.reason}"
             for decision in screening_hit.decisions
         )
         facts = (f"{fact.label}: {fact.value}" for fact in screening_hit.facts)
@@ -166,6 +167,7 @@ def _decide_hit(
     decision: _Decision,
     json: bool,
 ) -> None:
+    """Clear or confirm a screening hit, and print what follows from the decision."""
     state, reason, reverse, no_freeze_reason = decision
 
     async def submit_decision(wallet: "Wallet") -> "ScreeningHit":

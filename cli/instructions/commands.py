@@ -158,14 +158,12 @@ def authorizations(*, holder: Holder, json: Json = False) -> None:
     Each is verified against its receipt.
     """
 
-    async def call(wallet: "Wallet") -> "Sequence[Authorization]":
+    async def fetch_authorizations(wallet: "Wallet") -> "Sequence[Authorization]":
         return await wallet.authorizations()
 
     with report_errors(json):
-        documents = [
-            build_authorization_document(authorization)
-            for authorization in holder.run(call, key=not holder.account)
-        ]
+        open_authorizations = holder.run(fetch_authorizations, key=not holder.account)
+        documents = [build_authorization_document(entry) for entry in open_authorizations]
         if json:
             show_json({"authorizations": documents})
             return

@@ -121,7 +121,7 @@ def _validate_file(file: Path, schemas: "Schemas | None") -> dict[str, Any]:
     except Unreadable as error:
         return result | {"error": error.sentence}
     except OSError as error:
-        return result | {"missing": True, "error": f"{convert_os_error(error).sentence}."}
+        return result | {"missing": True, "error": f"{convert_os_error(error).message}."}
     message_documents = [_build_message_document(message, schemas) for message in messages]
     return result | {
         "taken": all(document["taken"] for document in message_documents),
@@ -132,13 +132,13 @@ def _validate_file(file: Path, schemas: "Schemas | None") -> dict[str, Any]:
 def _build_message_document(message: "Message", schemas: "Schemas | None") -> dict[str, Any]:
     from tallystick.network.iso20022.messages import NAMESPACE
 
+    lacks_schema = schemas is not None and not schemas.has_namespace(NAMESPACE + message.name)
     return {
         "name": message.name,
         "line": message.line,
         "taken": not message.faults,
         "hash": None if message.faults else message.content_hash.hex(),
-        "unknown_to_schemas": schemas is not None
-        and not schemas.has_namespace(NAMESPACE + message.name),
+        "unknown_to_schemas": lacks_schema,
         "faults": [
             {
                 "element": error.element,
@@ -156,7 +156,7 @@ def _build_message_document(message: "Message", schemas: "Schemas | None") -> di
 def _show_validation_result(document: dict[str, Any]) -> None:
     """Print one file's validation result as text."""
     if document["error"]:
-        status = "cannot be read" if document["missing"] else _format_acceptance(False)
+        status = "cannot be read" if document["missing"] else _format_acceptance(is_accepted=False)
         typer.echo(f"{escape_controls(document['file'])} {status}")
         typer.echo(f"  {escape_controls(document['error'])}")
     for message in document["messages"]:

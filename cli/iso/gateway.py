@@ -39,10 +39,10 @@ def run_iso(config: Config, as_json: Json = False) -> None:
 
     try:
         settings = load_config(config)
-        code = run_gateway(settings, config, on_ready)
+        exit_code = run_gateway(settings, config, on_ready)
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))
-    raise typer.Exit(code)
+    raise typer.Exit(exit_code)
 
 
 def send_messages(

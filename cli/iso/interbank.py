@@ -74,19 +74,20 @@ def make_card(
             address, new_keys=new_keys, add_to=add_to, signer=signer
         )
 
-    card, file, missing_signatures = _run_with_gateway(config, create_descriptor, as_json)
-    lines = [
-        f"{file} is the descriptor of bank {card.bank}'s gateway at {card.url}.",
-        "Send it to the other banks. Each of them runs: tallystick iso trust FILE",
-    ]
+    descriptor, file, missing_signatures = _run_with_gateway(config, create_descriptor, as_json)
     if missing_signatures:
         lines = [
             f"{file} needs {missing_signatures} more signatures from the bank's root account.",
             f"Ask another key holder to run: tallystick iso descriptor --add-to {file}",
         ]
+    else:
+        lines = [
+            f"{file} is the descriptor of bank {descriptor.bank}'s gateway at {descriptor.url}.",
+            "Send it to the other banks. Each of them runs: tallystick iso trust FILE",
+        ]
     print_result(
         as_json,
-        _descriptor_to_json(card) | {"file": str(file), "missing": missing_signatures},
+        _descriptor_to_json(descriptor) | {"file": str(file), "missing": missing_signatures},
         *lines,
     )
 
@@ -109,14 +110,15 @@ def trust_card(
     async def trust_or_list(admin: "GatewayAdmin") -> "list[tuple[GatewayDescriptor, str]]":
         return await admin.known() if file is None else [await admin.trust_descriptor(file)]
 
-    trusted = _run_with_gateway(config, trust_or_list, as_json)
+    gateways = _run_with_gateway(config, trust_or_list, as_json)
     lines = [
-        f"bank {card.bank}, {name}: {card.url}, descriptor dated {_format_descriptor_date(card)}"
-        for card, name in trusted
+        f"bank {descriptor.bank}, {name}: {descriptor.url}, "
+        f"descriptor dated {_format_descriptor_date(descriptor)}"
+        for descriptor, name in gateways
     ]
     if file is not None:
         lines = [f"Now trusting {lines[0]}."]
-    documents = [_descriptor_to_json(card) | {"name": name} for card, name in trusted]
+    documents = [_descriptor_to_json(descriptor) | {"name": name} for descriptor, name in gateways]
     print_result(
         as_json, {"cards": documents}, *(lines or ["No other bank's gateway is trusted yet."])
     )
@@ -148,9 +150,9 @@ def prove_message(
 
 
 def _run_with_gateway(
-    config: Path, work: "Callable[[GatewayAdmin], Awaitable[T]]", as_json: bool
+    config: Path, operation: "Callable[[GatewayAdmin], Awaitable[T]]", as_json: bool
 ) -> T:
-    """Open the gateway's files and database and run `work` on them, exiting with a message on
+    """Open the gateway's files and database and run `operation` on them, exiting with a message on
     error.
     """
     import asyncio
@@ -160,7 +162,7 @@ def _run_with_gateway(
 
     async def run() -> T:
         async with open_gateway_admin(load_config(config)) as admin:
-            return await work(admin)
+            return await operation(admin)
 
     try:
         return asyncio.run(run())
@@ -170,9 +172,9 @@ def _run_with_gateway(
         fail(as_json, format_error(error))
 
 
-def _descriptor_to_json(card: "GatewayDescriptor") -> dict[str, object]:
-    return {"bank": card.bank, "address": card.url, "made_ms": card.made_ms}
+def _descriptor_to_json(descriptor: "GatewayDescriptor") -> dict[str, object]:
+    return {"bank": descriptor.bank, "address": descriptor.url, "made_ms": descriptor.made_ms}
 
 
-def _format_descriptor_date(card: "GatewayDescriptor") -> str:
-    return datetime.fromtimestamp(card.made_ms / 1000, UTC).strftime("%Y-%m-%d %H:%MZ")
+def _format_descriptor_date(descriptor: "GatewayDescriptor") -> str:
+    return datetime.fromtimestamp(descriptor.made_ms / 1000, UTC).strftime("%Y-%m-%d %H:%MZ")

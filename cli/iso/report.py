@@ -58,7 +58,8 @@ def report(
     from tallystick.network.iso20022.identifier_codes import find_bic_error, parse_typed_bic
     from tallystick.services.iso.report_files import write_reports
 
-    if kind[:8] not in KINDS:
+    message_type = kind[: len("camt.053")]  # without any version suffix
+    if message_type not in KINDS:
         raise typer.BadParameter(f"{kind} is not one of {', '.join(KINDS)}", param_hint="--kind")
     try:
         report_date = date.fromisoformat(day)
@@ -72,7 +73,9 @@ def report(
         raise typer.BadParameter(f"{bic} {bic_error}", param_hint="--bic")
     try:
         files = asyncio.run(
-            write_reports(config, account, report_date, kind[:8], folder, bic, datetime.now(UTC))
+            write_reports(
+                config, account, report_date, message_type, folder, bic, datetime.now(UTC)
+            )
         )
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))

@@ -46,8 +46,9 @@ def new(
             signer = _create_keystore(source, password_file, force, fast)
         else:
             signer = _create_token_key(source, password_file)
-        location = {"file" if isinstance(source, Path) else "key": str(source)}
-        _show_key({**location, "public_key": signer.key.hex(), "address": signer.address}, json)
+        label = "file" if isinstance(source, Path) else "key"
+        document = {label: str(source), "public_key": signer.key.hex(), "address": signer.address}
+        _show_key(document, json)
         if not json:
             typer.echo(
                 "hint:  To open an account for this key: tallystick account open --as BANK --key "

@@ -65,14 +65,15 @@ def back_up_ledger(
         encryption_note = "not encrypted, like the node's data: store it securely"
     else:
         encryption_note = (
-            f"encrypted with {encryption_key.source} (key id {encryption_key.id}): it cannot be restored without "
-            "that key"
+            f"encrypted with {encryption_key.source} (key id {encryption_key.id}): it cannot be "
+            "restored without that key"
         )
+    certifier = "a quorum" if manifest.height else "genesis"
     print_result(
         as_json,
         document,
         f"{destination}: {settings.name} up to height {manifest.height:,}, {manifest.rows:,} rows",
-        f"  state root {manifest.state_root}, certified by {'genesis' if not manifest.height else 'a quorum'}",
+        f"  state root {manifest.state_root}, certified by {certifier}",
         f"  {encryption_note}",
         "  it contains no keys, double-sign guard or votes; check it with `tallystick ledger verify`",
     )
@@ -81,6 +82,7 @@ def back_up_ledger(
 def _write_backup(
     settings: NodeConfig, open_writer: Callable[[], BackupWriter], token: Path | None
 ) -> Manifest:
+    """Copy the rows from the running node if there is a token, or else from its data directory."""
     if token is not None:
         if settings.role == "observer":
             raise OperationalError(

@@ -75,7 +75,7 @@ def repair(
             "than they keep blocks.",
         ),
     ] = False,
-    give_up_held: Annotated[
+    discard_pending: Annotated[
         bool,
         typer.Option(
             "--discard-pending",
@@ -97,7 +97,7 @@ def repair(
     """
     from tallystick.cli.ledger.repair import repair_ledger
 
-    repair_ledger(config, rebuild, snapshot, give_up_held, as_json, archive, key or ())
+    repair_ledger(config, rebuild, snapshot, discard_pending, as_json, archive, key or ())
 
 
 @ledger_app.command("backup")
@@ -135,7 +135,8 @@ def backup(
     from tallystick.cli.ledger.backup import back_up_ledger
     from tallystick.cli.ledger.backup_retention import delete_old_backups, next_backup_folder
 
-    back_up_ledger(config, to if keep is None else next_backup_folder(to), token, key, as_json)
+    destination = to if keep is None else next_backup_folder(to)
+    back_up_ledger(config, destination, token, key, as_json)
     if keep is not None:
         try:
             delete_old_backups(to, keep)
@@ -175,7 +176,7 @@ def prune(
     archive: Annotated[
         Path, typer.Option("--archive", help="The archive directory. Created if it does not exist.")
     ],
-    back: Annotated[
+    should_restore: Annotated[
         bool, typer.Option("--restore", "--put-back", help="Restore blocks from the archive.")
     ] = False,
     key: KeyOption = None,
@@ -186,7 +187,7 @@ def prune(
     """
     from tallystick.cli.ledger.prune import prune_ledger
 
-    prune_ledger(config, archive, back, key or (), as_json)
+    prune_ledger(config, archive, should_restore, key or (), as_json)
 
 
 @ledger_app.command("compare")

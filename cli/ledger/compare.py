@@ -69,6 +69,7 @@ def _find_difference(
     key_sources: Sequence[str],
     display: ProgressDisplay,
 ) -> Difference:
+    """Open two ledgers, each given as a path or a node's URL, and compare them."""
     with ExitStack() as stack:
         sides: list[ComparedLedger] = []
         locations = {
@@ -131,11 +132,9 @@ class RemoteLedger:
         try:
             header = from_document(Header, HEADER, document["header"])
             result = from_document(Result, RESULT, document["result"])
-            certificate = (
-                None
-                if certificate_json is None
-                else from_document(Certificate, CERTIFICATE, certificate_json)
-            )
+            certificate = None
+            if certificate_json is not None:
+                certificate = from_document(Certificate, CERTIFICATE, certificate_json)
             body_ids = tuple([bytes.fromhex(hex_id) for hex_id in document["body_ids"]])
         except (Refused, ValueError, KeyError, TypeError) as error:
             raise OperationalError(f"{self.name}: block {height} cannot be read: {error}") from None
@@ -146,12 +145,12 @@ class RemoteLedger:
         receipt is unavailable.
         """
         outcomes: list[bytes] = []
-        for raw in bodies:
-            transaction = decode(raw)
+        for body in bodies:
+            transaction = decode(body)
             path = f"/v1/receipts/{transaction.account.hex()}/{transaction.id.hex()}"
             try:
                 receipt = receipt_from_bytes(
-                    self._client.read(f"{path}?body_id={body_id(raw).hex()}")
+                    self._client.read(f"{path}?body_id={body_id(body).hex()}")
                 )
             except (OperationalError, Refused):
                 return None

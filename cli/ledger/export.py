@@ -46,9 +46,8 @@ def export_tiles(folder: Path, client: NodeClient, genesis: Genesis) -> ExportRe
     """Update `folder` to the node's latest checkpoint. If `OperationalError` is raised, no file has
     been replaced.
     """
-    path = "/v1/checkpoints/latest"
-    encoded = client.read(path)
-    document = _verify_checkpoint_document(encoded, genesis, client)
+    checkpoint_json = client.read("/v1/checkpoints/latest")
+    document = _verify_checkpoint_document(checkpoint_json, genesis, client)
     height = document.checkpoint.statement.height
     note = parse_note(client.read(f"/v1/checkpoints/{height}?form=note"))
     head = document.checkpoint.statement.head(genesis)
@@ -69,14 +68,13 @@ def export_tiles(folder: Path, client: NodeClient, genesis: Genesis) -> ExportRe
     if log.root() != head.root:
         raise OperationalError("the block hashes do not match the checkpoint's root")
     folder.mkdir(parents=True, exist_ok=True)
-    files_written = sum(
-        _write_tile(folder, tile, tile.build_content(log, block_hashes))
-        for tile in iter_tiles(head.size, previous_size)
-    )
-    _write_atomically(folder / CHECKPOINT_JSON_FILE, encoded)
-    _write_atomically(
-        folder / CHECKPOINT_FILE, _merge_existing_signatures(folder, note).text().encode()
-    )
+    files_written = 0
+    for tile in iter_tiles(head.size, previous_size):
+        if _write_tile(folder, tile, tile.build_content(log, block_hashes)):
+            files_written += 1
+    _write_atomically(folder / CHECKPOINT_JSON_FILE, checkpoint_json)
+    merged_note = _merge_existing_signatures(folder, note)
+    _write_atomically(folder / CHECKPOINT_FILE, merged_note.text().encode())
     _delete_superseded_tiles(folder, head.size)
     return ExportResult(head.size, files_written)
 
@@ -106,9 +104,8 @@ def add_cosignatures(folder: Path, cosigned: bytes) -> int:
         raise OperationalError(
             f"the note would exceed the limit of {bounds.NOTE_LINES_MAX} signature lines"
         )
-    _write_atomically(
-        file, SignedNote(exported_note.head, exported_note.lines + new_lines).text().encode()
-    )
+    merged_note = SignedNote(exported_note.head, exported_note.lines + new_lines)
+    _write_atomically(file, merged_note.text().encode())
     return len(new_lines)
 
 
@@ -125,17 +122,17 @@ def _merge_existing_signatures(folder: Path, note: SignedNote) -> SignedNote:
 
 
 def _verify_checkpoint_document(
-    encoded: bytes, genesis: Genesis, client: NodeClient
+    checkpoint_json: bytes, genesis: Genesis, client: NodeClient
 ) -> CheckpointDocument:
     try:
-        document = document_from_bytes(encoded)
+        document = document_from_bytes(checkpoint_json)
         _fetch_epoch_steps(client, get_trust(genesis), get_start_epoch(document.epochs))
     except Refused as error:
         raise OperationalError(f"the node's checkpoint cannot be read: {error.detail}") from None
-    verdict = verify_checkpoint(document, genesis)
-    if verdict.failed is not None:
+    result = verify_checkpoint(document, genesis)
+    if result.failed is not None:
         raise OperationalError(
-            f"the node's checkpoint failed verification: {verdict.failed.sentence}"
+            f"the node's checkpoint failed verification: {result.failed.sentence}"
         )
     return document
 
@@ -171,17 +168,15 @@ def _read_exported_hashes(
         return [], 0
     try:
         head = parse_note(file.read_bytes()).head
-        statement = _verify_checkpoint_document(
-            (folder / CHECKPOINT_JSON_FILE).read_bytes(), genesis, client
-        ).checkpoint.statement
-        size = min(head.size, statement.height + 1)
-        block_hashes = [
-            bundle[offset + 2 : offset + ENTRY_BYTES]
-            for tile in iter_tiles(size)
-            if tile.level is None
-            for bundle in [(folder / tile.path).read_bytes()]
-            for offset in range(0, len(bundle), ENTRY_BYTES)
-        ]
+        checkpoint_json = (folder / CHECKPOINT_JSON_FILE).read_bytes()
+        document = _verify_checkpoint_document(checkpoint_json, genesis, client)
+        size = min(head.size, document.checkpoint.statement.height + 1)
+        block_hashes = []
+        for tile in iter_tiles(size):
+            if tile.level is None:  # a bundle of entries, each a two-byte length and a block hash
+                bundle = (folder / tile.path).read_bytes()
+                offsets = range(0, len(bundle), ENTRY_BYTES)
+                block_hashes += [bundle[offset + 2 : offset + ENTRY_BYTES] for offset in offsets]
     except (OSError, Refused) as error:
         raise OperationalError(
             f"{folder} is damaged ({error}); export to a new directory"

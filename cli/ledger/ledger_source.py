@@ -72,19 +72,19 @@ def locate_ledger(
         settings = load_config(config)
         genesis_file = read_genesis(settings.genesis)
         archive = settings.storage.archive
-        return LedgerLocation(settings.data, genesis_file, False, load_node_keys(settings), archive)
+        keys = load_node_keys(settings)
+        return LedgerLocation(settings.data, genesis_file, backup=False, keys=keys, archive=archive)
     folder = target or Path()
     if (folder / MANIFEST).is_file():
-        return LedgerLocation(
-            folder, read_genesis(genesis or folder / GENESIS), True, load_keys(key_sources)
-        )
+        genesis_file = read_genesis(genesis or folder / GENESIS)
+        return LedgerLocation(folder, genesis_file, backup=True, keys=load_keys(key_sources))
     if not (folder / "ledger").is_dir():
         raise OperationalError(f"{folder} does not contain a ledger, a backup or an archive")
     if genesis is None:
         raise OperationalError(
             f"--genesis is required: {folder} is verified against the network's genesis file"
         )
-    return LedgerLocation(folder, read_genesis(genesis), False, load_keys(key_sources))
+    return LedgerLocation(folder, read_genesis(genesis), backup=False, keys=load_keys(key_sources))
 
 
 def read_genesis(path: Path) -> Genesis:
@@ -111,7 +111,8 @@ def open_node_ledger(settings: NodeConfig, *, read_only: bool = False) -> Iterat
         if read_only:
             folder, lock = stack.enter_context(lock_for_reading(settings.data))
         else:
-            folder, lock = settings.data, lock_data_folder(settings.data)
+            folder = settings.data
+            lock = lock_data_folder(folder)
             stack.callback(lock.release)
         store = open_ledger(folder, load_node_keys(settings), lock)
         stack.callback(store.close)
@@ -145,6 +146,7 @@ def lock_for_reading(folder: Path) -> Iterator[tuple[Path, FolderLock]]:
         try:
             yield copy, lock
         except OperationalError as error:
+            # Name the user's directory in the message, not the temporary copy.
             raise OperationalError(str(error).replace(str(copy), str(folder))) from None
 
 

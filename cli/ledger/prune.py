@@ -46,8 +46,10 @@ def prune_ledger(
     if restore:
         document["lacking"] = list(result.missing_ranges)
     action = f"restored from {archive}" if restore else f"archived in {archive}"
-    reason = "their idempotency keys are still reserved, or they are within `keep_days`"
-    note = "" if result.blocks or restore else f"; no blocks are old enough to archive: {reason}"
+    note = ""
+    if not result.blocks and not restore:
+        reason = "their idempotency keys are still reserved, or they are within `keep_days`"
+        note = f"; no blocks are old enough to archive: {reason}"
     print_result(
         as_json,
         document,

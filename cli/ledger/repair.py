@@ -31,7 +31,7 @@ def repair_ledger(
     config: Path,
     rebuild: bool,
     snapshot: bool,
-    give_up_held: bool,
+    discard_pending: bool,
     as_json: bool,
     archive: Path | None = None,
     key_sources: Sequence[str] = (),
@@ -43,7 +43,7 @@ def repair_ledger(
     display = ProgressDisplay(as_json)
     configure_logging(settings.name, "error")  # keep logs out of the command's output
     try:
-        lock_data_folder(settings.data).release()
+        lock_data_folder(settings.data).release()  # raises if the node is running
         target = RepairTarget(
             settings.data,
             load_genesis(settings),
@@ -59,7 +59,7 @@ def repair_ledger(
                 display,
                 rebuild=rebuild,
                 snapshot=snapshot,
-                give_up_held=give_up_held,
+                discard_pending=discard_pending,
             )
         )
     except OperationalError as error:
@@ -84,11 +84,9 @@ def _open_archive(
     if folder is not None and not folder.is_dir():
         raise OperationalError(f"no such directory: {folder}")
     folder = folder or settings.storage.archive
-    return (
-        None
-        if folder is None
-        else Archive(folder, (*load_keys(key_sources), *load_node_keys(settings)))
-    )
+    if folder is None:
+        return None
+    return Archive(folder, (*load_keys(key_sources), *load_node_keys(settings)))
 
 
 async def _run_repair(
@@ -98,7 +96,7 @@ async def _run_repair(
     *,
     rebuild: bool,
     snapshot: bool,
-    give_up_held: bool,
+    discard_pending: bool,
 ) -> RepairResult:
     peers = PeerBlockFetcher(lambda: create_peer_connections(settings, WallClock()))
     try:
@@ -107,7 +105,7 @@ async def _run_repair(
             peers.request_blocks,
             progress,
             rebuild=rebuild,
-            give_up_held=give_up_held,
+            give_up_held=discard_pending,
             sources=peers.client,
             snapshot=snapshot,
         )
@@ -131,44 +129,41 @@ def _repair_result_to_json(result: RepairResult) -> dict[str, object]:
 
 
 def _format_repair_result(result: RepairResult, settings: NodeConfig) -> list[str]:
-    incomplete_lines = (
-        [
-            f"  {len(result.without):,} blocks starting at {result.without[0]:,} are stored without their transactions"
-        ]
-        if result.without
-        else []
-    )
-    if not result.rebuilt:
-        hint = (
-            "; use --rebuild to fetch them from the archive and from validators"
-            if incomplete_lines
-            else ""
+    incomplete_note = ""
+    if result.without:
+        incomplete_note = (
+            f"  {len(result.without):,} blocks starting at {result.without[0]:,} are stored "
+            "without their transactions"
         )
-        return [
-            f"{settings.data}: intact up to height {result.height:,}, nothing to repair",
-            *(line + hint for line in incomplete_lines),
-        ]
-    lines = (
-        [f"{len(result.findings):,} findings:", *format_findings(result.findings)]
-        if result.findings
-        else []
-    )
+    lines = []
+    if not result.rebuilt:
+        lines.append(f"{settings.data}: intact up to height {result.height:,}, nothing to repair")
+        if incomplete_note:
+            hint = "use --rebuild to fetch them from the archive and from validators"
+            lines.append(f"{incomplete_note}; {hint}")
+        return lines
+    if result.findings:
+        lines += [f"{len(result.findings):,} findings:", *format_findings(result.findings)]
     lines.append(
-        f"{settings.data}: rebuilt up to height {result.height:,}, state root {result.state_root.hex()}"
+        f"{settings.data}: rebuilt up to height {result.height:,}, "
+        f"state root {result.state_root.hex()}"
     )
     if result.fetched_heights:
         lines.append(
-            f"  {len(result.fetched_heights):,} blocks were fetched from peers, with their certificates"
+            f"  {len(result.fetched_heights):,} blocks were fetched from peers, with their "
+            "certificates"
         )
     lines += [f"  {message}" for message in result.lost_batches]
-    lines += [f"{line}: neither this node nor any validator has them" for line in incomplete_lines]
-    if result.unarchived_heights:
+    if incomplete_note:
+        lines.append(f"{incomplete_note}: neither this node nor any validator has them")
+    if heights := result.unarchived_heights:
         lines.append(
-            f"  {len(result.unarchived_heights):,} complete blocks starting at {result.unarchived_heights[0]:,} exist only in {result.old_ledger_folder}, below a block that no node has:"
-            " do not delete it"
+            f"  {len(heights):,} complete blocks starting at {heights[0]:,} exist only in "
+            f"{result.old_ledger_folder}, below a block that no node has: do not delete it"
         )
     elif result.old_ledger_folder is not None:
         lines.append(
-            f"  the previous ledger is in {result.old_ledger_folder}; delete it when you no longer need it"
+            f"  the previous ledger is in {result.old_ledger_folder}; delete it when you no "
+            "longer need it"
         )
     return lines

@@ -52,11 +52,9 @@ def verify_ledger(
         if target is not None and target.is_dir() and Archive(target).has_files:
             verify_archive(target, config, genesis, key_sources, display, as_json)
         location = locate_ledger(target, config, genesis, key_sources)
-        archive = (
-            None
-            if location.archive is None
-            else Archive(location.archive, _collect_keys(location, key_sources))
-        )
+        archive = None
+        if location.archive is not None:
+            archive = Archive(location.archive, _collect_keys(location, key_sources))
         with open_ledger_location(location) as (store, scratch):
             check_network(store, location.genesis)
             report = verify(store, location.genesis, parsed_depth, display, scratch=scratch)
@@ -93,10 +91,8 @@ def verify_archive(
     with ExitStack() as stack:
         if config is not None:
             location = locate_ledger(None, config, None)
-            archive, store = (
-                Archive(folder, _collect_keys(location, key_sources)),
-                stack.enter_context(open_ledger_location(location))[0],
-            )
+            archive = Archive(folder, _collect_keys(location, key_sources))
+            store, _ = stack.enter_context(open_ledger_location(location))
             report = check_archive(archive, location.genesis, store, display)
         elif genesis is not None:
             archive = Archive(folder, load_keys(key_sources))
@@ -163,27 +159,27 @@ def _report_to_json(report: Report, seconds: float) -> dict[str, object]:
 
 
 def _format_report(report: Report, folder: Path, seconds: float) -> list[str]:
-    count = len(report.findings) + report.left_out
-    heading = f"{folder}: height {report.height:,}, {report.rows:,} rows, depth {report.depth.name.lower()}"
-    rate = f"{report.blocks / seconds:,.0f} blocks/s" if report.blocks and seconds else ""
-    lines = [f"{heading}, {seconds:.1f} s" + (f" ({rate})" if rate else "")]
+    finding_count = len(report.findings) + report.left_out
+    heading = (
+        f"{folder}: height {report.height:,}, {report.rows:,} rows, "
+        f"depth {report.depth.name.lower()}, {seconds:.1f} s"
+    )
+    if report.blocks and seconds:
+        heading += f" ({report.blocks / seconds:,.0f} blocks/s)"
+    lines = [heading]
     if report.whole_from > 1:
         lines.append(
             f"transactions are available from height {report.whole_from:,}: the node was "
             "pruned or joined from a snapshot"
         )
-    if not count:
+    if not finding_count:
         return [*lines, "sound"]
-    lines += [f"{count:,} findings:", *format_findings(report.findings, report.left_out)]
+    lines += [f"{finding_count:,} findings:", *format_findings(report.findings, report.left_out)]
     if report.exit_code == EXIT_DAMAGED:
-        return [
-            *lines,
-            "run `tallystick ledger repair` to rebuild the ledger from certified blocks",
-        ]
-    return [
-        *lines,
-        (
+        advice = "run `tallystick ledger repair` to rebuild the ledger from certified blocks"
+    else:
+        advice = (
             "re-executing certified blocks gives a different result: do not repair; run "
             "`tallystick ledger compare` with another node"
-        ),
-    ]
+        )
+    return [*lines, advice]

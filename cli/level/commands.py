@@ -88,16 +88,15 @@ def show(reader: Reader, json: Json = False) -> None:
             show_json(_build_level_document(network))
         else:
             _print_level(network)
-    raise typer.Exit(
-        EXIT_OK if any(node.error is None for node in network.nodes) else EXIT_UNREACHABLE
-    )
+    is_reachable = any(node.error is None for node in network.nodes)
+    raise typer.Exit(EXIT_OK if is_reachable else EXIT_UNREACHABLE)
 
 
 @app.command()
 @expand_option_groups
 def ready(
     level: Level = None,
-    given: ReadyFiles = None,
+    ready_files: ReadyFiles = None,
     out: Annotated[
         Path | None,
         typer.Option(
@@ -124,10 +123,10 @@ def ready(
         raise typer.BadParameter("specify either LEVEL or --latest")
 
     async def fetch_readiness(wallet: "Wallet") -> "list[Readiness]":
-        answers = read_readiness_files(given)
+        signatures = read_readiness_files(ready_files)
         if level is None:
-            return await collect_latest_readiness(wallet, answers)
-        return [await wallet.collect_readiness(level, answers)]
+            return await collect_latest_readiness(wallet, signatures)
+        return [await wallet.collect_readiness(level, signatures)]
 
     with report_errors(json):
         if out is not None:
@@ -192,7 +191,7 @@ def raise_(
     latest: Annotated[
         bool, typer.Option("--latest", help="Perform every missing upgrade, one level at a time.")
     ] = False,
-    given: ReadyFiles = None,
+    ready_files: ReadyFiles = None,
     *,
     sender: Sending,
 ) -> None:
@@ -217,11 +216,13 @@ def raise_(
 
     async def upgrade_network(wallet: "Wallet") -> "Outcome":
         if level is None:
-            raise typer.Exit(await upgrade_to_latest(wallet, read_readiness_files(given), sender))
-        answers = read_readiness_files(given)
+            raise typer.Exit(
+                await upgrade_to_latest(wallet, read_readiness_files(ready_files), sender)
+            )
+        signatures = read_readiness_files(ready_files)
         await warn_of_outdated_clients(wallet, level)
         try:
-            return await send_upgrade(wallet, level, answers, sender.id, sender.timeout_s)
+            return await send_upgrade(wallet, level, signatures, sender.id, sender.timeout_s)
         except ValidatorsNotReady as error:
             exit_with_error(error, sender.json, EXIT_REJECTED)
 
@@ -289,7 +290,7 @@ def _build_level_document(network: "NetworkLevel") -> dict[str, Any]:
             "release": node.release or None,
             "knows": node.knows,
             "votes": node.votes,
-            "error": None if node.error is None else node.error.sentence,
+            "error": None if node.error is None else node.error.message,
         }
         for node in network.nodes
     ]
@@ -313,7 +314,7 @@ def _print_level(network: "NetworkLevel") -> None:
     show_table(("node", "release", "max level", ""), rows)
     for node in network.nodes:
         if node.error is not None:
-            typer.echo(escape_controls(f"{node.name}: {node.error.sentence}"))
+            typer.echo(escape_controls(f"{node.name}: {node.error.message}"))
     next_level = network.level + 1
     if network.newest < next_level:
         typer.echo("no node supports a higher level")
@@ -328,27 +329,23 @@ def _print_next_level(network: "NetworkLevel", level: int) -> None:
     from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES
 
     typer.echo(f"\nlevel {level} adds:")
-    for feature in LEVEL_FEATURES.get(
-        level, ("unknown to this release; see the release notes of the newer one",)
-    ):
+    unknown_features = ("unknown to this release; see the release notes of the newer one",)
+    for feature in LEVEL_FEATURES.get(level, unknown_features):
         typer.echo(f"  - {feature}")
-    supporting = network.knowing(level)
-    outdated = [node.name for node in network.nodes if node.error is None and node.knows < level]
-    if outdated:
+    ready_count = len(network.knowing(level))
+    outdated_names = [
+        node.name for node in network.nodes if node.error is None and node.knows < level
+    ]
+    if outdated_names:
         typer.echo(
             "\nthese nodes would stop at the upgrade until a newer release is installed: "
-            f"{', '.join(outdated)}"
+            f"{', '.join(outdated_names)}"
         )
-    if len(supporting) < network.wanted:
-        typer.echo(
-            f"{len(supporting)} of {network.members} validators support level {level}; the upgrade "
-            f"requires {network.wanted}"
-        )
+    summary = f"{ready_count} of {network.members} validators support level {level}"
+    if ready_count < network.wanted:
+        typer.echo(f"{summary}; the upgrade requires {network.wanted}")
     else:
-        typer.echo(
-            f"\n{len(supporting)} of {network.members} validators support level {level}, enough to "
-            "upgrade"
-        )
+        typer.echo(f"\n{summary}, enough to upgrade")
         typer.echo(_describe_fault_tolerance(network.survives(level)))
         typer.echo("next: tallystick network level raise --latest --as GOVERNOR")
 
@@ -369,4 +366,6 @@ def _format_release(node: "NodeLevel") -> str:
 
 
 def _format_role(node: "NodeLevel") -> str:
-    return "" if node.error is not None else "member" if node.votes else "observer"
+    if node.error is not None:
+        return ""
+    return "member" if node.votes else "observer"

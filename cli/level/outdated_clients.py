@@ -27,7 +27,8 @@ def describe_clients(report: "OutdatedClients", genesis: "Genesis") -> Iterator[
         yield "no server listed its clients"
     elif not report.clients:
         servers = "not all servers could be checked; the others" if report.gaps else "the servers"
-        yield f"{servers} saw no client below level {report.level} since {format_timestamp(report.since_ms)}"
+        since = format_timestamp(report.since_ms)
+        yield f"{servers} saw no client below level {report.level} since {since}"
     else:
         yield (
             f"these clients may not understand level {report.level} "

@@ -30,7 +30,7 @@ from tallystick.cli.wallet_support.output import (
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.submission import Sender
 from tallystick.common.atomic_files import write_output
-from tallystick.wallet.errors import BadFile, NotSent, NotTaken, WalletError
+from tallystick.wallet.errors import BadFile, NotAccepted, NotSent, WalletError
 
 if TYPE_CHECKING:
     from tallystick.network.wire.eip712 import Digester
@@ -50,14 +50,14 @@ class ValidatorsNotReady(WalletError):
 async def send_upgrade(
     wallet: "Wallet",
     level: int,
-    answers: "Sequence[ReadyAnswer]",
+    signatures: "Sequence[ReadyAnswer]",
     id_: str,
     timeout_s: float | None,
 ) -> "Outcome":
     """Collect readiness signatures for `level`, send the upgrade and return its outcome."""
     from tallystick.wallet.core.outcomes import is_final
 
-    readiness = await wallet.collect_readiness(level, answers)
+    readiness = await wallet.collect_readiness(level, signatures)
     if not readiness.enough:
         raise _not_ready_error(readiness, get_validator_names(wallet))
     pending_file = PendingUpgradeFile(level, wallet.digester)
@@ -65,7 +65,7 @@ async def send_upgrade(
         outcome = await wallet.raise_level(
             readiness, id=id_, timeout_s=timeout_s, keep=pending_file.write
         )
-    except NotTaken:
+    except NotAccepted:
         pending_file.delete()
         raise
     if is_final(outcome):
@@ -101,48 +101,50 @@ async def _report_avoidable_rules(wallet: "Wallet") -> None:
 
 
 async def collect_latest_readiness(
-    wallet: "Wallet", given: "Sequence[ReadyAnswer]" = ()
+    wallet: "Wallet", signatures: "Sequence[ReadyAnswer]" = ()
 ) -> "list[Readiness]":
     """Return the validators' readiness for each level that the network has not reached."""
     import asyncio
 
     current, latest = await _fetch_level_range(wallet)
     levels = range(current + 1, latest + 1)
-    return await asyncio.gather(*(wallet.collect_readiness(level, given) for level in levels))
+    return await asyncio.gather(*(wallet.collect_readiness(level, signatures) for level in levels))
 
 
 async def upgrade_to_latest(
-    wallet: "Wallet", answers: "Sequence[ReadyAnswer]", sender: Sender
+    wallet: "Wallet", signatures: "Sequence[ReadyAnswer]", sender: Sender
 ) -> int:
     """Upgrade the network one protocol level at a time until it reaches the latest level. Print
     each outcome and return the exit code.
 
     Stops at the first upgrade that does not settle. With `--approvals`, sends nothing.
     """
-    current, latest = await _fetch_level_range(wallet)
-    if current < latest:
-        await warn_of_outdated_clients(wallet, latest)
-    if current < latest and sender.wallet_options.approvals is not None:
-        signed_levels = {answer.level for answer in answers}
-        last = current + 1
-        while last < latest and last + 1 in signed_levels:
-            last += 1
-        next_step = "; run this command again after it has settled" if last < latest else ""
-        typer.echo(f"preparing the upgrade to level {last} of {latest}{next_step}", err=True)
-        if last > current + 1:
-            levels = (await collect_latest_readiness(wallet, answers))[: last - current]
+    current_level, latest_level = await _fetch_level_range(wallet)
+    if current_level < latest_level:
+        await warn_of_outdated_clients(wallet, latest_level)
+    if current_level < latest_level and sender.wallet_options.approvals is not None:
+        signed_levels = {signature.level for signature in signatures}
+        target = current_level + 1
+        while target < latest_level and target + 1 in signed_levels:
+            target += 1
+        next_step = "; run this command again after it has settled" if target < latest_level else ""
+        message = f"preparing the upgrade to level {target} of {latest_level}{next_step}"
+        typer.echo(message, err=True)
+        upgrade_count = target - current_level
+        if upgrade_count > 1:
+            levels = (await collect_latest_readiness(wallet, signatures))[:upgrade_count]
             await _write_upgrade_approvals(wallet, levels, sender, sender.wallet_options.approvals)
             return EXIT_OK
 
     async def send_level(level: int) -> "Outcome":
         id_ = _derive_upgrade_id(sender.id, level)
-        return await send_upgrade(wallet, level, answers, id_, sender.timeout_s)
+        return await send_upgrade(wallet, level, signatures, id_, sender.timeout_s)
 
-    if current == latest and not sender.json:
-        typer.echo(f"the network is already at the latest protocol level ({latest})")
-    exit_code = await _send_in_order(wallet, current, latest, send_level, sender.json)
-    if current < latest and not sender.json:
-        typer.echo(f"the network is now at the latest protocol level ({latest})")
+    if current_level == latest_level and not sender.json:
+        typer.echo(f"the network is already at the latest protocol level ({latest_level})")
+    exit_code = await _send_in_order(wallet, current_level, latest_level, send_level, sender.json)
+    if current_level < latest_level and not sender.json:
+        typer.echo(f"the network is now at the latest protocol level ({latest_level})")
     return exit_code
 
 
@@ -156,14 +158,15 @@ async def send_approved_upgrades(
     from tallystick.wallet.reads.protocol_level import wait_for_lagging_nodes
 
     transactions = {get_level(upgrade): build_signed_transaction(upgrade) for upgrade in upgrades}
-    current, _ = await _fetch_level_range(wallet)
-    last = max(transactions)
-    if current + 1 < min(transactions):
+    current_level, _ = await _fetch_level_range(wallet)
+    target_level = max(transactions)
+    if current_level + 1 < min(transactions):
         raise BadFile(
-            f"the file starts at level {min(transactions)}, but the network is at level {current}"
+            f"the file starts at level {min(transactions)}, but the network is at level "
+            f"{current_level}"
         )
-    if current < last:
-        await warn_of_outdated_clients(wallet, last)
+    if current_level < target_level:
+        await warn_of_outdated_clients(wallet, target_level)
 
     async def send_level(level: int) -> "Outcome":
         await wait_for_lagging_nodes(wallet.endpoints, level - 1)
@@ -172,27 +175,27 @@ async def send_approved_upgrades(
             await report_next_steps(wallet, level)
         return outcome
 
-    exit_code = await _send_in_order(wallet, current, last, send_level, json)
+    exit_code = await _send_in_order(wallet, current_level, target_level, send_level, json)
     if not json:
-        typer.echo(f"the network is at protocol level {max(current, last)}")
+        typer.echo(f"the network is at protocol level {max(current_level, target_level)}")
     return exit_code
 
 
 async def _send_in_order(
     wallet: "Wallet",
-    current: int,
-    last: int,
+    current_level: int,
+    target_level: int,
     send_level: "Callable[[int], Awaitable[Outcome]]",
     json: bool,
 ) -> int:
-    """Send the upgrades from level `current` to `last`, print them and return the exit code.
+    """Send the upgrades up to `target_level`, print them and return the exit code.
 
     Without `json`, exits at the first upgrade that does not settle.
     """
     upgrades: list[dict[str, Any]] = []
-    report = {"level": current, "latest": last, "upgrades": upgrades}
+    report = {"level": current_level, "latest": target_level, "upgrades": upgrades}
     exit_code = EXIT_OK
-    for level in range(current + 1, last + 1):
+    for level in range(current_level + 1, target_level + 1):
         try:
             outcome = await send_level(level)
         except WalletError as error:
@@ -288,9 +291,8 @@ class PendingUpgradeFile:
         from tallystick.wallet.core import approvals
 
         file = Path(f"raise-{self._level}-{signed.reference.body_id.hex()[:8]}.json")
-        content = approvals.to_bytes(
-            approvals.from_signed_transaction(decode(signed.raw), self._digester)
-        )
+        approval = approvals.from_signed_transaction(decode(signed.raw), self._digester)
+        content = approvals.to_bytes(approval)
         try:
             write_output(file, content, private=True)
         except OSError as error:
@@ -320,17 +322,17 @@ def read_readiness_files(paths: Sequence[Path] | None) -> "tuple[ReadyAnswer, ..
     from tallystick.wallet.tabular.text_encoding import to_utf8
     from tallystick.wallet.transport.network_file import read_bounded
 
-    answers: list[ReadyAnswer] = []
+    signatures: list[ReadyAnswer] = []
     for path in paths or ():
         files = sorted(path.glob("[!.]*.json")) if path.is_dir() else [path]
         if not files:
             raise BadFile(f"{path} contains no readiness file (*.json)")
         for file in files:
             try:
-                answers += decode_readiness_file(to_utf8(read_bounded(file, FILE_BYTES_MAX)))
+                signatures += decode_readiness_file(to_utf8(read_bounded(file, FILE_BYTES_MAX)))
             except NotSent as error:
                 raise NotSent(error.reason, f"{file}: {error.detail}") from None
-    return tuple(answers)
+    return tuple(signatures)
 
 
 def get_validator_names(wallet: "Wallet") -> dict[int, str]:

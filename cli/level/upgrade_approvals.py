@@ -44,11 +44,11 @@ def read_approvals(file: Path, digester: "Digester") -> "list[Approval]":
     if not entries:
         return [approvals.from_bytes(content, digester)]
     series = [approvals.from_bytes(bytes(entry), digester) for entry in entries]
-    first = series[0]
-    for level, approval in enumerate(series, get_level(first)):
+    first_approval = series[0]
+    for level, approval in enumerate(series, get_level(first_approval)):
         if get_level(approval) != level:
             raise BadFile(f"{file}: the upgrades are not for consecutive levels")
-        if _get_signing_state(approval) != _get_signing_state(first):
+        if _get_signing_state(approval) != _get_signing_state(first_approval):
             raise BadFile(f"{file}: the upgrades differ in their account, approvers or signers")
     return series
 
@@ -62,19 +62,19 @@ def get_level(approval: "Approval") -> int:
 
 def show_upgrades(series: "Sequence[Approval]", json: bool) -> None:
     """Print the levels in an approval file, its deadline and its signers."""
-    first = series[0]
+    first_approval = series[0]
     levels = [get_level(approval) for approval in series]
     until_ms = min(approval.transaction.valid_until_ms for approval in series)
-    signers = [key.hex() for key, _ in first.signatures]
+    signers = [key.hex() for key, _ in first_approval.signatures]
     if json:
         show_json(
             {
                 "levels": levels,
                 "valid_until_ms": until_ms,
-                "threshold": first.threshold,
-                "keys": [key.hex() for key in first.keys],
+                "threshold": first_approval.threshold,
+                "keys": [key.hex() for key in first_approval.keys],
                 "signed_by": signers,
-                "missing": first.missing,
+                "missing": first_approval.missing,
             }
         )
         return
@@ -82,7 +82,7 @@ def show_upgrades(series: "Sequence[Approval]", json: bool) -> None:
         {
             "upgrade": f"protocol level {levels[0] - 1} to {levels[-1]}; this cannot be undone",
             "valid until": format_timestamp(until_ms),
-            "signatures": f"{len(signers)} of {first.threshold}",
+            "signatures": f"{len(signers)} of {first_approval.threshold}",
             "signed by": ", ".join(signers),
         }
     )

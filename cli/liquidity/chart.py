@@ -45,7 +45,8 @@ class _Axis(NamedTuple):
 
 def render_chart(day: PaymentDay, results: Sequence[LevelResult], summary: str) -> str:
     """Return the chart. A hollow point is a run that left payments unsettled."""
-    gross, netting = [result.gross for result in results], [result.netting for result in results]
+    gross = [result.gross for result in results]
+    netting = [result.netting for result in results]
     unit = 10**day.decimals
     liquidity = [run.provided_minor / unit for run in gross]
     x_axis = _Axis.from_range(min(liquidity), max(liquidity), LEFT, RIGHT)
@@ -69,31 +70,12 @@ def render_chart(day: PaymentDay, results: Sequence[LevelResult], summary: str) 
             LEFT, HEIGHT - 22, "Hollow points leave payments unsettled at the close.", MUTED_COLOUR
         ),
     ]
-    for tick in y_axis.ticks:
-        parts.append(f'<path d="M{LEFT} {y_axis.to_pixel(tick)}H{RIGHT}" stroke="{GRID_COLOUR}"/>')
-        parts.append(
-            _render_text(
-                LEFT - 10,
-                y_axis.to_pixel(tick) + 4,
-                _abbreviate_number(tick),
-                MUTED_COLOUR,
-                'text-anchor="end"',
-            )
-        )
-    parts += [
-        _render_text(
-            x_axis.to_pixel(tick),
-            BOTTOM + 22,
-            _abbreviate_number(tick),
-            MUTED_COLOUR,
-            'text-anchor="middle"',
-        )
-        for tick in x_axis.ticks
-    ]
-    for name, colour, runs, legend_x, dash in (
+    parts += _render_ticks(x_axis, y_axis)
+    series = (
         ("Gross settlement", GROSS_COLOUR, gross, RIGHT - 310, "7 4"),
         ("Queue and netting", NETTING_COLOUR, netting, RIGHT - 150, "none"),
-    ):
+    )
+    for name, colour, runs, legend_x, dash in series:
         stroke = f'stroke="{colour}" stroke-width="2.5" stroke-dasharray="{dash}" fill="none"'
         points = [
             (x_axis.to_pixel(run.provided_minor / unit), y_axis.to_pixel(run.delay_s / 60))
@@ -101,9 +83,23 @@ def render_chart(day: PaymentDay, results: Sequence[LevelResult], summary: str) 
         ]
         parts.append(f'<path d="M{legend_x} {TOP - 18}h26" {stroke}/>')
         parts.append(_render_text(legend_x + 32, TOP - 14, name, TEXT_COLOUR))
-        parts.append(f'<polyline points="{" ".join(f"{a},{b}" for a, b in points)}" {stroke}/>')
+        coordinates = " ".join(f"{x},{y}" for x, y in points)
+        parts.append(f'<polyline points="{coordinates}" {stroke}/>')
         parts += _render_markers(points, runs, colour)
     return "\n".join((*parts, "</svg>\n"))
+
+
+def _render_ticks(x_axis: _Axis, y_axis: _Axis) -> Iterator[str]:
+    """Yield the horizontal grid lines and the tick labels of both axes."""
+    for tick in y_axis.ticks:
+        y = y_axis.to_pixel(tick)
+        label = _abbreviate_number(tick)
+        yield f'<path d="M{LEFT} {y}H{RIGHT}" stroke="{GRID_COLOUR}"/>'
+        yield _render_text(LEFT - 10, y + 4, label, MUTED_COLOUR, 'text-anchor="end"')
+    for tick in x_axis.ticks:
+        x = x_axis.to_pixel(tick)
+        label = _abbreviate_number(tick)
+        yield _render_text(x, BOTTOM + 22, label, MUTED_COLOUR, 'text-anchor="middle"')
 
 
 def _render_markers(

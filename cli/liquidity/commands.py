@@ -100,9 +100,9 @@ def simulate_file(
         fail(as_json, f"{file}: {refusal.detail}")
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))
-    printable = "".join(char if char.isprintable() else " " for char in summary)
+    heading = "".join(char if char.isprintable() else " " for char in summary)
     document = report.results_to_json(payment_day, results, focus_bank)
-    print_result(as_json, document, printable, "", *report.format_table(payment_day, results))
+    print_result(as_json, document, heading, "", *report.format_table(payment_day, results))
 
 
 def _read_payment_file(
@@ -118,9 +118,8 @@ def _read_payment_file(
     options = DayOptions(parse_column_options(columns), order or "", opening)
     value_date = parse_date(day, options.date_order) if day else None
     with file.open("rb") as source:
-        payment_day = read_payment_day(
-            source.read(FILE_BYTES_MAX + 1), asset, value_date, sheet, options
-        )
+        content = source.read(FILE_BYTES_MAX + 1)
+    payment_day = read_payment_day(content, asset, value_date, sheet, options)
     for warning in payment_day.warnings:
         typer.echo(f"warning: {warning}", err=True)
     return payment_day

@@ -71,11 +71,13 @@ class SimulatedLedger:
     """A `StateReader` for banks that have no AML limits. Each pays from its root account."""
 
     def __init__(self, opening_minor: Sequence[int]) -> None:
-        self._genesis = genesis = _build_genesis(len(opening_minor))
+        """Start at the newest protocol level, and issue each bank's opening balance."""
+        genesis = _build_genesis(len(opening_minor))
+        self._genesis = genesis
         self._chain = chain_of(genesis_hash(genesis))
-        issuer, *self._roots = (
-            account_id(self._chain, participant.id, 0) for participant in Banks.of(genesis)
-        )
+        root_accounts = [account_id(self._chain, bank.id, 0) for bank in Banks.of(genesis)]
+        issuer = root_accounts[0]
+        self._roots = root_accounts[1:]
         self._accounts: dict[bytes, Account] = {}
         self._records: dict[bytes, bytes] = {}
         self._height = 0
@@ -93,7 +95,7 @@ class SimulatedLedger:
             for bank, amount_minor in enumerate(opening_minor)
             if amount_minor
         ]
-        reasons = collect_reasons(self.execute(issues, 0))
+        reasons = collect_reasons(self.execute(issues, elapsed_ms=0))
         invariant(not any(reasons), "an opening balance was not issued")
 
     def transfer(self, number: int, payment: DayPayment) -> Transfer:
@@ -182,6 +184,7 @@ def payment_number(transaction: Transaction) -> int:
 
 
 def _build_genesis(bank_count: int) -> Genesis:
+    """Return a genesis document with one issuer, `bank_count` banks and the highest limits."""
     return Genesis(
         version=1,
         name="liquidity simulation",

@@ -130,28 +130,25 @@ def read_payment_day(
     """
     options = options or DayOptions()
     table, header, column_indexes = _find_header(content, sheet, options.columns)
-    rows = list(
-        islice((row for row in table.rows() if row.number > header.number), PAYMENTS_MAX + 1)
-    )
+    data_rows = (row for row in table.rows() if row.number > header.number)
+    rows = list(islice(data_rows, PAYMENTS_MAX + 1))
     if len(rows) > PAYMENTS_MAX:
         raise _bad_field_error(
             f"the file has more than {PAYMENTS_MAX:,} rows; export one day at a time"
         )
     reader = _RowReader(table, header, column_indexes, options)
     rows = [row for row in rows if reader.is_payment(row)]
-    assets = sorted(
-        {normalize_bank_name(reader.get_cell(row, "asset")).upper() for row in rows} - {""}
-    )
+
+    def get_asset(row: Row) -> str:
+        return normalize_bank_name(reader.get_cell(row, "asset")).upper()
+
+    assets = sorted({get_asset(row) for row in rows} - {""})
     if not asset and len(assets) > 1:
         raise _bad_field_error(
             f"the file has several assets ({', '.join(assets[:10])}); pass --asset"
         )
     asset = asset.strip().upper() or "".join(assets)
-    rows = [
-        row
-        for row in rows
-        if normalize_bank_name(reader.get_cell(row, "asset")).upper() in ("", asset)
-    ]
+    rows = [row for row in rows if get_asset(row) in ("", asset)]
     payments = sorted(reader.read_payments(rows, asset, day), key=lambda payment: payment.time_ms)
     if not payments:
         description = f"{asset} payments".strip() + (f" on {day}" if day else "")
@@ -174,6 +171,7 @@ def normalize_bank_name(name: str) -> str:
 def _find_header(
     content: bytes, sheet: str, header_overrides: Mapping[str, str]
 ) -> tuple[Table, Row, dict[str, int]]:
+    """Return the table that holds the payments, its header row, and each field's column index."""
     if unknown := sorted(header_overrides.keys() - _COLUMNS.keys()):
         raise _bad_field_error(
             f"unknown field {unknown[0]!r} in --column; use {', '.join(_COLUMNS)}"
@@ -188,29 +186,25 @@ def _find_header(
                 column_indexes = find_columns(row.cells, _COLUMNS, header_overrides)
             except OperationalError as error:
                 raise _bad_field_error(f"row {row.number}: {error}") from None
-            has_banks = {
-                "payer",
-                "payee",
-            } <= column_indexes.keys() or "counterparty" in column_indexes
-            if (
-                has_banks
-                and {"amount", *required_columns} <= column_indexes.keys()
-                and column_indexes.keys() & {"time", "date"}
-            ):
+            fields = column_indexes.keys()
+            has_banks = {"payer", "payee"} <= fields or "counterparty" in fields
+            has_time = "time" in fields or "date" in fields
+            if has_banks and has_time and {"amount", *required_columns} <= fields:
                 candidates.append((table, row, column_indexes))
                 break
     if not candidates:
         headers = "".join(
             f", with {header_overrides[column]!r}" for column in sorted(required_columns)
         )
+        target = f"sheet {sheet!r} with a header row" if sheet else "header row"
         raise _bad_field_error(
-            f"no {f'sheet {sheet!r} with a ' if sheet else ''}header row was found{headers}; the "
-            "columns must be time, amount, and either payer and payee or counterparty. Name other "
-            "headers with --column FIELD=HEADER"
+            f"no {target} was found{headers}; the columns must be time, amount, and either payer "
+            "and payee or counterparty. Name other headers with --column FIELD=HEADER"
         )
-    if len(candidates) > 1 and candidates[0][0].is_grid:
+    first_table, _, _ = candidates[0]
+    if len(candidates) > 1 and first_table.is_grid:
         raise _bad_field_error(
-            f"several sheets have payments; pass one, such as --sheet {candidates[0][0].name!r}"
+            f"several sheets have payments; pass one, such as --sheet {first_table.name!r}"
         )
     return candidates[0]
 
@@ -246,37 +240,39 @@ class _RowReader:
 
     def read_payments(self, rows: Sequence[Row], asset: str, day: date | None) -> list[DayPayment]:
         """Return the payments of `day`, or of all days, in the order of the file."""
-        sign = infer_decimal_separator(
+        separator = infer_decimal_separator(
             (row.number, _split_sign(self.get_cell(row, "amount"))[0]) for row in rows
         )
         self._ignore_day_label(rows)
         texts = (self.get_cell(row, column) for row in rows for column in ("date", "time"))
-        order = self._options.date_order or infer_date_order(texts)
+        date_order = self._options.date_order or infer_date_order(texts)
         # A workbook's timestamp at midnight reads like a date.
-        has_clocks = self._table.is_grid and any(
+        has_timestamps = self._table.is_grid and any(
             "T" in self._get_time_cells(row)[0] for row in rows
         )
         payments = []
         times = []
-        has_dates = set()
+        date_presence = set()
         rejected_count = 0
         for row in rows:
             try:
-                if any(row.cells[len(self._header.cells) :]) and not self._table.is_grid:
+                extra_cells = row.cells[len(self._header.cells) :]
+                if any(extra_cells) and not self._table.is_grid:
                     raise _bad_field_error(
                         "it has more cells than the header; quote amounts with commas"
                     )
                 if self._is_rejected(row):
                     rejected_count += 1
                     continue
-                time = parse_row_time(*self._get_time_cells(row), order)
-                if time.clock is None and not (has_clocks and self._get_time_cells(row)[0]):
+                time_text, date_text = self._get_time_cells(row)
+                time = parse_row_time(time_text, date_text, date_order)
+                if time.clock is None and not (has_timestamps and time_text):
                     raise _bad_field_error("it has no time of day, such as 09:30:00")
-                has_dates.add(time.value_date is not None)
-                if len(has_dates) > 1:
+                date_presence.add(time.value_date is not None)
+                if len(date_presence) > 1:
                     raise _bad_field_error("either all rows or none must have a date")
                 if day is None or time.value_date in (None, day):
-                    payments.append(self._parse_payment(row, asset, sign))
+                    payments.append(self._parse_payment(row, asset, separator))
                     times.append(time)
             except Refused as error:
                 raise _bad_field_error(f"row {row.number}: {error.detail}") from None
@@ -317,25 +313,27 @@ class _RowReader:
         except ValueError as error:
             raise _bad_field_error(f"{error}, or ignore the column with --column status=") from None
 
-    def _parse_payment(self, row: Row, asset: str, sign: DecimalSeparator) -> DayPayment:
-        text, is_negative = _split_sign(self.get_cell(row, "amount"))
+    def _parse_payment(self, row: Row, asset: str, separator: DecimalSeparator) -> DayPayment:
+        """Parse a row's banks, amount and priority. The caller fills in the time."""
+        amount_text, is_negative = _split_sign(self.get_cell(row, "amount"))
         decimals = asset_decimals(asset)
         number = row.numbers.get(self._column_indexes["amount"])
         if number is None:
-            text = normalize_amount(
-                text, asset, decimals, sign, prefers_point=self._table.prefers_point
+            amount_text = normalize_amount(
+                amount_text, asset, decimals, separator, prefers_point=self._table.prefers_point
             )
         else:
-            text = f"{abs(number.stored_value):.{decimals}f}"
+            amount_text = f"{abs(number.stored_value):.{decimals}f}"
             is_negative = number.stored_value < 0
             if not is_negative:
-                text = read_cell_amount(number, asset, decimals)
+                amount_text = read_cell_amount(number, asset, decimals)
         if self._is_single_bank:
-            banks = (
-                self._register_bank(OWN_BANK),
-                self._register_bank(self.get_cell(row, "counterparty")),
-            )
-            payer, payee = banks if self._is_outgoing(row, is_negative) else banks[::-1]
+            own_bank = self._register_bank(OWN_BANK)
+            counterparty = self._register_bank(self.get_cell(row, "counterparty"))
+            if self._is_outgoing(row, is_negative):
+                payer, payee = own_bank, counterparty
+            else:
+                payer, payee = counterparty, own_bank
         elif is_negative:
             raise _bad_field_error("the amount is negative; swap the payer and the payee instead")
         else:
@@ -350,7 +348,7 @@ class _RowReader:
             raise _bad_field_error(
                 f"the priority {self.get_cell(row, 'priority')!r} is not normal, high or urgent"
             )
-        return DayPayment(0, payer, payee, parse_amount(text, decimals), int(priority))
+        return DayPayment(0, payer, payee, parse_amount(amount_text, decimals), int(priority))
 
     def _is_outgoing(self, row: Row, is_negative: bool) -> bool:
         if "direction" not in self._column_indexes:

@@ -76,9 +76,10 @@ def build_timeline(times: Sequence[RowTime], opens: timedelta | None) -> tuple[l
         day = time.calendar_date or time.value_date
         clock = time.clock or timedelta()
         is_previous_evening = opens is not None and time.calendar_date is None and clock >= opens
-        elapsed = (
-            _DAY * ((day.toordinal() if day else 0) - is_previous_evening) + clock - time.utc_offset
-        )
+        day_number = day.toordinal() if day else 0
+        if is_previous_evening:
+            day_number -= 1
+        elapsed = _DAY * day_number + clock - time.utc_offset
         instants.append(elapsed // timedelta(milliseconds=1))
     return instants, warning
 
@@ -89,11 +90,12 @@ def _infer_opening(clocks: Sequence[timedelta]) -> tuple[timedelta | None, str]:
         return None, ""
     if list(clocks) == sorted(clocks):
         return None, ""
-    for rows in (clocks, clocks[::-1]):
-        midnights = sum(later < earlier for earlier, later in pairwise(rows))
-        if midnights == 1 and rows[0] > rows[-1] and rows[0] >= EVENING_START:
-            return rows[0], (
-                f"the rows pass midnight, so the payments from {rows[0]} on count as the evening "
+    for rows in (clocks, clocks[::-1]):  # the file may list the newest payment first
+        opening = rows[0]
+        midnight_count = sum(clock < previous for previous, clock in pairwise(rows))
+        if midnight_count == 1 and opening > rows[-1] and opening >= EVENING_START:
+            return opening, (
+                f"the rows pass midnight, so the payments from {opening} on count as the evening "
                 "before. Pass --opens TIME to confirm that, or --opens 00:00 if they end the day"
             )
     return None, (

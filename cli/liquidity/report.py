@@ -20,21 +20,17 @@ def format_table(day: PaymentDay, results: Sequence[LevelResult]) -> Iterator[st
     """Yield a table with one row for each level and method."""
     rows = [("level", "method", "liquidity", "used", "mean delay", "value settled", "unsettled")]
     for result in results:
-        for name, measures in (("gross", result.gross), ("netting", result.netting)):
-            amounts = (
-                _format_money(measures.provided_minor, day),
-                _format_money(measures.used_minor, day),
+        for method, metrics in (("gross", result.gross), ("netting", result.netting)):
+            cells = (
+                f"{result.percent} %",
+                method,
+                _format_money(metrics.provided_minor, day),
+                _format_money(metrics.used_minor, day),
+                _format_delay(metrics.delay_s),
+                format_settled_share(metrics),
+                f"{metrics.unsettled_payments:,}",
             )
-            settlement = format_settled_share(measures), f"{measures.unsettled_payments:,}"
-            rows.append(
-                (
-                    f"{result.percent} %",
-                    name,
-                    *amounts,
-                    _format_delay(measures.delay_s),
-                    *settlement,
-                )
-            )
+            rows.append(cells)
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
         yield "  ".join(map(str.rjust, row, widths))
@@ -45,12 +41,12 @@ def results_to_json(
 ) -> dict[str, Any]:
     """Convert the results to a JSON object. Amounts are decimal strings."""
 
-    def measures_to_json(measures: RunMetrics) -> dict[str, Any]:
+    def metrics_to_json(metrics: RunMetrics) -> dict[str, Any]:
         return {
-            "used": format_amount(measures.used_minor, day.decimals),
-            "settled": format_amount(measures.settled_minor, day.decimals),
-            "unsettled_payments": measures.unsettled_payments,
-            "delay_s": round(measures.delay_s, 1),
+            "used": format_amount(metrics.used_minor, day.decimals),
+            "settled": format_amount(metrics.settled_minor, day.decimals),
+            "unsettled_payments": metrics.unsettled_payments,
+            "delay_s": round(metrics.delay_s, 1),
         }
 
     return {
@@ -64,8 +60,8 @@ def results_to_json(
             {
                 "percent": result.percent,
                 "liquidity": format_amount(result.gross.provided_minor, day.decimals),
-                "gross": measures_to_json(result.gross),
-                "netting": measures_to_json(result.netting),
+                "gross": metrics_to_json(result.gross),
+                "netting": metrics_to_json(result.netting),
             }
             for result in results
         ],

@@ -89,11 +89,12 @@ def simulate(
     The levels are independent, so up to `workers` processes play them at the same time.
     """
     run_level = partial(_simulate_level, day, step_s, bank)
-    if min(workers, len(levels)) == 1 or len(day.payments) < _PARALLEL_PAYMENTS_MIN:
+    pool_size = min(workers, len(levels))
+    if pool_size == 1 or len(day.payments) < _PARALLEL_PAYMENTS_MIN:
         yield from map(run_level, levels)
         return
     # Only the parent handles Ctrl-C. Leaving the block terminates the workers.
-    with Pool(min(workers, len(levels)), signal.signal, (signal.SIGINT, signal.SIG_IGN)) as pool:
+    with Pool(pool_size, signal.signal, (signal.SIGINT, signal.SIG_IGN)) as pool:
         yield from pool.imap(run_level, levels)
 
 
@@ -123,19 +124,26 @@ class _SimulationRun(ABC):
         """Play one step, and return whether another could settle more without new payments."""
 
     def run(self, bank: int | None) -> RunMetrics:
+        """Simulate the day, skipping steps in which nothing can settle, and return its metrics."""
         begin_ms = self.payments[0].time_ms
         arrival_steps = [
             (payment.time_ms - begin_ms) // self.step_ms + 1 for payment in self.payments
         ]
-        step, is_busy = 0, False
-        for next_step, arrivals in groupby(range(len(arrival_steps)), arrival_steps.__getitem__):
-            while is_busy and (step := step + 1) < next_step:
+        step = 0
+        is_busy = False
+        payment_indexes = range(len(arrival_steps))
+        for next_step, arrivals in groupby(payment_indexes, key=lambda index: arrival_steps[index]):
+            while is_busy and step + 1 < next_step:
+                step += 1
                 is_busy = self._run_step(step, ())
             step = next_step
             is_busy = self._run_step(next_step, list(arrivals))
-        for _ in range(_QUIET_STEPS_MAX + len(arrival_steps) // BLOCK_PAYMENTS_MAX):  # the close
-            if is_busy:
-                is_busy = self._run_step(step := step + 1, ())
+        closing_steps_max = _QUIET_STEPS_MAX + len(arrival_steps) // BLOCK_PAYMENTS_MAX
+        for _ in range(closing_steps_max):
+            if not is_busy:
+                break
+            step += 1
+            is_busy = self._run_step(step, ())
         return self._compute_metrics(arrival_steps, bank)
 
     def _run_step(self, step: int, arrivals: Sequence[int]) -> bool:
@@ -153,12 +161,12 @@ class _SimulationRun(ABC):
             if bank in (None, payment.payer)
         }
         value_minor = sum(amounts.values())
-        settled = amounts.keys() & self.settlement_steps.keys()
-        weighted_steps = sum(
-            amount_minor
-            * (self.settlement_steps.get(index, arrival_steps[-1]) - arrival_steps[index])
-            for index, amount_minor in amounts.items()
-        )
+        settled_indexes = amounts.keys() & self.settlement_steps.keys()
+        weighted_steps = 0
+        for index, amount_minor in amounts.items():
+            # An unsettled payment counts as delayed until the day's last arrival.
+            end_step = self.settlement_steps.get(index, arrival_steps[-1])
+            weighted_steps += amount_minor * (end_step - arrival_steps[index])
         return RunMetrics(
             provided_minor=sum(self._opening_balances[bank_index] for bank_index in banks),
             used_minor=sum(
@@ -166,8 +174,8 @@ class _SimulationRun(ABC):
                 for bank_index in banks
             ),
             value_minor=value_minor,
-            settled_minor=sum(amounts[index] for index in settled),
-            unsettled_payments=len(amounts) - len(settled),
+            settled_minor=sum(amounts[index] for index in settled_indexes),
+            unsettled_payments=len(amounts) - len(settled_indexes),
             delay_s=weighted_steps * self.step_ms / 1_000 / max(1, value_minor),
         )
 
@@ -185,45 +193,48 @@ class _GrossRun(_SimulationRun):
         self._amounts = [payment.amount_minor for payment in day.payments]
 
     def advance(self, step: int, arrivals: Sequence[int]) -> bool:
-        sent: list[int] = []
-        credited: dict[int, None] = {}
+        """Settle the funded arrivals, then the waiting payments that those credits fund."""
+        sent_indexes: list[int] = []
+        credited_banks: dict[int, None] = {}  # an ordered set
         for index in arrivals:
             _, payer, payee, amount_minor, priority = self.payments[index]
             lanes = self._lanes[payer]
-            if amount_minor <= self._funds[payer] and not any(
-                lanes[max(priority, Priority.HIGH) :]
-            ):
-                self._send_payment(index, sent)
-                credited[payee] = None
+            is_blocked = any(lanes[max(priority, Priority.HIGH) :])
+            if amount_minor <= self._funds[payer] and not is_blocked:
+                self._send_payment(index, sent_indexes)
+                credited_banks[payee] = None
             else:
                 lanes[priority].append(index)
-        while credited:
-            del credited[bank := next(iter(credited))]
-            sent_before = len(sent)
-            self._release_funded_payments(bank, sent)
-            credited |= dict.fromkeys(self.payments[index].payee for index in sent[sent_before:])
-        for start in range(0, len(sent), BLOCK_PAYMENTS_MAX):
-            batch = sent[start : start + BLOCK_PAYMENTS_MAX]
+        while credited_banks:
+            bank = next(iter(credited_banks))
+            del credited_banks[bank]
+            sent_before = len(sent_indexes)
+            self._release_funded_payments(bank, sent_indexes)
+            for index in sent_indexes[sent_before:]:
+                credited_banks[self.payments[index].payee] = None
+        for start in range(0, len(sent_indexes), BLOCK_PAYMENTS_MAX):
+            batch = sent_indexes[start : start + BLOCK_PAYMENTS_MAX]
             transfers = [self.ledger.transfer(index, self.payments[index]) for index in batch]
             reasons = collect_reasons(self.ledger.execute(transfers, step * self.step_ms))
             invariant(not any(reasons), "the ledger rejected a funded payment")
-        self.settlement_steps |= dict.fromkeys(sent, step)
+        self.settlement_steps |= dict.fromkeys(sent_indexes, step)
         return False
 
-    def _release_funded_payments(self, bank: int, sent: list[int]) -> None:
-        normal, high, urgent = self._lanes[bank]
-        for lane in (urgent, high):
+    def _release_funded_payments(self, bank: int, sent_indexes: list[int]) -> None:
+        """Send a bank's urgent and high payments in strict order, then any funded normal ones."""
+        normal_lane, high_lane, urgent_lane = self._lanes[bank]
+        for lane in (urgent_lane, high_lane):
             while lane:
                 if self._amounts[lane[0]] > self._funds[bank]:
                     return
-                self._send_payment(lane.pop(0), sent)
+                self._send_payment(lane.pop(0), sent_indexes)
         unfunded = []
-        for index in normal:
+        for index in normal_lane:
             if self._amounts[index] <= self._funds[bank]:
-                self._send_payment(index, sent)
+                self._send_payment(index, sent_indexes)
             else:
                 unfunded.append(index)
-        normal[:] = unfunded
+        normal_lane[:] = unfunded
 
     def _send_payment(self, index: int, sent: list[int]) -> None:
         payment = self.payments[index]
@@ -245,6 +256,7 @@ class _NettingRun(_SimulationRun):
         self._quiet_steps = 0
 
     def advance(self, step: int, arrivals: Sequence[int]) -> bool:
+        """Submit the arrivals to the queue, and return whether another step could settle more."""
         settled_before = len(self.settlement_steps)
         has_netted = False
         self._unsent.extend(arrivals)
@@ -261,10 +273,13 @@ class _NettingRun(_SimulationRun):
                 )
                 if not reason:
                     self._mark_settled(index, step)
-            for ended in (ended for result in results for ended in result.ended):
-                invariant(ended.status == Status.SETTLED, "a queued payment ended without settling")
-                self._mark_settled(payment_number(ended.transaction), step)
-            if not (batch := self._take_next_batch()):
+            ended_payments = [payment for result in results for payment in result.ended]
+            for payment in ended_payments:
+                is_settled = payment.status == Status.SETTLED
+                invariant(is_settled, "a queued payment ended without settling")
+                self._mark_settled(payment_number(payment.transaction), step)
+            batch = self._take_next_batch()
+            if not batch:
                 break
         has_progressed = bool(arrivals) or len(self.settlement_steps) > settled_before
         self._quiet_steps = 0 if has_progressed else self._quiet_steps + 1

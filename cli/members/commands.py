@@ -63,9 +63,10 @@ def activate_spare(
 
     vote_key_bytes = _parse_hex(vote_key)
     tls_hash_bytes = _parse_hex(tls_key_hash)
-    checkpoint_keys = (
-        [_parse_checkpoint_key(spare, *_split_fields(checkpoint_key, 2))] if checkpoint_key else []
-    )
+    checkpoint_keys = []
+    if checkpoint_key:
+        key, possession = _split_fields(checkpoint_key, count=2)
+        checkpoint_keys.append(_parse_checkpoint_key(spare, key, possession))
 
     def build_transaction(wallet: "Wallet") -> "Transaction":
         return tx_builder.build_activate_spare(
@@ -114,15 +115,18 @@ def change(
     from tallystick.wallet.core import tx_builder
     from tallystick.wallet.core.tx_builder import parse_id
 
-    entries, checkpoint_keys = [], []
+    entries = []
+    checkpoint_keys = []
     for text in joining or []:
-        id_, name, bank, vote_key, tls_key_hash, *checkpoint_parts = _split_fields(
-            _resolve_joining_argument(text), 7
+        fields = _split_fields(_resolve_joining_argument(text), count=7)
+        id_, name, bank, vote_key, tls_key_hash, checkpoint_key, possession = fields
+        node_id = NodeId(_parse_number(id_))
+        bank_id = ParticipantId(_parse_number(bank))
+        entries.append(
+            MemberEntry(node_id, name, bank_id, _parse_hex(vote_key), _parse_hex(tls_key_hash))
         )
-        identity = NodeId(_parse_number(id_)), name, ParticipantId(_parse_number(bank))
-        entries.append(MemberEntry(*identity, _parse_hex(vote_key), _parse_hex(tls_key_hash)))
-        checkpoint_keys.append(_parse_checkpoint_key(identity[0], *checkpoint_parts))
-    pairs = [_split_fields(text, 2) for text in approve or []]
+        checkpoint_keys.append(_parse_checkpoint_key(node_id, checkpoint_key, possession))
+    pairs = [_split_fields(text, count=2) for text in approve or []]
     spares = [
         SpareEntry(NodeId(_parse_number(spare_id)), ParticipantId(_parse_number(participant_id)))
         for spare_id, participant_id in pairs
@@ -164,9 +168,8 @@ def lift_limit(
             if not (is_interactive() and typer.confirm("Lift the limit?", err=True)):
                 raise BadFile("not confirmed; nothing was signed", hint="Pass --yes to confirm.")
         id_ = parse_id(sender.id)
-        return LiftEpochLimit(
-            *build_envelope(wallet.terms, wallet.account, id_, wallet.now_ms(), None)
-        )
+        envelope = build_envelope(wallet.terms, wallet.account, id_, wallet.now_ms(), None)
+        return LiftEpochLimit(*envelope)
 
     sender.sign_and_send(build_transaction)
 

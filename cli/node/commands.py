@@ -98,32 +98,34 @@ def prepare_spare(
     """Create keys and a directory for a node that will replace this validator. Prints the
     activation command and the settings for the other nodes.
     """
-    from tallystick.cli.bootstrap.spare_node import prepare_spare as prepare
+    from tallystick.cli.bootstrap import spare_node
 
     settings = load_node_settings(config, as_json, files=False)  # its disk and keys may be lost
     try:
-        prepared = prepare(settings, spare, folder, peer_port, api_port, vote_key)
+        new_node = spare_node.prepare_spare(settings, spare, folder, peer_port, api_port, vote_key)
     except (OSError, OperationalError) as error:
         fail(as_json, str(error))
     document = {
-        "folder": str(prepared.folder),
-        "vote_key": prepared.keys.vote_key.hex(),
-        "tls_key_hash": prepared.keys.tls_key_hash.hex(),
-        "checkpoint_key": prepared.keys.checkpoint_argument,
-        "peer": prepared.peer,
-        "missing": list(prepared.missing),
+        "folder": str(new_node.folder),
+        "vote_key": new_node.keys.vote_key.hex(),
+        "tls_key_hash": new_node.keys.tls_key_hash.hex(),
+        "checkpoint_key": new_node.keys.checkpoint_argument,
+        "peer": new_node.peer,
+        "missing": list(new_node.missing),
     }
     instructions = (
-        f"{prepared.folder} is ready. Once every other node has added the table below and the new node has caught up, run:\n"
-        f"  tallystick members activate-spare --as {settings.name} --member {settings.id} --spare {spare} "
-        f"--vote-key {prepared.keys.vote_key.hex()} --tls-key-hash {prepared.keys.tls_key_hash.hex()} "
-        f"--checkpoint-key {prepared.keys.checkpoint_argument}\n"
+        f"{new_node.folder} is ready. Once every other node has added the table below and the "
+        "new node has caught up, run:\n"
+        f"  tallystick members activate-spare --as {settings.name} --member {settings.id} "
+        f"--spare {spare} --vote-key {new_node.keys.vote_key.hex()} "
+        f"--tls-key-hash {new_node.keys.tls_key_hash.hex()} "
+        f"--checkpoint-key {new_node.keys.checkpoint_argument}\n"
         "After activation, update tls_key_hash in the clients' network.json.\n"
-        f"Every other node must add this table, adjusting the certificate path:\n{prepared.peer}"
+        f"Every other node must add this table, adjusting the certificate path:\n{new_node.peer}"
     )
     missing_lines = [
         f"Before starting it, restore this from another node or a backup: {error_message}"
-        for error_message in prepared.missing
+        for error_message in new_node.missing
     ]
     print_result(as_json, document, instructions, *missing_lines)
 
@@ -153,9 +155,12 @@ def make_keys(
         "joining": member_keys.joining_argument,
     }
     instructions = (
-        f"{folder / 'keys'} is ready. To admit the validator, the governor fills in its id and participant number and runs:\n"
-        f"  tallystick members change --joining ID:{name}:PARTICIPANT:{member_keys.joining_argument}\n"
-        f"Before that, every other node must add it as a peer with tls_key_hash {member_keys.tls_key_hash.hex()}"
+        f"{folder / 'keys'} is ready. To admit the validator, the governor fills in its id and "
+        "participant number and runs:\n"
+        "  tallystick members change --joining "
+        f"ID:{name}:PARTICIPANT:{member_keys.joining_argument}\n"
+        "Before that, every other node must add it as a peer with tls_key_hash "
+        f"{member_keys.tls_key_hash.hex()}"
     )
     print_result(as_json, document, instructions)
 
@@ -177,6 +182,7 @@ def run_observer(config: Config, join: Join = False, as_json: Json = False) -> N
 def _run_node(
     compose: Callable[[NodeConfig], "Composed"], path: Path, join: bool, as_json: bool
 ) -> None:
+    """Run the validator or observer that `compose` builds, and exit with its exit code."""
     from tallystick.server.process.log_setup import LOG, configure_logging
     from tallystick.server.process.log_writer import LogOutput, detach_output
     from tallystick.server.process.supervisor import run_process
@@ -240,9 +246,10 @@ def status(
     if node_status is not None and "height" not in node_status:
         exit_with_node_error(settings, node_status, as_json)
     document = {"node": settings.name, **readiness, "status": node_status}
-    missing = readiness.get("missing")
+    unready_reasons = readiness.get("missing")
     lines = [f"{settings.name}: {'ready' if readiness.get('ready') else 'not ready'}"]
-    lines += [f"  {reason}" for reason in (missing if isinstance(missing, list) else ())]
+    if isinstance(unready_reasons, list):
+        lines += [f"  {reason}" for reason in unready_reasons]
     if node_status is not None:
         lines += [
             f"  {name:14} {node_status.get(name)}"

@@ -66,15 +66,14 @@ def check_startup(settings: NodeConfig) -> StartupProblems:
     independent, so that one failure does not hide another.
     """
     problems = StartupProblems()
-    problems.links = [
-        reason for peer in load_peers(settings) if (reason := find_pin_error(peer)) is not None
-    ]
+    pin_errors = [find_pin_error(peer) for peer in load_peers(settings)]
+    problems.links = [message for message in pin_errors if message is not None]
     problems.links += _find_key_mismatches(settings)
     now_s = time.time()
     problems.expires = [
-        expiring.describe(now_s)
-        for expiring in iter_node_expiries(settings)
-        if expiring.count_due_warnings(now_s)
+        expiry.describe(now_s)
+        for expiry in iter_node_expiries(settings)
+        if expiry.count_due_warnings(now_s)
     ]
     for check in _iter_file_checks(settings):
         try:
@@ -82,12 +81,10 @@ def check_startup(settings: NodeConfig) -> StartupProblems:
         except (OperationalError, OSError) as error:
             problems.stops.append(str(error))
     problems.issuers = asyncio.run(_find_issuer_errors(settings))
+    addresses = [(settings.peer_host, settings.peer_port), (settings.api_host, settings.api_port)]
     try:
         with readable_copy(settings.data) as data_copy:
-            for host, port in (
-                (settings.peer_host, settings.peer_port),
-                (settings.api_host, settings.api_port),
-            ):
+            for host, port in addresses:
                 try:
                     check_address(host, port)
                 except OperationalError as error:
@@ -165,7 +162,8 @@ async def _find_issuer_errors(settings: NodeConfig) -> list[str]:
             return f"{entry.name}: {error}"
         return ""
 
-    return [message for message in await asyncio.gather(*map(probe_issuer, entries)) if message]
+    messages = await asyncio.gather(*(probe_issuer(entry) for entry in entries))
+    return [message for message in messages if message]
 
 
 def _check_credentials(settings: NodeConfig) -> None:

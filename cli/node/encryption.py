@@ -60,20 +60,20 @@ def rekey(config: Config, wait: Wait = False, as_json: Json = False) -> None:
         except FolderInUse as in_use_error:
             _rekey_running_node(settings.data, in_use_error.holder, keys[-1].id, wait, as_json)
             is_running = True
-        head = read_keyring_header(settings.data)
+        keyring = read_keyring_header(settings.data)
     except OperationalError as error:
         fail(as_json, str(error))
-    document = {"key": head.key, "rewriting": head.rewriting, "running": is_running}
+    document = {"key": keyring.key, "rewriting": keyring.rewriting, "running": is_running}
     row_state = (
         "are being re-encrypted, a few per block"
-        if head.rewriting
+        if keyring.rewriting
         else "are encrypted with new data keys"
     )
     print_result(
         as_json,
         document,
         f"{settings.name}: the data can now be decrypted only with {keys[-1].source} (id "
-        f"{head.key}).",
+        f"{keyring.key}).",
         f"  rows {row_state}",
     )
 
@@ -88,8 +88,9 @@ def _rekey_stopped_node(settings: NodeConfig, wait: bool, as_json: bool) -> None
     try:
         if isinstance(store, EncryptedStore):
             store.rekey(keys[-1])
-            for rows in store.reencrypt_all() if wait else ():
-                _print_progress(as_json, rows)
+            if wait:
+                for row_count in store.reencrypt_all():
+                    _print_progress(as_json, row_count)
     finally:
         store.close()
 
@@ -104,7 +105,10 @@ def _rekey_running_node(folder: Path, pid: int, key_id: str, wait: bool, as_json
     initial_sequence = read_keyring_header(folder).sequence
     deadline = time.monotonic() + KEY_SWITCH_TIMEOUT_S
     next_signal_at = 0.0
-    while (head := read_keyring_header(folder)).sequence == initial_sequence or head.key != key_id:
+    while True:
+        header = read_keyring_header(folder)
+        if header.sequence != initial_sequence and header.key == key_id:
+            break
         if time.monotonic() > deadline:
             fail(as_json, f"process {pid} did not switch to key {key_id}; check its log")
         if time.monotonic() > next_signal_at:  # a node that is just starting ignores the signal
@@ -138,13 +142,16 @@ def encrypt(config: Config, as_json: Json = False) -> None:
         keys = open_keys(settings.storage.sources, settings.source.parent)
         if not keys:
             fail(as_json, f"{config} has no storage key; set `key` in [storage]")
-        rows = encrypt_database(settings.data, keys[0], lambda rows: _print_progress(as_json, rows))
+        key = keys[0]
+        row_count = encrypt_database(
+            settings.data, key, lambda rows: _print_progress(as_json, rows)
+        )
     except (OperationalError, OSError) as error:
         fail(as_json, str(error))
     print_result(
         as_json,
-        {"key": keys[0].id, "rows": rows},
-        f"{settings.name}: encrypted {rows} rows with {keys[0].source} (id {keys[0].id}).",
+        {"key": key.id, "rows": row_count},
+        f"{settings.name}: encrypted {row_count} rows with {key.source} (id {key.id}).",
     )
 
 

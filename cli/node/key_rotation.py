@@ -61,12 +61,14 @@ class _Rotation:
         from tallystick.wallet.core.outcomes import Settled
 
         entry, _, _ = await self._fetch_entry()
-        staged = self._files.read_staged_keys()
-        if staged is None or staged[0] != entry.vote_key:
+        staged_vote_key, _ = self._files.read_staged_keys() or (None, None)
+        if staged_vote_key != entry.vote_key:
             outcome = await self._send_rotation(entry)
-            # A transaction from an interrupted run may have installed the same keys first.
-            if not isinstance(outcome, Settled) and (await self._fetch_entry())[0] == entry:
-                return outcome
+            if not isinstance(outcome, Settled):
+                # A transaction from an interrupted run may have installed the same keys first.
+                current_entry, _, _ = await self._fetch_entry()
+                if current_entry == entry:
+                    return outcome
         entry, epoch = await self._wait_for_new_key()
         self._files.install_staged_keys()
         if self._sender.json:
@@ -93,9 +95,11 @@ class _Rotation:
         return entry, membership.epoch, record.block.header.epoch == membership.epoch
 
     async def _send_rotation(self, entry: "MemberEntry") -> "Outcome":
+        """Stage new keys, and send the transaction that replaces the validator with itself."""
         from tallystick.wallet.core.tx_builder import build_activate_spare, parse_id
 
-        wallet, files = self._wallet, self._files
+        wallet = self._wallet
+        files = self._files
         await self._check_preconditions(entry)
         if files.read_staged_keys() is None:
             files.stage_keys()
@@ -117,15 +121,17 @@ class _Rotation:
         from tallystick.contracts.protocol_levels import LEVELS
 
         if self._files.read_current_key() != entry.vote_key:
+            vote_key_path = self._files.paths[-1]
             raise OperationalError(
-                f"{self._files.paths[-1]} is not the key that the ledger lists for validator {entry.id}"
+                f"{vote_key_path} is not the key that the ledger lists for validator {entry.id}"
             )
         if self._wallet.account != self._wallet.terms.root_account(entry.participant):
             raise OperationalError(
                 f"the root account of participant {entry.participant}, which operates validator "
                 f"{entry.id}, must sign; select it with --as or --keystore"
             )
-        level = LEVELS.get((await self._wallet.level()).level)
+        network = await self._wallet.level()
+        level = LEVELS.get(network.level)
         if level is not None and not level.rotates_validator_keys:
             raise OperationalError(
                 "key rotation requires protocol level 7; the governor upgrades the network with "

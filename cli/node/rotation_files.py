@@ -34,7 +34,8 @@ class RotationFiles:
                 "this validator's vote key is in a token, where this command cannot destroy it. "
                 "Replace the validator with `tallystick node prepare-spare --vote-key URI`"
             )
-        self._config, self._files = config, KeyFiles.from_config(config)
+        self._config = config
+        self._files = KeyFiles.from_config(config)
         self._vote_path = config.vote_key
         self._guard_path = require_present(config.guard, "validator has no double-sign guard")
         self.paths = [path for path in (config.checkpoint_key, config.vote_key) if path is not None]

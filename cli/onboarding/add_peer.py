@@ -11,30 +11,30 @@ from tallystick.node.config import NodeConfig
 from tallystick.server.config import decode_text
 
 
-def add_peer(settings: NodeConfig, card: Card) -> bool:
+def add_peer(settings: NodeConfig, new_peer: Card) -> bool:
     """Save the peer's certificate and append its `[[peers]]` table to node.toml. Return False if
     the peer is already listed with the same key and address. On `OperationalError` or `OSError`,
     node.toml is unchanged.
     """
-    if card.id == settings.id:
+    if new_peer.id == settings.id:
         raise OperationalError(
-            f"id {card.id} belongs to {settings.name} itself and cannot be added as a peer"
+            f"id {new_peer.id} belongs to {settings.name} itself and cannot be added as a peer"
         )
     for peer in settings.peers:
-        if peer.id != card.id:
+        if peer.id != new_peer.id:
             continue
-        has_same_key = peer.tls_key_hash.removeprefix("0x").lower() == card.key_hash
-        if has_same_key and (peer.host, peer.port) == (card.host, card.port):
+        has_same_key = peer.tls_key_hash.removeprefix("0x").lower() == new_peer.key_hash
+        if has_same_key and (peer.host, peer.port) == (new_peer.host, new_peer.port):
             return False
         raise OperationalError(
-            f"{settings.source} already has peer {card.id} ({peer.name}) with a different "
+            f"{settings.source} already has peer {new_peer.id} ({peer.name}) with a different "
             f"{'address' if has_same_key else 'key'}; if the new one is correct, edit the peer's "
             "[[peers]] entry manually"
         )
     path = Path(settings.source)
     old_text = decode_text(path.read_bytes())
-    certificate = write_certificate(card, path.parent)
-    new_text = old_text.rstrip("\n") + "\n" + render_peer_table(card, certificate)
+    certificate = write_certificate(new_peer, path.parent)
+    new_text = old_text.rstrip("\n") + "\n" + render_peer_table(new_peer, certificate)
     _check_only_peer_added(old_text, new_text, path)
     write_output(path, new_text.encode())
     return True

@@ -53,37 +53,39 @@ def invite(
         *((peer.id, peer.name, peer.certificate, peer.host, peer.port) for peer in settings.peers),
     ]
     try:
-        cards = []
+        descriptors = []
         for node_id, name, certificate, node_host, port in nodes:
-            is_member = node_id < OBSERVER_ID_MIN
-            card = Card(
+            is_validator = node_id < OBSERVER_ID_MIN
+            descriptor = Card(
                 id=node_id,
                 name=name,
                 certificate=_read_certificates(certificate),
-                host=node_host if is_member else "",
-                port=port if is_member else 0,
+                host=node_host if is_validator else "",
+                port=port if is_validator else 0,
             )
-            check_card(card, f"{settings.source}: {name}")
-            cards.append(card)
-        jwks = NO_JWKS if settings.jwks is None else msgspec.Raw(settings.jwks.read_bytes())
+            check_card(descriptor, f"{settings.source}: {name}")
+            descriptors.append(descriptor)
+        jwks = NO_JWKS
         if settings.jwks is not None:
+            jwks = msgspec.Raw(settings.jwks.read_bytes())
             load_jwks(bytes(jwks))  # rejects private keys
         genesis = msgspec.Raw(settings.genesis.read_bytes())
         invitation = Invitation(
-            genesis=genesis, peers=tuple(cards), jwks=jwks, confidential=settings.confidential
+            genesis=genesis, peers=tuple(descriptors), jwks=jwks, confidential=settings.confidential
         )
-        invitation.parse_genesis()
+        invitation.parse_genesis()  # raises if it is invalid
         write_output(out, encode_json_file(invitation))
     except (OSError, ValueError, OperationalError) as error:
         fail(as_json, format_error(error))
     invitation_fingerprint = invitation.fingerprint
-    document = {"file": str(out), "peers": len(cards), "fingerprint": invitation_fingerprint}
-    message = f"Send {out} to the new bank. It lists {len(cards)} nodes"
+    document = {"file": str(out), "peers": len(descriptors), "fingerprint": invitation_fingerprint}
+    message = f"Send {out} to the new bank. It lists {len(descriptors)} nodes"
     print_result(
         as_json,
         document,
         message,
-        f"Read this fingerprint to them by phone; their command must print the same: {invitation_fingerprint}",
+        "Read this fingerprint to them by phone; their command must print the same: "
+        f"{invitation_fingerprint}",
     )
 
 
@@ -133,59 +135,64 @@ def prepare(
         check_node_address,
         read_invitation,
     )
-    from tallystick.cli.onboarding.node_setup import CONFIG_ROOT, DATA_ROOT, NewNodeSettings
-    from tallystick.cli.onboarding.node_setup import prepare_node as make
+    from tallystick.cli.onboarding.node_setup import (
+        CONFIG_ROOT,
+        DATA_ROOT,
+        NewNodeSettings,
+        prepare_node,
+    )
 
-    is_member = id_ < OBSERVER_ID_MIN
-    if is_member and not host:
+    is_validator = id_ < OBSERVER_ID_MIN
+    if is_validator and not host:
         fail(
             as_json,
             "a validator requires --host: the address at which other banks' nodes can reach it",
         )
-    if vote_key and not is_member:
+    if vote_key and not is_validator:
         fail(as_json, "an observer has no vote key; omit --vote-key")
     if folder is None and "/" in name:
         fail(as_json, f"{name!r} cannot be used as a directory name; specify --folder")
     try:
         check_node_address(host, peer_port if host else 0, "--host")
         parsed_invitation = read_invitation(invitation)
+        bank_id = 0
+        if is_validator:
+            bank_id = _resolve_participant(parsed_invitation.parse_genesis(), participant or name)
         node_settings = NewNodeSettings(
             id=id_,
             name=name,
-            participant=_resolve_participant(parsed_invitation.parse_genesis(), participant or name)
-            if is_member
-            else 0,
-            host=host if is_member else "",
+            participant=bank_id,
+            host=host if is_validator else "",
             peer_port=peer_port,
             api_port=api_port,
             configuration=folder.resolve() if folder else CONFIG_ROOT / name,
             data=folder.resolve() / "node" if folder else DATA_ROOT / name,
             vote_key_uri=vote_key,
         )
-        prepared = make(parsed_invitation, node_settings)
+        new_node = prepare_node(parsed_invitation, node_settings)
     except (OSError, OperationalError) as error:
         fail(as_json, format_error(error))
-    genesis_hash_hex, words = genesis_hash(prepared.genesis).hex(), card_fingerprint(prepared.card)
+    fingerprint = card_fingerprint(new_node.card)
     document = {
-        "config": str(prepared.config),
-        "card": str(prepared.card_file),
-        "fingerprint": words,
-        "genesis_hash": genesis_hash_hex,
+        "config": str(new_node.config),
+        "card": str(new_node.card_file),
+        "fingerprint": fingerprint,
+        "genesis_hash": genesis_hash(new_node.genesis).hex(),
         "invitation": parsed_invitation.fingerprint,
-        "joining": prepared.card.joining,
+        "joining": new_node.card.joining,
     }
-    group = "node" if is_member else "observer"
+    group = "node" if is_validator else "observer"
     lines = [
-        f"{prepared.config} is ready.",
+        f"{new_node.config} is ready.",
         (
-            f"Send {prepared.card_file} to every other bank, and read this fingerprint to them by "
-            f"phone: {words}"
+            f"Send {new_node.card_file} to every other bank, and read this fingerprint to them by "
+            f"phone: {fingerprint}"
         ),
         (
             "Ask the inviting bank to read out the invitation's fingerprint. It must be: "
             f"{parsed_invitation.fingerprint}"
         ),
-        f"Then: tallystick {group} install --config {quote(str(prepared.config))}",
+        f"Then: tallystick {group} install --config {quote(str(new_node.config))}",
     ]
     print_result(as_json, document, *lines)
 
@@ -198,22 +205,23 @@ def add_peer(
     as_json: Json = False,
 ) -> None:
     """Add another bank's node as a peer. A running node applies the change on SIGHUP."""
-    from tallystick.cli.onboarding.add_peer import add_peer as add
+    from tallystick.cli.onboarding.add_peer import add_peer as add_peer_to_config
     from tallystick.cli.onboarding.node_descriptors import read_peer
 
     settings = load_node_settings(config, as_json)
     try:
-        peer_card, words = read_peer(card, settings.genesis)
-        is_new = add(settings, peer_card)
+        peer, fingerprint = read_peer(card, settings.genesis)
+        is_new = add_peer_to_config(settings, peer)
     except (OSError, ValueError, OperationalError, BadFile) as error:
         fail(as_json, format_error(error))
-    message = (
-        f"Added {peer_card.name} ({peer_card.id}) as a peer of {settings.name}. Ask that bank to read "
-        f"out its fingerprint. It must be: {words}"
-        if is_new
-        else f"{peer_card.name} ({peer_card.id}) is already a peer of {settings.name}"
-    )
-    document = {"peer": peer_card.id, "added": is_new, "fingerprint": words}
+    if is_new:
+        message = (
+            f"Added {peer.name} ({peer.id}) as a peer of {settings.name}. Ask that bank to read "
+            f"out its fingerprint. It must be: {fingerprint}"
+        )
+    else:
+        message = f"{peer.name} ({peer.id}) is already a peer of {settings.name}"
+    document = {"peer": peer.id, "added": is_new, "fingerprint": fingerprint}
     print_result(
         as_json,
         document,
@@ -252,15 +260,17 @@ def host_bank(
         is_new = add_hosted_bank(settings, bank)
     except (OSError, ValueError, OperationalError, BadFile) as error:
         fail(as_json, format_error(error))
+    if settings.issuers:
+        next_step = "A running node applies the change by itself."
+    else:
+        next_step = "To apply the change, restart the node."
     print_result(
         as_json,
         {"bank": bank_id, "added": is_new, "fingerprint": bank.fingerprint},
         f"{settings.name} accepts the tokens of {bank.name} ({bank_id}). Ask that bank to read out "
         f"its fingerprint. It must be: {bank.fingerprint}",
         f"Read the network's genesis hash to that bank: {genesis_hash(genesis).hex()}",
-        "A running node applies the change by itself."
-        if settings.issuers
-        else "To apply the change, restart the node.",
+        next_step,
     )
 
 

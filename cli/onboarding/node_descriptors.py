@@ -105,29 +105,37 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 def build_card(descriptor: PartyDescriptor) -> Card:
     """Return the node descriptor of a party's node. Raise `OperationalError` if it is invalid."""
-    node, context = descriptor.node, f"the descriptor of {descriptor.name}"
+    node = descriptor.node
+    context = f"the descriptor of {descriptor.name}"
     if node is None:
         raise OperationalError(
             f"{context} has no node; to accept the bank's tokens, run `tallystick node host-bank`"
         )
-    if (node.validator is None) != (node.id >= OBSERVER_ID_MIN):
+    has_validator_keys = node.validator is not None
+    has_validator_id = node.id < OBSERVER_ID_MIN
+    if has_validator_keys != has_validator_id:
         raise OperationalError(f"{context}: only ids below {OBSERVER_ID_MIN} have validator keys")
-    card = Card(
+    node_descriptor = Card(
         id=node.id,
         name=descriptor.name,
         certificate=node.certificate,
         host=node.host,
         port=node.peer_port,
     )
-    check_card(card, context)
+    check_card(node_descriptor, context)
     if node.validator is None:
-        return card
+        return node_descriptor
     keys = node.validator
     fields = (
-        *(node.id, descriptor.name, descriptor.participant),
-        *(keys.vote_key.hex(), card.key_hash, keys.checkpoint_key.hex(), keys.possession.hex()),
+        node.id,
+        descriptor.name,
+        descriptor.participant,
+        keys.vote_key.hex(),
+        node_descriptor.key_hash,
+        keys.checkpoint_key.hex(),
+        keys.possession.hex(),
     )
-    return msgspec.structs.replace(card, joining=":".join(map(str, fields)))
+    return msgspec.structs.replace(node_descriptor, joining=":".join(map(str, fields)))
 
 
 def encode_json_file(document: Card | Invitation) -> bytes:
@@ -165,22 +173,23 @@ def read_invitation(path: Path) -> Invitation:
     return invitation
 
 
-def check_card(card: Card, context: str) -> None:
+def check_card(descriptor: Card, context: str) -> None:
     """Raise `OperationalError` if a node descriptor has a value that is not valid in a
     configuration.
     """
-    if not is_valid_name(card.name):
+    if not is_valid_name(descriptor.name):
         raise OperationalError(
             f"{context}: the name contains non-printable characters, or a leading or trailing space"
         )
-    check_node_address(card.host, card.port, context)
-    if (card.role == "member") != bool(card.host):
+    check_node_address(descriptor.host, descriptor.port, context)
+    is_validator = descriptor.role == "member"
+    if is_validator != bool(descriptor.host):
         raise OperationalError(
             f"{context}: the address does not fit the node's role: a validator must have an "
             "address, and an observer must not"
         )
     try:
-        _ = card.key_hash
+        _ = descriptor.key_hash  # parses the certificate
     except ValueError:
         raise OperationalError(f"{context}: the certificate cannot be read") from None
 

@@ -128,7 +128,7 @@ def prepare_node(invitation: Invitation, settings: NewNodeSettings) -> PreparedN
         settings.data.parent.mkdir(parents=True, exist_ok=True, mode=0o755)
         keys = create_node_keys(settings)
         identity = f"{settings.id}:{settings.name}:{settings.participant}"
-        card = Card(
+        descriptor = Card(
             id=settings.id,
             name=settings.name,
             certificate=(settings.data / "keys" / "tls.crt").read_text(),
@@ -136,7 +136,7 @@ def prepare_node(invitation: Invitation, settings: NewNodeSettings) -> PreparedN
             port=settings.peer_port if settings.host else 0,
             joining="" if keys is None else f"{identity}:{keys.joining_argument}",
         )
-        return write_node_files(invitation, settings, genesis, card)
+        return write_node_files(invitation, settings, genesis, descriptor)
 
 
 @contextmanager
@@ -166,23 +166,23 @@ def _clear_directory(folder: Path) -> None:
 
 
 def write_node_files(
-    invitation: Invitation, settings: NewNodeSettings, genesis: Genesis, card: Card
+    invitation: Invitation, settings: NewNodeSettings, genesis: Genesis, descriptor: Card
 ) -> PreparedNode:
-    """Write the configuration of a node whose keys exist. `card` describes that node."""
-    write_output(settings.configuration / "tls.crt", card.certificate.encode())
+    """Write the configuration of a node whose keys exist. `descriptor` describes that node."""
+    write_output(settings.configuration / "tls.crt", descriptor.certificate.encode())
     write_output(settings.configuration / "genesis.json", bytes(invitation.genesis))
     if invitation.jwks != NO_JWKS:
         write_output(settings.configuration / "jwks.json", bytes(invitation.jwks))
-    card_file = settings.configuration / "card.json"
-    write_output(card_file, encode_json_file(card))
-    is_joining = all(member.id != card.id for member in genesis.members)
+    descriptor_file = settings.configuration / "card.json"
+    write_output(descriptor_file, encode_json_file(descriptor))
+    is_joining = all(member.id != descriptor.id for member in genesis.members)
     text = _render_node_toml(settings, invitation, is_joining)
     for peer in invitation.peers:
-        if peer.id != card.id:
+        if peer.id != descriptor.id:
             text += render_peer_table(peer, write_certificate(peer, settings.configuration))
     config = settings.configuration / "node.toml"
     write_output(config, text.encode())
-    return PreparedNode(config, card, card_file, genesis)
+    return PreparedNode(config, descriptor, descriptor_file, genesis)
 
 
 def write_certificate(peer: Card, config_dir: Path) -> str:
@@ -214,23 +214,21 @@ def validate_new_node(genesis: Genesis, invitation: Invitation, settings: NewNod
     """Raise `OperationalError` if the id is in use, the name is invalid, or a peer's key
     contradicts the genesis document.
     """
-    used_ids = {card.id for card in invitation.peers}
-    used_ids |= {int(member.id) for member in genesis.members} | {
-        int(spare.id) for spare in genesis.spares
-    }
+    used_ids = {peer.id for peer in invitation.peers}
+    used_ids |= {int(member.id) for member in genesis.members}
+    used_ids |= {int(spare.id) for spare in genesis.spares}
     if settings.id in used_ids:
-        raise OperationalError(
-            f"id {settings.id} is already in use; {_find_unused_id(used_ids, settings.id)} is available"
-        )
+        unused_id = _find_unused_id(used_ids, settings.id)
+        raise OperationalError(f"id {settings.id} is already in use; {unused_id} is available")
     if ":" in settings.name or not is_valid_name(settings.name):
         raise OperationalError(
             f"{settings.name!r} is not a valid node name; use printable characters and no colon"
         )
-    for card in invitation.peers:
-        genesis_member = next((member for member in genesis.members if member.id == card.id), None)
-        if genesis_member is not None and genesis_member.tls_key_hash.hex() != card.key_hash:
+    for peer in invitation.peers:
+        genesis_member = next((member for member in genesis.members if member.id == peer.id), None)
+        if genesis_member is not None and genesis_member.tls_key_hash.hex() != peer.key_hash:
             raise OperationalError(
-                f"the invitation's key for {card.name} differs from its genesis document: the "
+                f"the invitation's key for {peer.name} differs from its genesis document: the "
                 "invitation has been modified"
             )
 
@@ -266,9 +264,9 @@ def select_listen_address(host: str) -> str:
 def _render_node_toml(settings: NewNodeSettings, invitation: Invitation, is_joining: bool) -> str:
     data_dir = Path() if settings.data == settings.configuration else settings.data
     keys_dir = data_dir / "keys"
-    is_member = settings.id < OBSERVER_ID_MIN
+    is_validator = settings.id < OBSERVER_ID_MIN
     text = _NODE_TOML.format(
-        role=toml("member" if is_member else "observer"),
+        role=toml("member" if is_validator else "observer"),
         id=settings.id,
         name=toml(settings.name),
         data=toml(str(data_dir / "data")),
@@ -276,11 +274,15 @@ def _render_node_toml(settings: NewNodeSettings, invitation: Invitation, is_join
         api_host=toml(settings.api_host),
         api_port=settings.api_port,
     )
-    text += _JWKS_TOML if invitation.jwks != NO_JWKS else ""
-    text += _CONFIDENTIAL_TOML if invitation.confidential else ""
-    text += _ISSUERS_TOML if settings.has_issuers else ""
-    if is_member:
-        text += _JOINING_TOML if is_joining else ""
+    if invitation.jwks != NO_JWKS:
+        text += _JWKS_TOML
+    if invitation.confidential:
+        text += _CONFIDENTIAL_TOML
+    if settings.has_issuers:
+        text += _ISSUERS_TOML
+    if is_validator:
+        if is_joining:
+            text += _JOINING_TOML
         vote_key = str(keys_dir / "vote.key")
         if settings.vote_key_uri:
             vote_key = parse_vote_key_uri(settings.vote_key_uri, settings.name).to_portable_uri()

@@ -47,7 +47,7 @@ def render_issuer_tables(descriptor: PartyDescriptor, *, is_own: bool) -> str:
     bank = descriptor.participant or None
     scopes = BANK_SCOPES if bank else SUPERVISOR_SCOPES
     if is_own:
-        text = _render_table(descriptor.name, key_url, None, Scope)
+        text = _render_table(descriptor.name, key_url, bank=None, scopes=Scope)
     else:
         text = _render_table(descriptor.name, key_url, bank, scopes)
     text += f"keys = {toml(descriptor.token_keys)}\n"

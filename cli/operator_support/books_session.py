@@ -53,7 +53,7 @@ def _fail(as_json: bool, code: str, messages: Sequence[str], hint: str = "") -> 
 
 
 def run_with_books(
-    config: Path, as_json: bool, work: "Callable[[Books, BooksConfig], Awaitable[T]]"
+    config: Path, as_json: bool, operation: "Callable[[Books, BooksConfig], Awaitable[T]]"
 ) -> T:
     """Open the books database from a configuration file, apply pending migrations, and run the
     given async function on it.
@@ -81,7 +81,7 @@ def run_with_books(
                 raise OperationalError(NOT_INITIALIZED)
             books = Books(database, genesis, vault=vault)
             await prepare_databases(books)
-            return await work(books, settings)
+            return await operation(books, settings)
         finally:
             await database.close()
             vault.close()

@@ -88,7 +88,7 @@ def pay(
             "--again", help="Pay a request although its last payment was voided or cancelled."
         ),
     ] = False,
-    who: Payer,
+    payer: Payer,
     timeout: Timeout = None,
     json: Json = False,
 ) -> None:
@@ -114,7 +114,7 @@ def pay(
     if again and (job is not None or not _is_request(creditor, asset)):
         raise typer.BadParameter("--again applies only to a payment request; use a new --id")
     if job is not None:
-        if creditor or amount or asset or id_ or who.approvals or review_period:
+        if creditor or amount or asset or id_ or payer.approvals or review_period:
             raise typer.BadParameter(
                 "--file cannot be combined with CREDITOR, AMOUNT, ASSET, --id, --approvals or "
                 "--review-days"
@@ -123,9 +123,8 @@ def pay(
             raise typer.BadParameter(
                 "--keep and --wait do not apply to --file, which has its own journal; remove them"
             )
-        _pay_file(
-            who, replace(job, valid_for_s=valid_for, timeout_s=timeout, allow_hold=allow_hold), json
-        )
+        job = replace(job, valid_for_s=valid_for, timeout_s=timeout, allow_hold=allow_hold)
+        _pay_file(payer, job, json)
         return
     if _is_request(creditor, asset):
         if asset or keep or valid_for or wait != "final":
@@ -133,14 +132,23 @@ def pay(
                 "a payment request cannot be combined with ASSET, --keep, --valid-for or --wait"
             )
         _pay_request(
-            who, creditor, amount, id_, timeout, json, not yes, allow_hold, review_period, again
+            payer,
+            creditor,
+            amount,
+            id_,
+            timeout,
+            json,
+            should_confirm=not yes,
+            allow_hold=allow_hold,
+            review_period=review_period,
+            again=again,
         )
         return
     if not (creditor and amount and asset):
         raise typer.BadParameter("specify CREDITOR, AMOUNT and ASSET, or --file")
-    sender = Sender(who, id_or_random(id_), TIMEOUT_S if timeout is None else timeout, json)
+    sender = Sender(payer, id_or_random(id_), TIMEOUT_S if timeout is None else timeout, json)
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def send_payment(wallet: "Wallet") -> "Outcome":
         from tallystick.cli.pay.payment_file.journal import Journal
         from tallystick.wallet.history.approvals import ApprovalPending
 
@@ -169,7 +177,7 @@ def pay(
         await _save_reference(wallet, outcome.reference, id_)
         return outcome
 
-    sender.send(call)
+    sender.send(send_payment)
 
 
 async def _save_reference(wallet: "Wallet", reference: "Reference", id_: str) -> None:
@@ -206,20 +214,20 @@ def _pay_request(
     valid payee credential in their own name.
     """
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def send_payment(wallet: "Wallet") -> "Outcome":
         from tallystick.wallet.core.payment_request import PaymentRequest, amount_to_pay
         from tallystick.wallet.payment_requests.request_payer import verify_unless_paid
 
         request = PaymentRequest.read(read_text_or_file(text))
         timeout_s = TIMEOUT_S if timeout is None else timeout
-        if (
-            earlier_outcome := await verify_unless_paid(wallet, request, id_ or None, timeout_s)
-        ) is not None:
+        earlier_outcome = await verify_unless_paid(wallet, request, id_ or None, timeout_s)
+        if earlier_outcome is not None:
             return earlier_outcome
         payment_id = id_or_random(id_) if request.several else id_
         SENT_RECORD.rerun_hint = rerun_hint(payment_id if request.several else "")
         if not json:
-            payee = f"to {request.name} ({_find_payee_bank_name(request, wallet)}), for {request.reference}"
+            bank_name = _find_payee_bank_name(request, wallet)
+            payee = f"to {request.name} ({bank_name}), for {request.reference}"
             for line in _describe_conditions(request, wallet):
                 typer.echo(line, err=True)
             if should_confirm and is_interactive():
@@ -244,7 +252,7 @@ def _pay_request(
                 error.hint = f"{error.hint} {SENT_RECORD.rerun_hint}".strip()
             raise
 
-    send_and_report(options, call, json)
+    send_and_report(options, send_payment, json)
 
 
 def _describe_conditions(request: "PaymentRequest", wallet: "Wallet") -> list[str]:

@@ -27,13 +27,11 @@ async def upload_references(
 
     Do nothing if the network has no books service. Errors are ignored.
     """
-    references = [payment for payment in payments if is_reference(payment[2])]
-    for index in reversed(find_texts_with_card_numbers([text for _, _, text in references])):
-        del references[
-            index
-            # an older release allowed card numbers, and one would make the books service reject the
-            # batch
-        ]
+    references = [(account, id_, text) for account, id_, text in payments if is_reference(text)]
+    # An older release allowed card numbers, and one would make the books service reject the batch.
+    card_number_indexes = find_texts_with_card_numbers([text for _, _, text in references])
+    for index in reversed(card_number_indexes):
+        del references[index]
     if references and wallet.books.known:
         with suppress(WalletError, TimeoutError):
             async with asyncio.timeout(NOTING_S):

@@ -81,7 +81,8 @@ def list_(
 
     async def fetch_payees(payees: "Payees") -> "Sequence[KnownPayee]":
         if text:
-            return (await payees.find([text]))[text].payees
+            matches = await payees.find([text])
+            return matches[text].payees
         return await payees.listed(ended=ended)
 
     with report_errors(json):
@@ -101,7 +102,7 @@ def list_(
         ]
         if any(details):
             columns.append("details")
-            rows = [[*row, text] for row, text in zip(rows, details, strict=True)]
+            rows = [[*row, detail] for row, detail in zip(rows, details, strict=True)]
         show_table(columns, rows)
 
 
@@ -168,7 +169,8 @@ def remove(payee: Text, *, reader: Reader, json: Json = False) -> None:
     """Remove a payee from the directory. Past payments still show the payee's name."""
 
     async def remove_payee(payees: "Payees") -> "KnownPayee":
-        matches = (await payees.find([payee]))[payee].payees
+        results = await payees.find([payee])
+        matches = results[payee].payees
         if not matches:
             raise NotFound(f"the directory has no payee {payee!r}", hint="tallystick payees list")
         if len(matches) > 1:
@@ -261,7 +263,8 @@ def _exit_on_errors(file: Path, errors: "Sequence[LineError]", json: bool) -> No
     if not errors:
         return
     if json:
-        message = f"{file}: {len(errors)} error{'s' * (len(errors) != 1)}; nothing was changed"
+        noun = "error" if len(errors) == 1 else "errors"
+        message = f"{file}: {len(errors)} {noun}; nothing was changed"
         error_rows = [
             {"line": line_error.line, "column": line_error.column, "sentence": str(line_error)}
             for line_error in errors
@@ -307,18 +310,15 @@ def _show_added(result: "AddedPayees", json: bool, dry_run: bool = False) -> Non
 
 
 def _build_payee_row(payee: "KnownPayee", include_ended: bool) -> list[str]:
-    ended_ms = payee.ended_ms
-    end_cells = (
-        ("" if ended_ms is None else format_timestamp(ended_ms)[:16], payee.ended_by or "")
-        if include_ended
-        else ()
-    )
-    return [
+    row = [
         payee.name,
         payee.own,
         payee.party.bank,
         payee.party.account,
         format_timestamp(payee.added_ms)[:16],
         payee.author,
-        *end_cells,
     ]
+    if include_ended:
+        ended_at = "" if payee.ended_ms is None else format_timestamp(payee.ended_ms)[:16]
+        row += [ended_at, payee.ended_by or ""]
+    return row

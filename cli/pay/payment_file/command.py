@@ -80,11 +80,10 @@ def pay_file(options: WalletOptions, job: FileJob, json: bool) -> None:
         loader = PaymentFileLoader(options, job, wallet, Journal.open(job.journal, wallet.digester))
         payments = loader.load(content, wallet.own_account)
         _exit_on_errors(job, payments, json)
-        payments = (
-            loader.prepare_retry(payments)
-            if job.pay_rejected
-            else loader.check_against_network(payments)
-        )
+        if job.pay_rejected:
+            payments = loader.prepare_retry(payments)
+        else:
+            payments = loader.check_against_network(payments)
         _exit_on_errors(job, payments, json)
         payments = add_line_errors(payments, loader.skipped_lines)
         loader.directory.require_confirmation(job.payees, json)
@@ -122,25 +121,30 @@ def preview_file(options: WalletOptions, job: FileJob, json: bool) -> None:
         payments = loader.load(content, find_payer_without_key(options, wallet))
         _exit_on_errors(job, payments, json)
         try:
-            payments = (
-                loader.prepare_retry(payments)
-                if job.pay_rejected
-                else loader.check_against_network(payments)
-            )
+            if job.pay_rejected:
+                payments = loader.prepare_retry(payments)
+            else:
+                payments = loader.check_against_network(payments)
         except WalletError as error:
             if job.pay_rejected:
                 raise
             warning = (
                 "could not check whether any of these payments were made from another computer: "
-                f"{error.sentence}"
+                f"{error.message}"
             )
             payments = replace(payments, remarks=(*payments.remarks, warning))
         _exit_on_errors(job, payments, json)
         payments = add_line_errors(payments, loader.skipped_lines)
-        signed = [loader.find_earlier_transaction(line) for line in payments.lines]
+        earlier_transactions = [loader.find_earlier_transaction(line) for line in payments.lines]
         results = [loader.outcomes.get(line_key(line)) for line in payments.lines]
         show_preview(
-            payments, signed, loader.settled, results, wallet.terms, json, loader.directory
+            payments,
+            earlier_transactions,
+            loader.settled,
+            results,
+            wallet.terms,
+            json,
+            loader.directory,
         )
 
 
@@ -176,9 +180,8 @@ class _RunProgress:
             if reference is None and position in self.sent:
                 reference = self.sent[position].reference
             if reference is not None:
-                references.append(
-                    (reference.account, reference.id, line_as_sent(line, reference.id).id_text)
-                )
+                sent_line = line_as_sent(line, reference.id)
+                references.append((reference.account, reference.id, sent_line.id_text))
         return references
 
     def _get_result(self, position: int) -> PaymentResult:
@@ -248,7 +251,7 @@ async def _submit_lines(
         for index, line in enumerate(lines)
         if (signed := loader.find_earlier_transaction(line))
     }
-    overdue = {
+    overdue_batch = {
         index: signed for index, signed in signed_earlier.items() if signed.valid_until_ms < now_ms
     }
 
@@ -256,10 +259,10 @@ async def _submit_lines(
         line_indexes = list(batch)
         run_progress.sent |= batch
 
-        def record_result(position: int, end: PaymentResult) -> None:
-            if isinstance(end, Settled) and end.reference.digest in loader.settled:
-                end = replace(end, settled_before=True)
-            run_progress.results[line_indexes[position]] = end
+        def record_result(position: int, outcome: PaymentResult) -> None:
+            if isinstance(outcome, Settled) and outcome.reference.digest in loader.settled:
+                outcome = replace(outcome, settled_before=True)
+            run_progress.results[line_indexes[position]] = outcome
 
         batch_results = await wallet.submit_many(
             list(batch.values()),
@@ -275,32 +278,40 @@ async def _submit_lines(
         for position, result in enumerate(batch_results):
             record_result(position, result)
 
-    if overdue:
-        await submit_batch(overdue, 0)
-        for index in overdue:
+    if overdue_batch:
+        await submit_batch(overdue_batch, done_count=0)
+        for index in overdue_batch:
             if _can_never_settle(run_progress.results[index]):
-                del run_progress.results[index], signed_earlier[index]
+                del run_progress.results[index]
+                del signed_earlier[index]
     for index, line in enumerate(lines):
         if index not in signed_earlier and 0 < line.settle_by_ms < now_ms:
             message = "not sent: settle_by has passed"
             run_progress.results[index] = NotAccepted(RejectReason.SETTLE_BY_PASSED, message)
-    remaining = [index for index in range(len(lines)) if index not in run_progress.results]
-    to_send = _sign_and_journal_lines(loader, lines, remaining, signed_earlier, now_ms)
-    await submit_batch(to_send, len(lines) - len(remaining))
-    id_taken = [index for index, result in run_progress.results.items() if _is_id_taken(result)]
+    unsent_indexes = [index for index in range(len(lines)) if index not in run_progress.results]
+    to_send = _sign_and_journal_lines(loader, lines, unsent_indexes, signed_earlier, now_ms)
+    await submit_batch(to_send, len(lines) - len(unsent_indexes))
+    await _resolve_earlier_attempts(wallet, lines, run_progress.results)
+
+
+async def _resolve_earlier_attempts(
+    wallet: "Wallet", lines: Sequence[Line], results: dict[int, PaymentResult]
+) -> None:
+    """Update `results` with the outcomes of original payments and of retries under new ids."""
+    duplicate_indexes = [index for index, result in results.items() if _is_id_taken(result)]
     original_results = await _resolve_duplicate_ids(
         wallet,
-        [lines[index] for index in id_taken],
-        [run_progress.results[index] for index in id_taken],
+        [lines[index] for index in duplicate_indexes],
+        [results[index] for index in duplicate_indexes],
     )
-    run_progress.results |= dict(zip(id_taken, original_results, strict=True))
-    run_progress.results |= await _find_paid_retries(wallet, lines, run_progress.results)
+    results.update(zip(duplicate_indexes, original_results, strict=True))
+    results.update(await _find_paid_retries(wallet, lines, results))
 
 
 def _sign_and_journal_lines(
     loader: PaymentFileLoader,
     lines: Sequence[Line],
-    remaining: Sequence[int],
+    line_indexes: Sequence[int],
     signed_earlier: Mapping[int, Signed],
     now_ms: int,
 ) -> dict[int, Signed]:
@@ -308,20 +319,23 @@ def _sign_and_journal_lines(
     wallet = loader.wallet
     valid_for_ms = None if loader.job.valid_for_s is None else loader.job.valid_for_s * 1_000
     build_draft = build_holdable_payment if loader.job.allow_hold else build_transfer
-    to_send = {
-        index: signed_earlier.get(index)
-        or wallet.sign(build_draft(wallet, lines[index], now_ms, valid_for_ms))
-        for index in remaining
-    }
-    newly_signed = [
+    transactions = {}
+    for index in line_indexes:
+        if earlier_transaction := signed_earlier.get(index):
+            transactions[index] = earlier_transaction
+        else:
+            transactions[index] = wallet.sign(
+                build_draft(wallet, lines[index], now_ms, valid_for_ms)
+            )
+    new_indexes = [
         index
-        for index in remaining
-        if loader.journal.signed.get(line_key(lines[index])) is not to_send[index]
+        for index in line_indexes
+        if loader.journal.signed.get(line_key(lines[index])) is not transactions[index]
     ]
-    id_texts = {line_key(lines[index]): lines[index].id_text for index in newly_signed}
-    loader.journal.record_signed([to_send[index] for index in newly_signed], id_texts)
+    id_texts = {line_key(lines[index]): lines[index].id_text for index in new_indexes}
+    loader.journal.record_signed([transactions[index] for index in new_indexes], id_texts)
     register_journal(loader.journal.path, loader.wallet_options.folder)
-    return to_send
+    return transactions
 
 
 async def _find_paid_retries(
@@ -368,10 +382,10 @@ async def _resolve_duplicate_ids(
 
     semaphore = asyncio.Semaphore(CONCURRENT_LOOKUPS_MAX)
 
-    async def resolve_duplicate(line: Line, end: PaymentResult) -> PaymentResult:
+    async def resolve_duplicate(line: Line, result: PaymentResult) -> PaymentResult:
         async with semaphore:
             try:
-                return await wallet.find_original_outcome(build_transfer(wallet, line), end)
+                return await wallet.find_original_outcome(build_transfer(wallet, line), result)
             except OutcomeUnknown as error:
                 return error
 
@@ -412,9 +426,10 @@ def _exit_on_errors(job: FileJob, payments: PaymentFile, json: bool) -> None:
             | ({"cell": line_error.cell} if line_error.cell else {})
             for line_error in errors
         ]
+        noun = "error" if len(errors) == 1 else "errors"
         error = {
             "code": "BAD_FILE",
-            "sentence": f"{job.file}: {len(errors)} error{'s' * (len(errors) != 1)}; nothing was sent",
+            "sentence": f"{job.file}: {len(errors)} {noun}; nothing was sent",
             "hint": advice or "See the `faults` list.",
         }
         show_json({"error": error, "faults": error_rows})

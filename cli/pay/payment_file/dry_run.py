@@ -42,14 +42,14 @@ def find_payer_without_key(options: WalletOptions, wallet: "Wallet") -> "Account
 
     if wallet.own_account is not None:
         return wallet.own_account
-    path = options.key_source
-    if path is None and options.name:
-        path = options.folder / "wallets" / f"{options.name}.keystore.json"
+    key_source = options.key_source
+    if key_source is None and options.name:
+        key_source = options.folder / "wallets" / f"{options.name}.keystore.json"
     try:
-        if isinstance(path, ExternalKey):
+        if isinstance(key_source, ExternalKey):
             address = options.signer().address
         else:
-            address = keystore.get_stored_address(keystore.load(path)) if path else ""
+            address = keystore.get_stored_address(keystore.load(key_source)) if key_source else ""
     except BadKeystore:
         address = ""
     if options.name and not wallet.banks.find(options.name):
@@ -58,11 +58,10 @@ def find_payer_without_key(options: WalletOptions, wallet: "Wallet") -> "Account
             if admitted_bank is not None:
                 return wallet.terms.root_account(admitted_bank.id)
     for participant in wallet.banks:
-        is_match = (
-            address in map(keystore.address_of_public_key, participant.keys)
-            if address
-            else participant.name == options.name
-        )
+        if address:
+            is_match = address in map(keystore.address_of_public_key, participant.keys)
+        else:
+            is_match = participant.name == options.name
         if is_match:
             return wallet.terms.root_account(participant.id)
     return None
@@ -70,8 +69,8 @@ def find_payer_without_key(options: WalletOptions, wallet: "Wallet") -> "Account
 
 def show_preview(
     payments: PaymentFile,
-    signed: Sequence[Signed | None],
-    settled: Mapping[bytes, int],
+    earlier_transactions: Sequence[Signed | None],
+    settled_heights: Mapping[bytes, int],
     results: Sequence[PaymentResult | None],
     terms: Terms,
     json: bool,
@@ -80,12 +79,12 @@ def show_preview(
     """Print every payment with its state, and the totals that a real run would pay.
 
     Args:
-        signed: For each line, the transaction signed by an earlier run, if any.
-        settled: Known settlement heights, by digest.
+        earlier_transactions: For each line, the transaction signed by an earlier run, if any.
+        settled_heights: Known settlement heights, by digest.
         results: For each line, the outcome reported by the network, if any.
         directory: The payees resolved through the bank's directory.
     """
-    rows = _build_preview_rows(payments, signed, settled, results, terms)
+    rows = _build_preview_rows(payments, earlier_transactions, settled_heights, results, terms)
     new_lines = [
         line for line, row in zip(payments.lines, rows, strict=True) if row["state"] == NEW
     ]
@@ -144,30 +143,31 @@ def show_preview(
 
 def _build_preview_rows(
     payments: PaymentFile,
-    signed: Sequence[Signed | None],
-    settled: Mapping[bytes, int],
+    earlier_transactions: Sequence[Signed | None],
+    settled_heights: Mapping[bytes, int],
     results: Sequence[PaymentResult | None],
     terms: Terms,
 ) -> list[dict[str, Any]]:
     """Build a row for each line, with its state from the network or else from the journal."""
-    return [
-        build_payment_row(line, terms)
-        | _payee_name_field(line)
-        | (
-            _state_from_journal(earlier_signed, settled)
-            if result is None
-            else _state_from_result(result)
-        )
-        for line, earlier_signed, result in zip(payments.lines, signed, results, strict=True)
-    ]
+    rows = []
+    for line, transaction, result in zip(
+        payments.lines, earlier_transactions, results, strict=True
+    ):
+        row = build_payment_row(line, terms) | _payee_name_field(line)
+        if result is None:
+            row |= _state_from_journal(transaction, settled_heights)
+        else:
+            row |= _state_from_result(result)
+        rows.append(row)
+    return rows
 
 
 def _show_rows(rows: Sequence[dict[str, Any]], columns: Sequence[str]) -> None:
     if not rows:
         return
     display_rows = [
-        row
-        | {
+        {
+            **row,
             "amount": f"{row['amount']} {row['asset']}",
             "state": _format_state(row),
             "payee": row.get("payee_name", row["payee"]),
@@ -220,4 +220,4 @@ def _compute_totals(lines: Sequence[Line], terms: Terms) -> list[dict[str, Any]]
 
 
 def _pluralize(count: int, noun: str) -> str:
-    return f"{count} {noun}{'s' * (count != 1)}"
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"

@@ -186,48 +186,51 @@ def find_journal_matches(
     if not new_lines:
         return matches
     file_keys = {_line_key(line) for line in lines}
-    same_id: dict[tuple[Key, Intent], _EarlierPayment] = {}
+    by_id_and_intent: dict[tuple[Key, Intent], _EarlierPayment] = {}
     by_id: dict[Key, list[_EarlierPayment]] = defaultdict(list)
     other_id_index = _EarlierPaymentIndex()
-    for payment in _iter_earlier_payments(own_journal.path, folder, digester.domain.chain):
-        if payment.key not in file_keys:
-            other_id_index.add(payment)
-        elif payment.journal != own_journal.path:
-            same_id[payment.key, payment.intent] = payment
-            if now_ms <= payment.payment.valid_until_ms + reserved_ms:
-                by_id[payment.key].append(payment)
+    for entry in _iter_earlier_payments(own_journal.path, folder, digester.domain.chain):
+        if entry.key not in file_keys:
+            other_id_index.add(entry)
+        elif entry.journal != own_journal.path:
+            by_id_and_intent[entry.key, entry.intent] = entry
+            if now_ms <= entry.payment.valid_until_ms + reserved_ms:
+                by_id[entry.key].append(entry)
     for line in new_lines:
-        candidates = (same_id.get((_line_key(line), intent)) for intent in _possible_intents(line))
-        if earlier := next(filter(None, candidates), None):
-            digest = digester.digest(earlier.payment)
+        candidates = (
+            by_id_and_intent.get((_line_key(line), intent)) for intent in _possible_intents(line)
+        )
+        if match := next(filter(None, candidates), None):
+            digest = digester.digest(match.payment)
             # The digest is in the file's own journal if an earlier run of this file saw the payment
             # settle while another run was sending it.
-            if (
-                digest in own_journal.settled
-                or now_ms <= earlier.payment.valid_until_ms + reserved_ms
-            ):
-                matches.signed_elsewhere[_line_key(line)] = decode_signed(earlier.raw, digester)
-                if height := own_journal.settled.get(digest) or earlier.settled.get(digest):
+            is_id_reserved = now_ms <= match.payment.valid_until_ms + reserved_ms
+            if digest in own_journal.settled or is_id_reserved:
+                matches.signed_elsewhere[_line_key(line)] = decode_signed(match.raw, digester)
+                if height := own_journal.settled.get(digest) or match.settled.get(digest):
                     matches.settled[digest] = height
             else:
-                matches.repeated[line.number] = earlier.journal
+                matches.repeated[line.number] = match.journal
             continue
         if same_key_payments := by_id.get(_line_key(line)):
-            used_ids = [
-                UsedIdPayment(
-                    payment.payment, payment.settled.get(digester.digest(payment.payment))
-                )
-                for payment in same_key_payments
-            ]
-            settled_ones = (used for used in used_ids if used.height is not None)
-            matches.id_conflicts[_line_key(line)] = next(settled_ones, used_ids[-1])
+            matches.id_conflicts[_line_key(line)] = _select_conflict(same_key_payments, digester)
             continue
-        if similar := other_id_index.find(line):
-            earlier, former_id = similar
+        if similar_match := other_id_index.find(line):
+            match, former_id = similar_match
             matches.suspected_duplicates[line.number] = (
-                f"the id is {line.id_text!r}, and was {former_id!r} when this payment was sent before (see {earlier.journal}): {_CHANGED_ID_HINT}"
+                f"the id is {line.id_text!r}, and was {former_id!r} when this payment was sent "
+                f"before (see {match.journal}): {_CHANGED_ID_HINT}"
             )
     return matches
+
+
+def _select_conflict(entries: Sequence[_EarlierPayment], digester: Digester) -> UsedIdPayment:
+    """Of the payments that used one id, return the first that settled, or else the last."""
+    conflicts = [
+        UsedIdPayment(entry.payment, entry.settled.get(digester.digest(entry.payment)))
+        for entry in entries
+    ]
+    return next((conflict for conflict in conflicts if conflict.height is not None), conflicts[-1])
 
 
 def register_journal(journal: Path, folder: Path) -> None:
@@ -258,9 +261,8 @@ def _iter_earlier_payments(own_path: Path, folder: Path, chain: int) -> Iterator
     """Yield the payments previously signed for this network, from every payment journal found on
     this computer. The current payment file's journal is read first.
     """
-    sibling_journals = sorted(own_path.resolve().parent.glob(f"*{JOURNAL}"), key=_modified_time)[
-        -JOURNALS_MAX:
-    ]
+    journals_by_age = sorted(own_path.resolve().parent.glob(f"*{JOURNAL}"), key=_modified_time)
+    sibling_journals = journals_by_age[-JOURNALS_MAX:]
     paths = dict.fromkeys(
         (own_path.resolve(), *reversed(_read_journal_list(folder)), *reversed(sibling_journals))
     )
@@ -273,18 +275,18 @@ def _iter_earlier_payments(own_path: Path, folder: Path, chain: int) -> Iterator
         if remaining_bytes < 0:
             return
         id_texts: dict[bytes, str] | None = None
-        signed, settled = read_unverified_journal(path)
-        for raw, id_text in signed:
+        transactions, settled_heights = read_unverified_journal(path)
+        for raw, id_text in transactions:
             with suppress(Refused):
                 payment = decode(raw)
                 if not isinstance(payment, Transfer | Payment) or payment.chain != chain:
                     continue
                 if not id_text:
-                    id_texts = _read_ids_from_results(path) if id_texts is None else id_texts
+                    if id_texts is None:
+                        id_texts = _read_ids_from_results(path)
                     id_text = id_texts.get(payment.id, "")
-                yield _EarlierPayment(
-                    raw, payment, id_text, own_path if path == own_path.resolve() else path, settled
-                )
+                journal_path = own_path if path == own_path.resolve() else path
+                yield _EarlierPayment(raw, payment, id_text, journal_path, settled_heights)
 
 
 def _modified_time(path: Path) -> float:

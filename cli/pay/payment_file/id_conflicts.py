@@ -12,24 +12,25 @@ from tallystick.wallet.core.tx_builder import Terms
 
 
 def id_conflict_message(
-    line: Line, earlier: Transaction, height: int | None, terms: Terms, now_ms: int
+    line: Line, earlier_tx: Transaction, height: int | None, terms: Terms, now_ms: int
 ) -> str:
     """Return the error message for a payment file line whose id was already used by a different
     transaction.
 
-    `earlier` is that earlier transaction.
+    `earlier_tx` is that earlier transaction.
 
-    `height` is the block in which `earlier` settled, or None if that is not known locally.
+    `height` is the block in which `earlier_tx` settled, or None if that is not known locally.
     """
     id_text = line.id_text
-    if not isinstance(earlier, Transfer | Payment):
+    if not isinstance(earlier_tx, Transfer | Payment):
         return (
             f"{id_text} was already used for a transaction that is not a payment; give this line a "
             "new id"
         )
-    earlier_text = f"{terms.text(earlier.amount_minor, earlier.asset)} {earlier.asset} to {earlier.creditor.hex()}"
+    earlier_amount = terms.text(earlier_tx.amount_minor, earlier_tx.asset)
+    earlier_text = f"{earlier_amount} {earlier_tx.asset} to {earlier_tx.creditor.hex()}"
     current_text = f"{terms.text(line.amount_minor, line.asset)} {line.asset}"
-    if earlier.creditor != line.creditor:
+    if earlier_tx.creditor != line.creditor:
         current_text += f" to {line.creditor.hex()}"
     warning = f"a new id would pay {current_text} in addition"
     if height is not None:
@@ -37,13 +38,13 @@ def id_conflict_message(
         return f"{id_text} already paid {earlier_text}{block_text}; {warning}"
     uncertainty = (
         "it may have been paid, or may still settle"
-        if now_ms <= earlier.valid_until_ms
+        if now_ms <= earlier_tx.valid_until_ms
         else "it may have been paid"
     )
     check_command = f"tallystick receipt show {line.account.hex()} {quote(id_text)}"
     return (
-        f"{id_text} was already signed for {earlier_text}, and the outcome is not known locally: {uncertainty} (check "
-        f"with: {check_command}); {warning}"
+        f"{id_text} was already signed for {earlier_text}, and the outcome is not known locally: "
+        f"{uncertainty} (check with: {check_command}); {warning}"
     )
 
 

@@ -87,9 +87,8 @@ class Journal:
                 if entry.settled:
                     journal.settled[bytes.fromhex(entry.settled)] = entry.height
                 else:
-                    journal._index_signed(
-                        decode_signed(bytes.fromhex(entry.raw), digester), entry.id
-                    )
+                    transaction = decode_signed(bytes.fromhex(entry.raw), digester)
+                    journal._index_signed(transaction, entry.id)
             except (msgspec.DecodeError, Refused) as error:
                 raise BadFile(
                     f"{path}, line {number}: the file is damaged or is not a journal of this "
@@ -99,12 +98,14 @@ class Journal:
                 ) from None
         return journal
 
-    def record_signed(self, many: Iterable[Signed], names: Mapping[Key, str] = NO_NAMES) -> None:
+    def record_signed(
+        self, transactions: Iterable[Signed], names: Mapping[Key, str] = NO_NAMES
+    ) -> None:
         """Durably append signed transactions to the journal before they are sent.
 
         `names` gives their ids as written in the payment file.
         """
-        entries = [(signed, names.get(_payment_key(signed), "")) for signed in many]
+        entries = [(signed, names.get(_payment_key(signed), "")) for signed in transactions]
         self._append_entries(_Entry(raw=signed.raw.hex(), id=name) for signed, name in entries)
         for signed, name in entries:
             self._index_signed(signed, name)
@@ -154,18 +155,19 @@ def read_unverified_journal(path: Path) -> tuple[list[tuple[bytes, str]], dict[b
     Each transaction is paired with its id as written in the payment file, or with "". Both results
     are empty if the file is not a journal.
     """
-    signed: list[tuple[bytes, str]] = []
-    settled: dict[bytes, int] = {}
+    transactions: list[tuple[bytes, str]] = []
+    settled_heights: dict[bytes, int] = {}
     try:
-        for line in _read_complete_lines(path)[0]:
+        lines, _ = _read_complete_lines(path)
+        for line in lines:
             entry = _decoder.decode(line)
             if entry.settled:
-                settled[bytes.fromhex(entry.settled)] = entry.height
+                settled_heights[bytes.fromhex(entry.settled)] = entry.height
             else:
-                signed.append((bytes.fromhex(entry.raw), entry.id))
+                transactions.append((bytes.fromhex(entry.raw), entry.id))
     except (msgspec.DecodeError, BadFile):
         return [], {}
-    return signed, settled
+    return transactions, settled_heights
 
 
 def _read_complete_lines(path: Path) -> tuple[list[bytes], int]:

@@ -81,10 +81,9 @@ class PaymentFileLoader:
         self.settled = dict(self.journal.settled)
         payments = self._parse_file(content, account)
         if not self.job.pay_rejected:
-            payments = replace(
-                payments, lines=tuple(map(self._apply_earlier_correction, payments.lines))
-            )
-        remarks = list(payments.remarks)
+            corrected_lines = tuple(map(self._apply_earlier_correction, payments.lines))
+            payments = replace(payments, lines=corrected_lines)
+        warnings = list(payments.remarks)
         matches = find_journal_matches(
             payments.lines,
             self.journal,
@@ -102,16 +101,15 @@ class PaymentFileLoader:
             # corrected lines are paid under new ids, and every id is looked up on the ledger
             errors = {}
         elif not self.job.new_payments:
-            self.signed_elsewhere, self.repeats = (
-                matches.signed_elsewhere,
-                frozenset(matches.repeated),
-            )
+            self.signed_elsewhere = matches.signed_elsewhere
+            self.repeats = frozenset(matches.repeated)
             self.settled |= matches.settled
             errors |= matches.suspected_duplicates
-            remarks += filter(None, [matches.warning])
-        for remark in remarks:
-            typer.secho(f"warning: {escape_controls(remark)}", fg="yellow", err=True)
-        return add_line_errors(replace(payments, remarks=tuple(remarks)), errors)
+            if matches.warning:
+                warnings.append(matches.warning)
+        for warning in warnings:
+            typer.secho(f"warning: {escape_controls(warning)}", fg="yellow", err=True)
+        return add_line_errors(replace(payments, remarks=tuple(warnings)), errors)
 
     def _apply_earlier_correction(self, line: Line) -> Line:
         """Switch a payment file line to the id under which it was last sent, if an earlier run
@@ -152,7 +150,7 @@ class PaymentFileLoader:
             try:
                 self.directory = Directory(self._look_up_payees(sorted(payee_names)))
             except WalletError as error:
-                warning = f"could not query your bank's payee directory: {error.sentence}"
+                warning = f"could not query your bank's payee directory: {error.message}"
                 return replace(payments, remarks=(*payments.remarks, warning))
             resolve_payee = self.directory.resolve_account
             payments = parse_payment_file(content, self.wallet.terms, *parse_args, resolve_payee)
@@ -166,7 +164,7 @@ class PaymentFileLoader:
         try:
             self.wallet.terms = self.wallet_options.run(fetch_terms, key=False)
         except WalletError as error:
-            warning = f"could not look up the assets added since genesis: {error.sentence}"
+            warning = f"could not look up the assets added since genesis: {error.message}"
             return replace(payments, remarks=(*payments.remarks, warning))
         return parse_payment_file(content, self.wallet.terms, *parse_args, resolve_payee)
 
@@ -230,9 +228,9 @@ class PaymentFileLoader:
         """
         from tallystick.network.wire.transactions.codec import decode
 
-        if (earlier := self.journal.signed.get(line_key(line))) is not None:
-            earlier_payment = decode(earlier.raw)
-            height = self.settled.get(earlier.reference.digest)
+        if (journal_entry := self.journal.signed.get(line_key(line))) is not None:
+            earlier_payment = decode(journal_entry.raw)
+            height = self.settled.get(journal_entry.reference.digest)
             if has_same_intent(earlier_payment, build_transfer(self.wallet, line)):
                 return ""
             if height is None and (reason := self._earlier_reject_reason(line)):

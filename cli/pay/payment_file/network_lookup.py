@@ -73,13 +73,9 @@ async def look_up_lines(
     new_lines = [line for line in lines if line_key(line) not in outcomes]
     retries = await _find_paid_retries(wallet, lines, outcomes)
     for line in lines:
-        if (earlier := outcomes.get(line_key(line))) is not None:
-            _classify_line(
-                wallet,
-                line,
-                _choose_outcome(wallet, line, earlier, retries.get(line_key(line))),
-                lookup,
-            )
+        if (first_outcome := outcomes.get(line_key(line))) is not None:
+            outcome = _choose_outcome(wallet, line, first_outcome, retries.get(line_key(line)))
+            _classify_line(wallet, line, outcome, lookup)
     await _flag_reformatted_ids(wallet, new_lines, file_keys, lookup)
     return lookup
 
@@ -90,10 +86,11 @@ async def fetch_outcomes(wallet: "Wallet", keys: Iterable[Key]) -> dict[Key, Rec
     Unused pairs are omitted. Raises `Unreachable` if no node can answer.
     """
     outcomes: dict[Key, ReceiptOutcome] = {}
-    remaining = iter(await _look_up_in_bulk(wallet, list(keys), outcomes))
+    # The workers share this iterator, so each key is looked up once.
+    remaining_keys = iter(await _look_up_in_bulk(wallet, list(keys), outcomes))
 
     async def look_up_remaining() -> None:
-        for account, payment_id in remaining:
+        for account, payment_id in remaining_keys:
             outcome = await wallet.used_ids.outcome_ever(AccountId(account), PaymentId(payment_id))
             if not isinstance(outcome, NoOutcome):
                 outcomes[account, payment_id] = outcome
@@ -120,15 +117,19 @@ async def _look_up_in_bulk(
     by_account: dict[bytes, list[bytes]] = defaultdict(list)
     for account, payment_id in keys:
         by_account[account].append(payment_id)
-    remaining: list[Key] = []
+    remaining_keys: list[Key] = []
     for account, ids in by_account.items():
-        used = await find_possibly_used(wallet.endpoints, wallet.checker, account, ids)
-        settled = await fetch_settled_payments(
-            wallet.endpoints, wallet.checker, wallet.digester, account, [*used]
+        used_ids = await find_possibly_used(wallet.endpoints, wallet.checker, account, ids)
+        settled_by_id = await fetch_settled_payments(
+            wallet.endpoints, wallet.checker, wallet.digester, account, [*used_ids]
         )
-        outcomes |= {(account, payment_id): outcome for payment_id, outcome in settled.items()}
-        remaining += [(account, payment_id) for payment_id in used if payment_id not in settled]
-    return remaining
+        outcomes |= {
+            (account, payment_id): outcome for payment_id, outcome in settled_by_id.items()
+        }
+        remaining_keys += [
+            (account, payment_id) for payment_id in used_ids if payment_id not in settled_by_id
+        ]
+    return remaining_keys
 
 
 async def _find_paid_retries(
@@ -139,21 +140,23 @@ async def _find_paid_retries(
 
     `outcomes` holds the outcomes of the first attempts.
     """
-    paid: dict[Key, ReceiptOutcome] = {}
-    remaining = [line for line in lines if _has_failed(outcomes.get(line_key(line)))]
+    paid_outcomes: dict[Key, ReceiptOutcome] = {}
+    failed_lines = [line for line in lines if _has_failed(outcomes.get(line_key(line)))]
     for attempt in range(1, ATTEMPTS_MAX + 1):
-        if not remaining:
+        if not failed_lines:
             break
-        keys = [line_key(line_for_attempt(line, attempt)) for line in remaining]
+        keys = [line_key(line_for_attempt(line, attempt)) for line in failed_lines]
         retry_outcomes = await fetch_outcomes(wallet, keys)
-        retried = [
+        retries = [
             (line, retry_outcomes[key])
-            for line, key in zip(remaining, keys, strict=True)
+            for line, key in zip(failed_lines, keys, strict=True)
             if key in retry_outcomes
         ]
-        paid |= {line_key(line): outcome for line, outcome in retried if not _has_failed(outcome)}
-        remaining = [line for line, outcome in retried if _has_failed(outcome)]
-    return paid
+        paid_outcomes |= {
+            line_key(line): outcome for line, outcome in retries if not _has_failed(outcome)
+        }
+        failed_lines = [line for line, outcome in retries if _has_failed(outcome)]
+    return paid_outcomes
 
 
 def _has_failed(outcome: ReceiptOutcome | None) -> bool:
@@ -184,22 +187,24 @@ def _choose_outcome(
 
 
 def _classify_line(
-    wallet: "Wallet", line: Line, earlier: ReceiptOutcome, lookup: NetworkLookup
+    wallet: "Wallet", line: Line, outcome: ReceiptOutcome, lookup: NetworkLookup
 ) -> None:
-    signed = decode_transaction(earlier)
-    height = earlier.height
-    sent = line_as_sent(line, PaymentId(signed.id))
-    is_recent = wallet.now_ms() <= signed.valid_until_ms + wallet.terms.max_validity_ms
-    if not _matches_line(wallet, line, earlier):
+    """Record in `lookup` what an earlier use of a line's id means: an error or its outcome."""
+    transaction = decode_transaction(outcome)
+    height = outcome.height
+    sent_line = line_as_sent(line, PaymentId(transaction.id))
+    is_recent = wallet.now_ms() <= transaction.valid_until_ms + wallet.terms.max_validity_ms
+    if not _matches_line(wallet, line, outcome):
         if is_recent:  # after that, a recurring file may reuse the id
-            lookup.errors[line.number] = describe_id_conflict(wallet, sent, earlier)
-    elif isinstance(earlier, Settled) and not is_recent:
+            lookup.errors[line.number] = describe_id_conflict(wallet, sent_line, outcome)
+    elif isinstance(outcome, Settled) and not is_recent:
         lookup.errors[line.number] = (
-            f"{sent.id_text} was already paid from another computer on {format_outcome_date(earlier)}, in "
-            f"block {height}: remove the line, or pass --new-payments to pay it again"
+            f"{sent_line.id_text} was already paid from another computer on "
+            f"{format_outcome_date(outcome)}, in block {height}: remove the line, or pass "
+            "--new-payments to pay it again"
         )
     else:
-        lookup.outcomes[line_key(line)] = to_line_result(earlier)
+        lookup.outcomes[line_key(line)] = to_line_result(outcome)
 
 
 async def _flag_reformatted_ids(
@@ -211,21 +216,23 @@ async def _flag_reformatted_ids(
     Rejected payments are flagged too, because they may still be retried under the original id.
     """
     candidates = _list_former_ids(_sample_lines(lines, RESPELLED_MAX), file_keys)
-    outcomes = await fetch_outcomes(wallet, {line_key(former) for _, former in candidates})
+    outcomes = await fetch_outcomes(wallet, {line_key(variant) for _, variant in candidates})
     # the sample matched, so check every line for the same reformatting
     if len(lines) > RESPELLED_MAX and outcomes:
-        widths = {len(former.id_text) for _, former in candidates if line_key(former) in outcomes}
+        widths = {
+            len(variant.id_text) for _, variant in candidates if line_key(variant) in outcomes
+        }
         candidates = _list_former_ids(lines, file_keys, widths)
-        outcomes = await fetch_outcomes(wallet, {line_key(former) for _, former in candidates})
-    retries = await _find_paid_retries(wallet, (former for _, former in candidates), outcomes)
-    for line, former in candidates:
-        if (earlier := outcomes.get(line_key(former))) is None:
+        outcomes = await fetch_outcomes(wallet, {line_key(variant) for _, variant in candidates})
+    retries = await _find_paid_retries(wallet, (variant for _, variant in candidates), outcomes)
+    for line, variant in candidates:
+        if (first_outcome := outcomes.get(line_key(variant))) is None:
             continue
-        outcome = _choose_outcome(wallet, line, earlier, retries.get(line_key(former)))
+        outcome = _choose_outcome(wallet, line, first_outcome, retries.get(line_key(variant)))
         if _matches_line(wallet, line, outcome):
             verb = "rejected" if _has_failed(outcome) else "made"
             lookup.errors[line.number] = (
-                f"the id is {line.id_text!r}, and was {former.id_text!r} when this payment was "
+                f"the id is {line.id_text!r}, and was {variant.id_text!r} when this payment was "
                 f"{verb} on {format_outcome_date(outcome)}, in block {outcome.height}: restore the "
                 "original id, or pass --new-payments if this is a new payment"
             )
@@ -247,7 +254,7 @@ def _list_former_ids(
             if not widths or len(id_text) in widths:
                 with suppress(Refused):  # the uppercase form may be too long for an id
                     pairs.append((line, replace(line, id=parse_id(id_text), id_text=id_text)))
-    return [(line, former) for line, former in pairs if line_key(former) not in file_keys]
+    return [(line, variant) for line, variant in pairs if line_key(variant) not in file_keys]
 
 
 def _sample_lines(lines: Sequence[Line], count: int) -> Iterable[Line]:

@@ -61,18 +61,21 @@ class Directory:
     @property
     def rows(self) -> list[dict[str, Any]]:
         """One row of payee details for each name that resolves to exactly one payee."""
-        return [
-            {
+        rows = []
+        for text, match in sorted(self.matches.items()):
+            if match.account is None:
+                continue
+            payee = match.payees[0]
+            row = {
                 "named": text,
-                "payee": match.payees[0].name,
-                "bank": match.payees[0].party.bank,
+                "payee": payee.name,
+                "bank": payee.party.bank,
                 "account": match.account.hex(),
-                "since_ms": match.payees[0].added_ms,
-                "by": match.payees[0].author,
+                "since_ms": payee.added_ms,
+                "by": payee.author,
             }
-            for text, match in sorted(self.matches.items())
-            if match.account is not None
-        ]
+            rows.append(row)
+        return rows
 
     @property
     def confirmation_code(self) -> str:
@@ -105,10 +108,9 @@ class Directory:
                 "CODE. Nothing was sent.",
             )
         for row in self.rows:
-            since = (
-                f"in the directory since {format_timestamp(row['since_ms'])[:16]}, by {row['by']}"
-            )
-            line = f"{row['named']}: {row['payee']}, {row['account']} at {row['bank']} ({since})"
+            added_at = format_timestamp(row["since_ms"])[:16]  # without the seconds
+            origin = f"in the directory since {added_at}, by {row['by']}"
+            line = f"{row['named']}: {row['payee']}, {row['account']} at {row['bank']} ({origin})"
             typer.echo(escape_controls(line), err=True)
         if not typer.confirm(f"{mismatch_note}Are these the correct payees?", err=True):
             typer.echo(

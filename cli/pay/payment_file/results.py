@@ -107,23 +107,22 @@ def build_result_row(line: Line, result: PaymentResult, terms: Terms) -> dict[st
     """
     row = build_payment_row(line, terms)
     if isinstance(result, Held):
-        held = result.outcome
+        hold = result.outcome
         return row | {
-            "outcome": held.state,
-            "reason": held.reason.code,
-            "detail": held.reason.sentence,
-            "height": held.height,
-            "digest": held.reference.digest.hex(),
+            "outcome": hold.state,
+            "reason": hold.reason.code,
+            "detail": hold.reason.sentence,
+            "height": hold.height,
+            "digest": hold.reference.digest.hex(),
         }
     if isinstance(result, WalletError):
-        outcome = (
-            "unknown"
-            if isinstance(result, OutcomeUnknown)
-            else "refused"
-            if isinstance(result, NotAccepted)
-            else "error"
-        )
-        return row | {"outcome": outcome, "reason": result.code, "detail": result.sentence}
+        if isinstance(result, OutcomeUnknown):
+            outcome = "unknown"
+        elif isinstance(result, NotAccepted):
+            outcome = "refused"
+        else:
+            outcome = "error"
+        return row | {"outcome": outcome, "reason": result.code, "detail": result.message}
     document = build_outcome_document(result, terms)
     copied_fields = (
         "outcome",
@@ -141,15 +140,14 @@ def build_result_row(line: Line, result: PaymentResult, terms: Terms) -> dict[st
         id_note = "" if paid_line is line else f" as {paid_line.id_text}"
         row["detail"] = f"already paid{id_note}, in block {result.height}"
     elif isinstance(result, Rejected):
-        exceeded = [
+        exceeded_limits = [
             finding
             for finding in result.findings
             if finding.observed_minor > finding.threshold_minor
         ]
-        parts = [
-            row.get("detail", ""),
-            *(describe_limit(finding, terms, line.asset) for finding in exceeded[:1]),
-        ]
+        parts = [row.get("detail", "")]
+        if exceeded_limits:
+            parts.append(describe_limit(exceeded_limits[0], terms, line.asset))
         row["detail"] = " ".join(parts)
     return row
 
@@ -170,16 +168,13 @@ def write_results(job: FileJob, payments: PaymentFile, rows: Sequence[dict[str, 
 
     Every run rewrites the file in full, so it always covers every line.
     """
-    skipped = [
+    skipped_rows = [
         {"line": line_error.line, "outcome": "skipped", "detail": line_error.sentence}
         for line_error in payments.errors
     ]
-    ordered = sorted((*rows, *skipped), key=itemgetter("line"))
-    content = (
-        _encode_workbook(ordered)
-        if job.results_file.suffix.lower() == ".xlsx"
-        else _encode_csv(ordered)
-    )
+    sorted_rows = sorted((*rows, *skipped_rows), key=itemgetter("line"))
+    is_workbook = job.results_file.suffix.lower() == ".xlsx"
+    content = _encode_workbook(sorted_rows) if is_workbook else _encode_csv(sorted_rows)
     try:
         write_output(job.results_file, content, private=True)
     except OSError as error:
@@ -208,8 +203,8 @@ def read_result_rows(results_file: Path) -> list[dict[str, str]]:
     try:
         content = read_bounded(results_file, FILE_BYTES_MAX)
         if content.startswith(ZIP_SIGNATURE):
-            names, *cells = (row.cells for table in read_tables(content) for row in table.rows())
-            rows = [dict(zip(names, values, strict=False)) for values in cells]
+            header, *records = (row.cells for table in read_tables(content) for row in table.rows())
+            rows = [dict(zip(header, values, strict=False)) for values in records]
         else:
             rows = list(csv.DictReader(io.StringIO(content.decode("utf-8-sig"))))
     except (BadFile, Refused, ValueError, csv.Error):

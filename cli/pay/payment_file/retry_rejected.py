@@ -48,27 +48,27 @@ async def plan_retries(wallet: "Wallet", lines: Sequence[Line]) -> RetryPlan:
     ledger.
     """
     plan = RetryPlan()
-    remaining = list(lines)
+    unresolved_lines = list(lines)
     for attempt in range(ATTEMPTS_MAX + 1):
-        attempts = [(line, line_for_attempt(line, attempt)) for line in remaining]
-        outcomes = await fetch_outcomes(wallet, (line_key(attempted) for _, attempted in attempts))
-        remaining = []
-        for line, attempted in attempts:
-            outcome = outcomes.get(line_key(attempted))
+        attempts = [(line, line_for_attempt(line, attempt)) for line in unresolved_lines]
+        outcomes = await fetch_outcomes(wallet, (line_key(candidate) for _, candidate in attempts))
+        unresolved_lines = []
+        for line, candidate in attempts:
+            outcome = outcomes.get(line_key(candidate))
             if outcome is not None and not isinstance(outcome, Settled | Interim):
-                remaining.append(line)  # rejected or expired, which consumes the id
-            elif outcome is None and not attempt:
+                unresolved_lines.append(line)  # rejected or expired, which consumes the id
+            elif outcome is None and attempt == 0:
                 plan.skipped_lines[line.number] = f"{line.id_text} {NOT_SENT}"
             elif outcome is None:
-                plan.lines.append(attempted)
-            elif has_same_intent(decode_transaction(outcome), build_transfer(wallet, attempted)):
-                plan.lines.append(attempted)
-                plan.outcomes[line_key(attempted)] = to_line_result(outcome)
+                plan.lines.append(candidate)
+            elif has_same_intent(decode_transaction(outcome), build_transfer(wallet, candidate)):
+                plan.lines.append(candidate)
+                plan.outcomes[line_key(candidate)] = to_line_result(outcome)
             else:
-                plan.errors[line.number] = describe_id_conflict(wallet, attempted, outcome)
-        if not remaining:
+                plan.errors[line.number] = describe_id_conflict(wallet, candidate, outcome)
+        if not unresolved_lines:
             break
-    for line in remaining:
+    for line in unresolved_lines:
         plan.errors[line.number] = (
             f"{line.id_text} was rejected {ATTEMPTS_MAX + 1} times; give it a new id"
         )
