@@ -56,7 +56,7 @@ def fetch_statement_totals(
     denotes a period without blocks. Raises `Refused(BAD_REQUEST)` if `last_height` is lower than
     that.
     """
-    number = require_readable_account(snapshot, viewer, account)
+    account_number = require_readable_account(snapshot, viewer, account)
     if not 1 <= first_height <= last_height + 1:
         raise Refused(
             RejectReason.BAD_REQUEST,
@@ -66,42 +66,43 @@ def fetch_statement_totals(
     asset_filter = None if asset is None else lookup_asset_number(snapshot, asset)
 
     def compute_totals() -> tuple[Totals, ...]:
-        held_assets = assets_by_number(
-            snapshot,
-            [
-                asset_id
-                for asset_id in list_held_assets(snapshot, number)
-                if asset_filter in (None, asset_id)
-            ],
-        )
+        asset_ids = [
+            asset_id
+            for asset_id in list_held_assets(snapshot, account_number)
+            if asset_filter in (None, asset_id)
+        ]
+        held_assets = assets_by_number(snapshot, asset_ids)
         span = PositionSpan(first_position_in(first_height), last_position_in(last_height))
         asset_totals = [
-            _compute_asset_totals(snapshot, number, *item, span) for item in held_assets.items()
+            _compute_asset_totals(snapshot, account_number, asset_id, held_asset, span)
+            for asset_id, held_asset in held_assets.items()
         ]
         return tuple(sorted(asset_totals, key=lambda totals: totals.asset.code))
 
     cache_key = "totals", first_height, asset
     return get_or_compute_sums(
-        snapshot, (account, number), cache_key, last_height, TOTALS, compute_totals
+        snapshot, (account, account_number), cache_key, last_height, TOTALS, compute_totals
     )
 
 
 def _compute_asset_totals(
-    snapshot: ReadSnapshot, account: int, number: int, asset: Asset, span: PositionSpan
+    snapshot: ReadSnapshot, account: int, asset_id: int, asset: Asset, span: PositionSpan
 ) -> Totals:
-    before = fetch_running_totals(snapshot, account, number, span.low - 1)
-    after = fetch_running_totals(snapshot, account, number, span.high)
-    out_minor = after.amount_sent_since(before)
-    lowest = find_lowest_balance(snapshot, account, number, span)
-    has_fallen = lowest is not None and lowest.balance_minor < before.balance_minor
+    """Derive one asset's totals from the running totals at both ends of the span."""
+    opening = fetch_running_totals(snapshot, account, asset_id, span.low - 1)
+    closing = fetch_running_totals(snapshot, account, asset_id, span.high)
+    out_minor = closing.amount_sent_since(opening)
+    lowest = find_lowest_balance(snapshot, account, asset_id, span)
+    has_fallen = lowest is not None and lowest.balance_minor < opening.balance_minor
+    entry_count = closing.number - opening.number
     return Totals(
         asset=asset,
-        opening_minor=before.balance_minor,
-        in_minor=after.balance_minor - before.balance_minor + out_minor,
+        opening_minor=opening.balance_minor,
+        in_minor=closing.balance_minor - opening.balance_minor + out_minor,
         out_minor=out_minor,
-        closing_minor=after.balance_minor,
-        payments=after.number - before.number - _count_markers(snapshot, account, number, span),
-        lowest_minor=lowest.balance_minor if lowest and has_fallen else before.balance_minor,
+        closing_minor=closing.balance_minor,
+        payments=entry_count - _count_markers(snapshot, account, asset_id, span),
+        lowest_minor=lowest.balance_minor if lowest and has_fallen else opening.balance_minor,
         lowest_at=decode_position(lowest.position) if lowest and has_fallen else None,
     )
 
@@ -147,8 +148,8 @@ def fetch_period_curve(
     period: Period,
     points: int = 200,
 ) -> tuple[Point, ...]:
-    """Like `curve`, but for a period's blocks. A netting pass is one step."""
-    number = require_readable_account(snapshot, viewer, account)
+    """Like `fetch_balance_curve`, but for a period's blocks. A netting pass is one step."""
+    account_number = require_readable_account(snapshot, viewer, account)
     from_ms, to_ms = period.begin_ms, period.end_ms
     if not (1 <= points <= POINTS_MAX and from_ms < to_ms):
         raise Refused(
@@ -160,16 +161,21 @@ def fetch_period_curve(
     span = PositionSpan(
         first_position_in(period.first_height), last_position_in(period.last_height)
     )
-    opening_minor = fetch_running_totals(snapshot, number, asset_id, span.low - 1).balance_minor
-    closing_minor = fetch_running_totals(snapshot, number, asset_id, span.high).balance_minor
+    opening_minor = fetch_running_totals(
+        snapshot, account_number, asset_id, span.low - 1
+    ).balance_minor
+    closing_minor = fetch_running_totals(
+        snapshot, account_number, asset_id, span.high
+    ).balance_minor
     end_ms = max(from_ms, min(to_ms, snapshot.as_of.time_ms))
-    balances = _collapse_netting_passes(snapshot, sample_balances(snapshot, number, asset_id, span))
+    balances = _collapse_netting_passes(
+        snapshot, sample_balances(snapshot, account_number, asset_id, span)
+    )
+    previous_balances = (opening_minor, *(sample.balance_minor for sample in balances))
     changes = [
         point
-        for point, balance in zip(
-            balances, (opening_minor, *(sample.balance_minor for sample in balances)), strict=False
-        )
-        if point.balance_minor != balance
+        for point, previous_minor in zip(balances, previous_balances, strict=False)
+        if point.balance_minor != previous_minor
     ]
     steps = _downsample_changes(changes, from_ms, end_ms, points)
     return (
@@ -210,7 +216,20 @@ def _downsample_changes(
         yield from changes
         return
     duration_ms = end_ms - from_ms + 1
-    for _, bucket in groupby(
-        changes, key=lambda point: (point.time_ms - from_ms) * points // duration_ms
-    ):
+    buckets = groupby(changes, key=lambda point: (point.time_ms - from_ms) * points // duration_ms)
+    for _, bucket in buckets:
         yield min(bucket, key=lambda point: point.balance_minor)
+
+
+def build_empty_totals(asset: Asset) -> Totals:
+    """Return the totals of an account that has never held the asset."""
+    return Totals(
+        asset=asset,
+        opening_minor=0,
+        in_minor=0,
+        out_minor=0,
+        closing_minor=0,
+        payments=0,
+        lowest_minor=0,
+        lowest_at=None,
+    )

@@ -48,13 +48,13 @@ def get_or_compute_sums(
     cache = snapshot.memory
     if cache is None:
         return compute()
-    account_id, number = account
+    account_id, account_number = account
     latest_height = snapshot.as_of.height
-    end = None if until >= latest_height else until
+    end_height = None if until >= latest_height else until
     # An asset first used after a completed period adds a line of zeros to that period's result.
-    asset_count = 0 if end is None else len(list_held_assets(snapshot, number))
+    asset_count = 0 if end_height is None else len(list_held_assets(snapshot, account_number))
     cache_key = msgspec.msgpack.encode(
-        (*key_parts, snapshot.tables.generation, account_id, end, asset_count)
+        (*key_parts, snapshot.tables.generation, account_id, end_height, asset_count)
     )
 
     def decode_if_valid(data: bytes) -> tuple[S, ...] | None:
@@ -64,17 +64,14 @@ def get_or_compute_sums(
             return None
         if cached.height > latest_height:
             return None
-        is_complete = end is not None or cached.height == latest_height
-        return (
-            cached.sums
-            if is_complete or has_no_activity_since(snapshot, (number,), cached.height)
-            else None
-        )
+        is_complete = end_height is not None or cached.height == latest_height
+        if is_complete or has_no_activity_since(snapshot, (account_number,), cached.height):
+            return cached.sums
+        return None
 
     sums = cache.lookup(cache_key, decode_if_valid)
     if sums is None:
         sums = compute()
-        cache.store(
-            cache_key, msgspec.msgpack.encode(CachedSums(latest_height, account_id, end, sums))
-        )
+        entry = CachedSums(latest_height, account_id, end_height, sums)
+        cache.store(cache_key, msgspec.msgpack.encode(entry))
     return sums

@@ -41,12 +41,13 @@ def compute_turnover(
     snapshot: ReadSnapshot, account: int, totals: Totals, first_height: int, last_height: int
 ) -> Turnover:
     """Return the turnover of an account, given its totals for the same blocks."""
-    waits, payments = snapshot.tables.waits.c, snapshot.tables.payments.c
-    low = first_position_in(first_height)
-    high = last_position_in(last_height)
-    is_hold_end = payments.position == waits.ended, payments.leg == waits.leg
+    waits = snapshot.tables.waits.c
+    payments = snapshot.tables.payments.c
+    period_start = first_position_in(first_height)
+    period_end = last_position_in(last_height)
+    hold_end_conditions = payments.position == waits.ended, payments.leg == waits.leg
     settled_amount = select(payments.amount_minor).where(
-        *is_hold_end, payments.status == int(Status.SETTLED)
+        *hold_end_conditions, payments.status == int(Status.SETTLED)
     )
     holds = snapshot.connection.execute(
         select(
@@ -54,23 +55,24 @@ def compute_turnover(
         ).where(
             reserving_condition(snapshot),
             waits.payer == account,
-            waits.position <= high,
+            waits.position <= period_end,
             waits.asset == lookup_asset_number(snapshot, totals.asset.code),
-            or_(waits.ended.is_(None), waits.ended >= low),
+            or_(waits.ended.is_(None), waits.ended >= period_start),
         )
     )
+    # The totals count reserving and releasing funds as movements. Keep only what settled.
     received = totals.in_minor
     paid = totals.out_minor
     reserved_before = 0
     reserved_after = 0
-    for held_minor, start_position, end_position, paid_minor in holds:
-        if start_position < low:
+    for held_minor, start_position, end_position, settled_minor in holds:
+        if start_position < period_start:
             reserved_before += held_minor
         else:
             paid -= held_minor
-        if end_position is None or end_position > high:
+        if end_position is None or end_position > period_end:
             reserved_after += held_minor
         else:
-            paid += paid_minor or 0
-            received -= held_minor - (paid_minor or 0)
+            paid += settled_minor or 0
+            received -= held_minor - (settled_minor or 0)
     return Turnover(received, paid, reserved_before, reserved_after)

@@ -60,9 +60,10 @@ def fetch_versions_page(
     """
     blocks = snapshot.tables.blocks
     position = table.c.position
-    end = last_position(snapshot)
-    end = end if query.before is None else min(end, query.before.position - 1)
-    filters = *conditions, position <= end
+    max_position = last_position(snapshot)
+    if query.before is not None:
+        max_position = min(max_position, query.before.position - 1)
+    filters = [*conditions, position <= max_position]
     newest_first = select(position).where(*filters).order_by(position.desc())
     page_end = snapshot.connection.scalar(newest_first.offset(query.limit - 1).limit(1)) or 0
     rows = snapshot.connection.execute(
@@ -71,7 +72,6 @@ def fetch_versions_page(
         .where(*filters, position >= page_end)
         .order_by(position.desc(), *table.primary_key)
     ).all()
-    has_more = page_end and snapshot.connection.scalar(
-        newest_first.where(position < page_end).limit(1)
-    )
-    return rows, decode_position(page_end) if has_more else None
+    if page_end and snapshot.connection.scalar(newest_first.where(position < page_end).limit(1)):
+        return rows, decode_position(page_end)
+    return rows, None

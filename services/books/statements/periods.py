@@ -61,26 +61,26 @@ def resolve_statement_period(
     The caller checks that the viewer may read the account.
     """
     begin, end = parse_period(text)
-    by_asset = {}
+    periods_by_asset = {}
     if calendar_assets := find_assets_with_calendar(snapshot):
-        held_assets = assets_by_number(
-            snapshot, list_held_assets(snapshot, lookup_account_number(snapshot, account))
-        ).values()
+        account_number = lookup_account_number(snapshot, account)
+        asset_ids = list_held_assets(snapshot, account_number)
+        held_assets = assets_by_number(snapshot, asset_ids).values()
         codes = [held_asset.code for held_asset in held_assets] if asset is None else [asset]
         if not calendar_assets.isdisjoint(codes):
-            by_asset = {
+            periods_by_asset = {
                 code: get_business_period(snapshot, code, begin, zone, end) for code in codes
             }
-    periods = by_asset.values()
+    periods = periods_by_asset.values()
     if not any(period.follows_calendar for period in periods):
-        days = parse_named_period(snapshot, text, zone)
-        has_ended = days.end_ms <= snapshot.as_of.time_ms
-        return StatementPeriod(days.first_height, days.last_height, has_ended)
+        calendar_period = parse_named_period(snapshot, text, zone)
+        has_ended = calendar_period.end_ms <= snapshot.as_of.time_ms
+        return StatementPeriod(calendar_period.first_height, calendar_period.last_height, has_ended)
     return StatementPeriod(
         min(period.first_height for period in periods),
         max(period.last_height for period in periods),
         all(period.has_ended for period in periods),
-        by_asset,
+        periods_by_asset,
     )
 
 
@@ -134,10 +134,13 @@ def fetch_period_lines(
         newest_first=False,
     )
     lines: list[Line] = []
-    for _ in range(PAGES_MAX if period.by_asset else 1):
+    # Per-asset periods filter out some lines, so filling a page can take several queries.
+    max_pages = PAGES_MAX if period.by_asset else 1
+    for _ in range(max_pages):
         if next_query is None or len(lines) >= query.limit:
             break
         page = history(snapshot, viewer, account, next_query)
         lines += filter(period.includes, page.lines)
         next_query = next_query.next(page)
-    return Page(tuple(lines), snapshot.as_of, None if next_query is None else next_query.after)
+    next_cursor = None if next_query is None else next_query.after
+    return Page(tuple(lines), snapshot.as_of, next_cursor)

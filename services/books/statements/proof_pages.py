@@ -73,17 +73,17 @@ async def request_proofs(page_request: PageRequest) -> web.StreamResponse:
     account = parse_account(page_request.request.match_info["account"])
     period = page_request.query_parameter("period")
     form = await page_request.request.post()
-    if not page_request.pages.sessions.is_csrf_token_valid(
-        page_request.request.cookies.get(CSRF_COOKIE, ""), str(form.get("mark"))
-    ):
+    csrf_cookie = page_request.request.cookies.get(CSRF_COOKIE, "")
+    csrf_token = str(form.get("mark"))
+    if not page_request.pages.sessions.is_csrf_token_valid(csrf_cookie, csrf_token):
         raise Refused(
             RejectReason.FORBIDDEN, "This form has expired or did not come from this site."
         )
-    _, proofs = await page_request.ask(_load_proof_status, account, period, page_request)
+    _, status = await page_request.ask(_load_proof_status, account, period, page_request)
     database = page_request.pages.books.database
-    job = await database.write_durably(add_proof_job, account, proofs.first, proofs.last)
+    job = await database.write_durably(add_proof_job, account, status.first, status.last)
     if job.why:  # the user has seen the earlier failure, so retry
-        await database.write_durably(add_proof_job, account, proofs.first, proofs.last)
+        await database.write_durably(add_proof_job, account, status.first, status.last)
     return web.Response(status=303, headers={hdrs.LOCATION: page_request.request.path_qs})
 
 
@@ -91,10 +91,10 @@ async def download_proven_statement(page_request: PageRequest) -> web.StreamResp
     """Send the statement with its proofs as a download."""
     account = parse_account(page_request.request.match_info["account"])
     period = page_request.query_parameter("period")
-    _, proofs = await page_request.ask(_load_proof_status, account, period, page_request)
+    _, status = await page_request.ask(_load_proof_status, account, period, page_request)
     with page_request.request.app[PROOF_LIMITER].reserve(page_request.viewer.name, 1):
         statement = await build_proven_statement(
-            page_request.pages.books, page_request.viewer, account, proofs.first, proofs.last
+            page_request.pages.books, page_request.viewer, account, status.first, status.last
         )
     disposition = f'attachment; filename="statement-{account.hex()[:12]}-{period}-proven.json"'
     return web.Response(

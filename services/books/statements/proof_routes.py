@@ -58,7 +58,9 @@ async def get_proven_statement(request: web.Request) -> web.Response:
             require_readable_account(snapshot, viewer, account)
             period = resolve_statement_period(snapshot, account, query["period"], deps.zone)
             first_height, last_height = period.first_height, period.last_height
-            if last_height < first_height or last_height < snapshot.as_of.height:
+            is_empty = last_height < first_height
+            is_past = last_height < snapshot.as_of.height
+            if is_empty or is_past:
                 first_height, last_height = resolve_proof_heights(
                     snapshot, query["period"], deps.zone, account
                 )

@@ -48,7 +48,8 @@ async def build_proven_statement(
             if proofs are missing; OVERSIZED if there are more than `PAYMENTS_MAX` payments.
     """
     records = await books.ask(_select_account_proofs, viewer, account, first_height, last_height)
-    begin_height, end_height = (records[index].block.header.height for index in (0, -1))
+    begin_height = records[0].block.header.height
+    end_height = records[-1].block.header.height
     query: PaymentQuery | None = PaymentQuery(
         after=decode_position(last_position_in(begin_height)),
         before=Place(end_height + 1, 0),
@@ -86,17 +87,19 @@ def resolve_proof_heights(
         raise Refused(RejectReason.BAD_REQUEST, f"The period {period} has not ended yet.")
     first_height = min(business_period.first_height, calendar_period.first_height)
     last_height = business_period.last_height
-    are_days_over = calendar_period.end_ms <= snapshot.as_of.time_ms
-    if are_days_over:
+    has_calendar_period_ended = calendar_period.end_ms <= snapshot.as_of.time_ms
+    if has_calendar_period_ended:
         last_height = max(last_height, calendar_period.last_height)
     if last_height < first_height:
         raise Refused(RejectReason.BAD_REQUEST, f"The network produced no blocks in {period}.")
-    if not are_days_over or last_height > calendar_period.last_height:
-        return first_height, last_height  # the last block is already at or after the close
-    pause_ms = get_block_time_ms(snapshot, last_height + 1) - get_block_time_ms(
-        snapshot, last_height
-    )
-    return first_height, last_height + (pause_ms <= RECORD_INTERVAL_MS_MAX)
+    if not has_calendar_period_ended or last_height > calendar_period.last_height:
+        # The last block is already at or after the close.
+        return first_height, last_height
+    next_block_ms = get_block_time_ms(snapshot, last_height + 1)
+    gap_ms = next_block_ms - get_block_time_ms(snapshot, last_height)
+    if gap_ms <= RECORD_INTERVAL_MS_MAX:
+        return first_height, last_height + 1
+    return first_height, last_height
 
 
 def has_proofs(
@@ -150,42 +153,44 @@ def _select_account_proofs(
             RejectReason.BAD_REQUEST,
             "Invalid block range: the first block must be at least 1 and not after the last block.",
         )
-    table = ACCOUNT_PROOFS.c
+    columns = ACCOUNT_PROOFS.c
     stored_proofs = snapshot.connection.execute(
-        select(table.height, table.time_ms)
-        .where(table.account == account, table.height.between(1, snapshot.as_of.height))
-        .order_by(table.height)
+        select(columns.height, columns.time_ms)
+        .where(columns.account == account, columns.height.between(1, snapshot.as_of.height))
+        .order_by(columns.height)
     ).all()
     # Nothing before block 1 is certified, so block 1's own payments appear in no statement.
-    earlier = [proof for proof in stored_proofs if proof.height < max(2, first_height)]
-    later = [proof for proof in stored_proofs if proof.height > last_height]
-    later = later or [proof for proof in stored_proofs if proof.height == last_height]
-    if not earlier or not later:
+    earlier_proofs = [proof for proof in stored_proofs if proof.height < max(2, first_height)]
+    later_proofs = [proof for proof in stored_proofs if proof.height > last_height]
+    if not later_proofs:
+        later_proofs = [proof for proof in stored_proofs if proof.height == last_height]
+    if not earlier_proofs or not later_proofs:
         raise Refused(RejectReason.NOT_FOUND, _missing_proofs_message(snapshot, stored_proofs))
-    selected = [earlier[-1]]
-    candidates = [proof for proof in stored_proofs if earlier[-1].height < proof.height]
-    while selected[-1].height < last_height:
-        reachable = [
-            proof for proof in candidates if selected[-1].height < proof.height <= later[0].height
-        ]
-        within_a_day = [
+    opening_proof = earlier_proofs[-1]
+    closing_proof = later_proofs[0]
+    selected_proofs = [opening_proof]
+    candidates = [proof for proof in stored_proofs if opening_proof.height < proof.height]
+    while selected_proofs[-1].height < last_height:
+        previous_proof = selected_proofs[-1]
+        reachable_proofs = [
             proof
-            for proof in reachable
-            if proof.time_ms <= selected[-1].time_ms + RECORD_INTERVAL_MS_MAX
+            for proof in candidates
+            if previous_proof.height < proof.height <= closing_proof.height
+            and proof.time_ms <= previous_proof.time_ms + RECORD_INTERVAL_MS_MAX
         ]
-        if not within_a_day:
+        if not reachable_proofs:
             raise Refused(
                 RejectReason.NOT_FOUND,
                 "The statement cannot be proven: it needs a proof of the account's balance at "
                 "least every 24 hours, but none was stored within 24 hours after block "
-                f"{selected[-1].height}.",
+                f"{previous_proof.height}.",
             )
-        selected.append(within_a_day[-1])
-    heights = [proof.height for proof in selected]
+        selected_proofs.append(reachable_proofs[-1])
+    heights = [proof.height for proof in selected_proofs]
     rows = snapshot.connection.scalars(
-        select(table.data)
-        .where(table.account == account, table.height.in_(heights))
-        .order_by(table.height)
+        select(columns.data)
+        .where(columns.account == account, columns.height.in_(heights))
+        .order_by(columns.height)
     )
     return [PROVEN_RECORD.decode_trusted(zlib.decompress(data or b"")) for data in rows]
 

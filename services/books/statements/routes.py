@@ -85,7 +85,8 @@ async def send_statement(
             RejectReason.BAD_REQUEST, f"format must be one of {', '.join(CONTENT_TYPES)}."
         )
     asset = query["asset"].upper() if "asset" in query else None
-    style = table_export.negotiate_csv_style(request) if for_people or "decimal" in query else PLAIN
+    is_localized = for_people or "decimal" in query
+    style = table_export.negotiate_csv_style(request) if is_localized else PLAIN
 
     def read_statement_head(snapshot: ReadSnapshot, viewer: Viewer) -> StatementHead:
         block_period = StatementPeriod(*resolve_period_heights(snapshot, query, deps.zone))
@@ -113,16 +114,15 @@ async def send_statement(
     chunks: Chunks
     if export_format == "xlsx":
         sheet_name = f"Statement {query.get('period', '')}".strip()
-        chunks = iter_table_chunks(
-            Table(sheet_name, WORKBOOK_COLUMNS, iter_workbook_rows(head, lines)),
-            export_format,
-            deps.zone,
-        )
+        table = Table(sheet_name, WORKBOOK_COLUMNS, iter_workbook_rows(head, lines))
+        chunks = iter_table_chunks(table, export_format, deps.zone)
     elif export_format == "csv":
         table = Table("Statement", COLUMNS, iter_statement_rows(head, lines))
         chunks = iter_table_chunks(table, export_format, deps.zone, style)
+    elif export_format == "json":
+        chunks = _stream_json(head, lines)
     else:
-        chunks = _stream_json(head, lines) if export_format == "json" else _stream_json_lines(lines)
+        chunks = _stream_json_lines(lines)
     with request.app[EXPORTS].reserve(viewer.name, 1):
         await stream_chunks(request, response, chunks)
     return response
@@ -161,15 +161,17 @@ def _read_line_page(
 
 
 async def _stream_json(head: StatementHead, lines: LinePages) -> AsyncIterator[str]:
+    """Yield the statement as one JSON document, in one chunk per page of lines."""
     totals = [
         serializers.serialize_statement_totals(row, head.turnovers[row.asset.code])
         for row in head.totals
     ]
-    for index, asset_totals in enumerate(totals if head.by_asset else ()):
-        first_height, last_height = head.period.asset_heights(asset_totals.asset)
-        totals[index] = asset_totals.model_copy(
-            update={"first_height": first_height, "last_height": last_height}
-        )
+    if head.by_asset:
+        for index, asset_totals in enumerate(totals):
+            first_height, last_height = head.period.asset_heights(asset_totals.asset)
+            totals[index] = asset_totals.model_copy(
+                update={"first_height": first_height, "last_height": last_height}
+            )
     document = schemas.Statement.model_construct(
         account=head.account.hex(),
         first_height=head.first_height,
@@ -178,6 +180,7 @@ async def _stream_json(head: StatementHead, lines: LinePages) -> AsyncIterator[s
         totals=totals,
         lines=[],
     )
+    # `lines` is the last field. Leave its array open, and stream the entries into it.
     text = document.model_dump_json().removesuffix("]}")
     separator = ""
     async for page in lines:

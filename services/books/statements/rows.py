@@ -145,7 +145,9 @@ def _describe_entry(line: Line) -> str:
 
 
 def _build_payment_row(line: Line) -> Row:
-    counterparty, exponent, refunds = line.other, line.asset.exponent, line.refunds
+    counterparty = line.other
+    exponent = line.asset.exponent
+    refunded_position = line.refunds
     return _build_row(
         entry=_describe_entry(line),
         time=TimestampCell(line.time_ms),
@@ -162,8 +164,8 @@ def _build_payment_row(line: Line) -> Row:
         height=line.place.height,
         index=line.place.index,
         request=None if line.request is None else line.request.hex(),
-        refunded_height=None if refunds is None else refunds.height,
-        refunded_index=None if refunds is None else refunds.index,
+        refunded_height=None if refunded_position is None else refunded_position.height,
+        refunded_index=None if refunded_position is None else refunded_position.index,
         payment_amount=Amount(line.asked_minor, exponent),
         counterparty_name=None if counterparty is None else counterparty.name or None,
         received=Amount(max(0, line.paid_minor), exponent),

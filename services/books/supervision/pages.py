@@ -100,19 +100,21 @@ def load_supervision_data(
     """
     bank_flows = list_bank_flows(snapshot, viewer, day.from_ms, day.to_ms)
     follower_progress = read_follower_progress(snapshot.connection)
-    codes = list_asset_codes(snapshot)
-    if asset not in codes:
+    asset_codes = list_asset_codes(snapshot)
+    if asset not in asset_codes:
         asset = max(bank_flows, key=lambda flow: flow.payments).asset.code if bank_flows else ""
-    quarters = list_throughput(snapshot, viewer, asset, day.from_ms, day.to_ms) if asset else ()
+    quarter_hours = (
+        list_throughput(snapshot, viewer, asset, day.from_ms, day.to_ms) if asset else ()
+    )
     bank_positions = list_bank_positions(snapshot, viewer)
     return SupervisionPageData(
-        codes=codes,
+        codes=asset_codes,
         members=tuple(sorted(list_validator_statuses(snapshot, viewer), key=_health_sort_key)),
         alarms=list_open_alerts(snapshot, viewer),
         agreed_height=None if follower_progress is None else follower_progress.agreed_height,
         asset=asset,
-        quarters=quarters,
-        hours=active_hours((interval.time_ms for interval in quarters), day),
+        quarters=quarter_hours,
+        hours=active_hours((interval.time_ms for interval in quarter_hours), day),
         flows=bank_flows,
         positions={
             (position.participant, position.asset.code): position for position in bank_positions

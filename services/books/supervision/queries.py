@@ -49,57 +49,64 @@ def compute_review_statistics(
         return ()
     since_ms = at_ms - WINDOW_DAYS * 86_400_000
     tables = snapshot.tables
-    end = last_position_in(snapshot.as_of.height)
-    waits, cases = tables.waits.c, CASES.c
-    holds = _select_holds(snapshot, end)
-    ended_holds = holds.where(
-        waits.ended.between(first_position_in(find_height_at(snapshot, since_ms) + 1), end)
-    )
-    start_blocks, end_blocks = tables.blocks.alias("began"), tables.blocks.alias("finished")
-    in_time = end_blocks.c.time_ms <= waits.until_ms
-    ended_holds = ended_holds.join(
+    end_position = last_position_in(snapshot.as_of.height)
+    waits = tables.waits.c
+    cases = CASES.c
+
+    holds = _select_holds(snapshot, end_position)
+    start_position = first_position_in(find_height_at(snapshot, since_ms) + 1)
+    start_blocks = tables.blocks.alias("began")
+    end_blocks = tables.blocks.alias("finished")
+    ended_in_time = end_blocks.c.time_ms <= waits.until_ms
+    open_holds = holds.where(or_(waits.ended.is_(None), waits.ended > end_position))
+    ended_holds = holds.where(waits.ended.between(start_position, end_position)).join(
         end_blocks, end_blocks.c.height == height_expression(waits.ended)
     )
-    hold_durations = ended_holds.where(in_time).join(
-        start_blocks, start_blocks.c.height == height_expression(waits.position)
+    hold_durations = (
+        ended_holds.where(ended_in_time)
+        .join(start_blocks, start_blocks.c.height == height_expression(waits.position))
+        .add_columns(end_blocks.c.time_ms - start_blocks.c.time_ms)
+        .order_by(waits.ended.desc())
     )
-    hold_durations = hold_durations.add_columns(
-        end_blocks.c.time_ms - start_blocks.c.time_ms
-    ).order_by(waits.ended.desc())
+
     open_cases = select(cases.bank).where(
         cases.opened_ms <= at_ms, or_(cases.closed_ms.is_(None), cases.closed_ms > at_ms)
     )
     closed_cases = select(cases.bank).where(cases.closed_ms.between(since_ms, at_ms))
     case_durations = closed_cases.add_columns(cases.closed_ms - cases.opened_ms)
-    counts = [
-        _count_by_bank(snapshot, statement)
-        for statement in (
-            holds.where(or_(waits.ended.is_(None), waits.ended > end)),
-            ended_holds.where(in_time),
-            ended_holds.where(~in_time),
-            open_cases,
-            open_cases.where(cases.deadline_ms < at_ms),
-            closed_cases,
-        )
-    ]
-    held_counts, decided_counts, expired_counts, open_counts, overdue_counts, closed_counts = counts
+
+    held_counts = _count_by_bank(snapshot, open_holds)
+    decided_counts = _count_by_bank(snapshot, ended_holds.where(ended_in_time))
+    expired_counts = _count_by_bank(snapshot, ended_holds.where(~ended_in_time))
+    open_counts = _count_by_bank(snapshot, open_cases)
+    overdue_counts = _count_by_bank(snapshot, open_cases.where(cases.deadline_ms < at_ms))
+    closed_counts = _count_by_bank(snapshot, closed_cases)
     restricted_counts = count_restrictions_by_bank(snapshot, viewer)
-    hold_ms = _median_by_bank(snapshot.connection.execute(hold_durations.limit(SAMPLE_MAX)))
+    hold_medians_ms = _median_by_bank(snapshot.connection.execute(hold_durations.limit(SAMPLE_MAX)))
     latest_durations = case_durations.order_by(cases.closed_ms.desc()).limit(SAMPLE_MAX)
-    case_ms = _median_by_bank(snapshot.connection.execute(latest_durations))
-    bank_ids = {bank_id for counter in (*counts, restricted_counts) for bank_id in counter}
+    case_medians_ms = _median_by_bank(snapshot.connection.execute(latest_durations))
+
+    bank_ids = {
+        *held_counts,
+        *decided_counts,
+        *expired_counts,
+        *open_counts,
+        *overdue_counts,
+        *closed_counts,
+        *restricted_counts,
+    }
     return tuple(
         BankReviews(
             participant=bank_id,
             bank=bank_name(snapshot, bank_id),
             holds=held_counts[bank_id],
             holds_decided=decided_counts[bank_id],
-            hold_median_ms=hold_ms.get(bank_id),
+            hold_median_ms=hold_medians_ms.get(bank_id),
             holds_expired=expired_counts[bank_id],
             cases=open_counts[bank_id],
             cases_overdue=overdue_counts[bank_id],
             cases_closed=closed_counts[bank_id],
-            case_median_ms=case_ms.get(bank_id),
+            case_median_ms=case_medians_ms.get(bank_id),
             restrictions=restricted_counts.get(bank_id, 0),
         )
         for bank_id in sorted(bank_ids)

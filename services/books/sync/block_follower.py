@@ -109,7 +109,7 @@ async def follow(config: BooksConfig, database: Database, stop: asyncio.Event) -
     """
     network = load_network_file(config)
     connections = NodeConnections(config, network)
-    statuses = HttpStatusSource(config, network)
+    status_source = HttpStatusSource(config, network)
     try:
         await _run_until_first_finishes(
             stop.wait(), write_when_reachable(database, initialize_books, network.genesis)
@@ -117,16 +117,18 @@ async def follow(config: BooksConfig, database: Database, stop: asyncio.Event) -
         if stop.is_set():
             return
         await database.write(adopt_shard, network.genesis, config.banks)
-        genesis, selector = network.genesis, NodeSelector(connections.nodes)
+        genesis = network.genesis
+        selector = NodeSelector(connections.nodes)
         if (bank := connections.feed_bank) is None:
             follower = BlockFollower(genesis, selector, database)
             collectors = [IncomingCollector(database, connections).run()]
         else:
             feed = BankFeed(genesis, bank, connections, selector, database)
-            follower, collectors = BlockFollower(genesis, selector, database, range_source=feed), []
+            follower = BlockFollower(genesis, selector, database, range_source=feed)
+            collectors = []
         reconciler = BalanceReconciler(Books(database, network.genesis), connections)
         proof_collector = ProofCollector(database, connections)
-        monitor = NodeMonitor(database, statuses)
+        monitor = NodeMonitor(database, status_source)
         await _run_until_first_finishes(
             stop.wait(),
             follower.run(),
@@ -137,7 +139,7 @@ async def follow(config: BooksConfig, database: Database, stop: asyncio.Event) -
         )
     finally:
         await connections.close()
-        await statuses.close()
+        await status_source.close()
 
 
 async def _run_until_first_finishes(*coroutines: Coroutine[object, object, object]) -> None:
@@ -227,11 +229,11 @@ class BlockFollower:
         """Return a block verifier that continues from the last indexed block. Raises `ForkDetected`
         if a fork alert is open.
         """
-        for message in list_open_alerts_of_kind(connection, BooksAlertKind.TWO_BLOCKS).values():
-            raise ForkDetected(message)
-        self._lacks_history = bool(
-            list_open_alerts_of_kind(connection, BooksAlertKind.HISTORY_GONE)
-        )
+        fork_alerts = list_open_alerts_of_kind(connection, BooksAlertKind.TWO_BLOCKS)
+        if fork_alerts:
+            raise ForkDetected(next(iter(fork_alerts.values())))
+        history_alerts = list_open_alerts_of_kind(connection, BooksAlertKind.HISTORY_GONE)
+        self._lacks_history = bool(history_alerts)
         state = require_present(
             read_generation_state(connection), "the books database has no current table generation"
         )
@@ -260,31 +262,33 @@ class BlockFollower:
         while True:
             response = await self._source.ask(verifier.height + 1, WAIT_MS)
             received_s = time.monotonic()
-            source_info = response.by.name, response.height
+            node = response.by
             if response.run is None:
-                await self._database.write(record_progress, *source_info, self._now_ms())
+                await self._database.write(
+                    record_progress, node.name, response.height, self._now_ms()
+                )
                 continue
             try:
                 block_range = await self._range_source.verify_range(
-                    verifier, response.run, response.by.name
+                    verifier, response.run, node.name
                 )
             except NoAnswer as error:
-                self._source.report_unconfirmed(response.by, str(error))
+                self._source.report_unconfirmed(node, str(error))
                 continue
             except DivergentHistory as divergence:
                 await queue.join()
                 await self._check_for_fork(verifier, response)
-                self._source.report_invalid(response.by, divergence.detail)
+                self._source.report_invalid(node, divergence.detail)
                 continue
             except Refused as error:
-                self._source.report_invalid(response.by, error.detail)
+                self._source.report_invalid(node, error.detail)
                 continue
             last_header = block_range.blocks[-1].header
             age_ms = self._now_ms() - last_header.time_ms
-            is_suspect = last_header.height == response.height or self._range_source.rotates_nodes
-            if is_suspect and age_ms > BEHIND_MS:
-                self._source.behind(response.by, f"its last block is {age_ms} ms old")
-            await queue.put(FetchedRange(block_range, *source_info))
+            may_lag = last_header.height == response.height or self._range_source.rotates_nodes
+            if may_lag and age_ms > BEHIND_MS:
+                self._source.behind(node, f"its last block is {age_ms} ms old")
+            await queue.put(FetchedRange(block_range, node.name, response.height))
             pause_s = received_s + self._range_source.poll_interval_s - time.monotonic()
             if pause_s > 0 and last_header.height >= response.height:
                 await asyncio.sleep(pause_s)
@@ -297,14 +301,14 @@ class BlockFollower:
             await self._fetch_ranges(verifier, queue)
         except HistoryUnavailable as error:
             await queue.join()
-            alert_args = (
+            await self._database.write(
+                raise_alert,
                 BooksAlertKind.HISTORY_GONE,
                 _MISSING_HISTORY_SUBJECT,
                 verifier.height + 1,
                 str(error),
                 self._now_ms(),
             )
-            await self._database.write(raise_alert, *alert_args)
             raise
 
     async def _write_ranges(self, queue: asyncio.Queue[FetchedRange]) -> None:
@@ -321,17 +325,16 @@ class BlockFollower:
                 queue.task_done()
 
     def _store_batch(
-        self, connection: Connection, batch: Sequence[FetchedRange], payments: int
+        self, connection: Connection, batch: Sequence[FetchedRange], payment_count: int
     ) -> None:
         """Write the derived rows, the raw blocks and the new height in one transaction."""
         ranges = [fetched.run for fetched in batch]
         now_ms = self._now_ms()
-        written = self._writer.write(
-            connection, [block for block_range in ranges for block in block_range.blocks]
-        )
-        store_ranges(connection, ranges, written)
+        blocks = [block for block_range in ranges for block in block_range.blocks]
+        write_result = self._writer.write(connection, blocks)
+        store_ranges(connection, ranges, write_result)
         self._range_source.store_extras(connection, ranges)
-        record_progress(connection, batch[-1].by, batch[-1].node_height, now_ms, payments)
+        record_progress(connection, batch[-1].by, batch[-1].node_height, now_ms, payment_count)
         if self._lacks_history:
             resolve_alert(connection, BooksAlertKind.HISTORY_GONE, _MISSING_HISTORY_SUBJECT, now_ms)
             self._lacks_history = False

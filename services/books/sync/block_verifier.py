@@ -112,11 +112,11 @@ class BlockRangeVerifier:
         try:
             block_range = decode(data)
             header = block_range.blocks[0].header
-            links = self._verify_chain(header.parent_link, self.height, block_range)
-            self._check_certificate(block_range, links[-1])
+            block_hashes = self._verify_chain(header.parent_link, self.height, block_range)
+            self._check_certificate(block_range, block_hashes[-1])
         except Refused:
             return False
-        return links[0] != self.link
+        return block_hashes[0] != self.link
 
     def _verify_continuity(self, block_range: BlockRun) -> list[Link]:
         """Check that a block range directly follows the last verified block and belongs to the
@@ -126,35 +126,39 @@ class BlockRangeVerifier:
         self._check_network(first_header)
         if first_header.height == self.height + 1 and first_header.parent_link != self.link:
             raise DivergentHistory(first_header.height)
-        links = self._verify_chain(self.link, self.height + 1, block_range)
+        block_hashes = self._verify_chain(self.link, self.height + 1, block_range)
         if first_header.epoch != self.epoch:
             raise _bad_proof_error(
-                f"block {first_header.height} is from epoch {first_header.epoch}, expected epoch {self.epoch}"
+                f"block {first_header.height} is from epoch {first_header.epoch}, "
+                f"expected epoch {self.epoch}"
             )
-        return links
+        return block_hashes
 
-    def _verify_chain(self, link: bytes, first_height: int, block_range: BlockRun) -> list[Link]:
+    def _verify_chain(
+        self, parent_hash: bytes, first_height: int, block_range: BlockRun
+    ) -> list[Link]:
         """Check that the blocks are consecutive, are linked by their parent hashes and all belong
         to one epoch. Return their block hashes.
 
-        The first block must have height `first_height` and the parent hash `link`.
+        The first block must have height `first_height` and the parent hash `parent_hash`.
         """
         epoch = block_range.blocks[0].header.epoch
-        links: list[Link] = []
+        block_hashes: list[Link] = []
         for height, block in enumerate(block_range.blocks, first_height):
             header = block.header
             self._check_network(header)
             if header.height != height:
                 raise _bad_proof_error(f"expected block {height}, got block {header.height}")
-            if header.parent_link != link:
+            if header.parent_link != parent_hash:
                 raise _bad_proof_error(f"block {height} does not extend the previous block")
             if header.epoch != epoch:
                 raise _bad_proof_error(
                     f"block {height} is from a different epoch than the rest of the range"
                 )
-            link = compute_link(header, block.result)
-            links.append(link)
-        return links
+            block_hash = compute_link(header, block.result)
+            block_hashes.append(block_hash)
+            parent_hash = block_hash
+        return block_hashes
 
     def _check_network(self, header: Header) -> None:
         if header.chain != self._chain:
@@ -163,19 +167,20 @@ class BlockRangeVerifier:
             description = f"version {header.version} and lane {header.lane}"
             raise _bad_proof_error(f"block {header.height} has unsupported {description}")
 
-    def _check_certificate(self, block_range: BlockRun, link: Link) -> None:
+    def _check_certificate(self, block_range: BlockRun, block_hash: Link) -> None:
         """Check that a quorum of the epoch's validators voted to commit the last block of the
         range.
         """
-        certificate, header = block_range.certificate, block_range.blocks[-1].header
-        certified = (
+        certificate = block_range.certificate
+        header = block_range.blocks[-1].header
+        certified_fields = (
             certificate.epoch,
             certificate.height,
             certificate.link,
             certificate.parent_link,
         )
-        expected = (header.epoch, header.height, link, header.parent_link)
-        if certified != expected or not certificate.commits:
+        expected_fields = (header.epoch, header.height, block_hash, header.parent_link)
+        if certified_fields != expected_fields or not certificate.commits:
             raise _bad_proof_error(f"the quorum certificate does not commit block {header.height}")
         self._epochs.check(certificate)
 
@@ -187,7 +192,9 @@ class BlockRangeVerifier:
                 "the node sent a range of blocks that continues past a validator set change; a "
                 "range must stay within one epoch"
             )
-        if (block_range.opens is None) != (last_block.result.next_epoch == NO_CHANGE):
+        ends_epoch = last_block.result.next_epoch != NO_CHANGE
+        has_next_validators = block_range.opens is not None
+        if has_next_validators != ends_epoch:
             raise _bad_proof_error(
                 f"block {last_block.header.height}: the next validator set is missing or unexpected"
             )
@@ -198,14 +205,14 @@ class BlockRangeVerifier:
         )
 
 
-def _check_history(block_range: BlockRun, links: Sequence[Link]) -> None:
+def _check_history(block_range: BlockRun, block_hashes: Sequence[Link]) -> None:
     """Check the data that proves a range's earlier blocks to be ancestors of its last block.
 
     Each header contains the root of a Merkle tree of all earlier block hashes. The subtree roots
     (peaks) sent with the range must produce the first header's root. Extended with the range's
     block hashes, they must produce the last header's root.
     """
-    if len(links) == 1:
+    if len(block_hashes) == 1:
         if block_range.peaks:
             raise _bad_proof_error(
                 "the node's response contains an unexpected history proof: Merkle subtree "
@@ -214,6 +221,7 @@ def _check_history(block_range: BlockRun, links: Sequence[Link]) -> None:
             )
         return
     first_header, last_header = block_range.blocks[0].header, block_range.blocks[-1].header
+    # The history has one 32-byte subtree root for each set bit of its length.
     if len(block_range.peaks) != 32 * first_header.height.bit_count():
         raise _bad_proof_error(
             "the node sent the wrong number of Merkle subtree roots for the history before block "
@@ -221,11 +229,11 @@ def _check_history(block_range: BlockRun, links: Sequence[Link]) -> None:
         )
     history = Peaks(first_header.height, block_range.peaks)
     initial_root = history.root()
-    history.extend([leaf_hash(link) for link in links[:-1]])
+    history.extend([leaf_hash(block_hash) for block_hash in block_hashes[:-1]])
     if (initial_root, history.root()) != (first_header.history_root, last_header.history_root):
         raise _bad_proof_error(
-            f"the hashes that the node sent for the history before block {first_header.height} do not "
-            "match the history roots in the block headers"
+            f"the hashes that the node sent for the history before block {first_header.height} "
+            "do not match the history roots in the block headers"
         )
 
 

@@ -105,17 +105,20 @@ class FeedReader:
         except Refused as error:
             await self._report_fault(FeedFault(source, verifier.height + 1, error.detail))
             raise
-        if not self._has_asked_for_epochs:  # or retired keys could sign a long catch-up
+        # Learn the newest validator set first. Otherwise retired keys could sign a long catch-up.
+        if not self._has_asked_for_epochs:
             await self._validators.update_trust(self._trust, None)
             self._has_asked_for_epochs = True
         summary = summarize_blocks(self._bank, page.blocks)
-        served = _Vote(source, SignedFeedSummary(summary, page.cosignatures[0]))
-        known_epoch = verifier.epoch + (block_range.closes is not None)
-        await self._learn_epoch(known_epoch)
-        if self._trust.epoch < known_epoch:
-            raise NoAnswer(f"no validator provides the validator set of epoch {known_epoch}")
-        await self._check_vote(served, summary)
-        votes = await self._collect_votes(served)
+        source_vote = _Vote(source, SignedFeedSummary(summary, page.cosignatures[0]))
+        required_epoch = verifier.epoch
+        if block_range.closes is not None:
+            required_epoch += 1
+        await self._learn_epoch(required_epoch)
+        if self._trust.epoch < required_epoch:
+            raise NoAnswer(f"no validator provides the validator set of epoch {required_epoch}")
+        await self._check_vote(source_vote, summary)
+        votes = await self._collect_votes(source_vote)
         if votes[0].signed.summary != summary:
             raise Refused(RejectReason.BAD_PROOF, "the other validators contradict its feed")
         cosignatures = sorted((vote.signed.cosignature for vote in votes), key=attrgetter("signer"))
@@ -160,21 +163,23 @@ class FeedReader:
         await self._check_vote(_Vote(name, signed), served)
         return _Vote(name, signed)
 
-    async def _collect_votes(self, served: _Vote) -> list[_Vote]:
+    async def _collect_votes(self, source_vote: _Vote) -> list[_Vote]:
         """Return f+1 votes for one summary of the served range, and report those for any other."""
-        summary = served.signed.summary
-        votes, failures = [served], list[NoAnswer | Refused]()
-        unasked = [name for name in self._cosigners if name != served.validator]
+        summary = source_vote.signed.summary
+        votes = [source_vote]
+        failures: list[NoAnswer | Refused] = []
+        remaining_validators = [name for name in self._cosigners if name != source_vote.validator]
         requests: dict[asyncio.Task[_Vote], str] = {}
+        # Ask only as many validators as needed at first, and all the others if that falls short.
         request_count = max(1, self._newest_members.faults)
         try:
-            while not (agreeing := _find_agreement(votes, self._newest_members)):
-                for name in unasked[:request_count]:
+            while not (agreeing_votes := _find_agreement(votes, self._newest_members)):
+                for name in remaining_validators[:request_count]:
                     requests[asyncio.create_task(self._fetch_vote(name, summary))] = name
-                del unasked[:request_count]
+                del remaining_validators[:request_count]
                 if not requests:
                     raise _build_shortage_error(summary, self._newest_members, failures)
-                if unasked:
+                if remaining_validators:
                     done, _ = await asyncio.wait(requests, timeout=HEDGE_S)
                 else:
                     done, _ = await asyncio.wait(requests, return_when=asyncio.FIRST_COMPLETED)
@@ -184,15 +189,16 @@ class FeedReader:
                     except (NoAnswer, Refused) as error:
                         failures.append(error)
                     del requests[request]
-                request_count = len(unasked)
+                request_count = len(remaining_validators)
         finally:
             for request in requests:
                 request.cancel()
             await asyncio.gather(*requests, return_exceptions=True)
-        signers = {vote.validator for vote in agreeing}
+        signers = {vote.validator for vote in agreeing_votes}
+        # Ask the validators that agreed first next time.
         self._cosigners.sort(key=lambda name: name not in signers)
-        await self._report_dissenters(votes, agreeing)
-        return agreeing
+        await self._report_dissenters(votes, agreeing_votes)
+        return agreeing_votes
 
     async def _report_dissenters(self, votes: Iterable[_Vote], agreeing: Sequence[_Vote]) -> None:
         summary = agreeing[0].signed.summary
@@ -221,14 +227,16 @@ def _find_agreement(votes: Iterable[_Vote], members: MemberSet) -> list[_Vote]:
 def _build_shortage_error(
     summary: FeedSummary, members: MemberSet, failures: Sequence[NoAnswer | Refused]
 ) -> NoAnswer | HistoryUnavailable:
-    needed = members.faults + 1
+    """Build the error for a block range that too few validators have signed."""
+    required_signatures = members.faults + 1
     if failures and all(isinstance(failure, Refused) for failure in failures):
         return HistoryUnavailable(
-            f"block {summary.first} of the feed needs the signatures of {needed} validators, but "
-            "too many have pruned it. Ask their operators to restore their archives "
+            f"block {summary.first} of the feed needs the signatures of {required_signatures} "
+            "validators, but too many have pruned it. "
+            "Ask their operators to restore their archives "
             "(`tallystick ledger prune --restore`), or restore a newer backup of this database"
         )
     return NoAnswer(
-        f"fewer than {needed} validators signed blocks {summary.first} to {summary.last} of the "
-        f"feed: {'; '.join(map(str, failures))}"
+        f"fewer than {required_signatures} validators signed blocks {summary.first} to "
+        f"{summary.last} of the feed: {'; '.join(map(str, failures))}"
     )

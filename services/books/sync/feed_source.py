@@ -112,8 +112,9 @@ def _record_fault(connection: Connection, fault: FeedFault, now_ms: int) -> None
         f"{fault.validator} sent a false feed from block {fault.height}: {fault.reason}. The feed "
         "continues from the other validators. Report this to the network's governor"
     )
-    alert_args = BooksAlertKind.FALSE_FEED, fault.validator, fault.height, message, now_ms
-    raise_alert(connection, *alert_args)
+    raise_alert(
+        connection, BooksAlertKind.FALSE_FEED, fault.validator, fault.height, message, now_ms
+    )
     if not fault.evidence:
         return
     cosignature = fault.evidence[0].cosignature

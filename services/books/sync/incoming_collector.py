@@ -74,18 +74,21 @@ class IncomingCollector:
 
     async def collect_once(self) -> None:
         """Prove the log's head, and fetch every missing batch that a node has."""
-        gaps = await self._database.write(record_head, *await self._source.fetch_incoming_head())
-        failed_ms, self._failed_ms = self._failed_ms, {}
+        head, height = await self._source.fetch_incoming_head()
+        gaps = await self._database.write(record_head, head, height)
+        previous_failures = self._failed_ms
+        self._failed_ms = {}
         for gap in gaps:
-            if gap in failed_ms and self._now_ms() - failed_ms[gap] < RETRY_MS:
-                self._failed_ms[gap] = failed_ms[gap]
+            if gap in previous_failures and self._now_ms() - previous_failures[gap] < RETRY_MS:
+                self._failed_ms[gap] = previous_failures[gap]
             elif (remaining_gap := await self._fill_gap(gap)) is not None:
                 self._failed_ms[remaining_gap] = self._now_ms()
-                if remaining_gap in failed_ms:
+                if remaining_gap in previous_failures:
                     await self._database.write(self._raise_gap_alert, remaining_gap)
         if gaps and not self._failed_ms:
-            alert_args = BooksAlertKind.HISTORY_GONE, GAP_ALERT, self._now_ms()
-            await self._database.write(resolve_alert, *alert_args)
+            await self._database.write(
+                resolve_alert, BooksAlertKind.HISTORY_GONE, GAP_ALERT, self._now_ms()
+            )
 
     async def _fill_gap(self, gap: Gap) -> Gap | None:
         """Store as much of a gap as the nodes have, and return the rest."""
@@ -119,17 +122,20 @@ class IncomingCollector:
             log.error("findings on incoming payments are missing", height=gap.height)
 
 
-def _verify_batches(name: str, gap: Gap, encoded: Sequence[bytes]) -> list[IncomingBatch]:
+def _verify_batches(
+    node_name: str, gap: Gap, encoded_batches: Sequence[bytes]
+) -> list[IncomingBatch]:
     """Return the batches of a gap that a node sent, up to the first invalid one."""
     batches: list[IncomingBatch] = []
     height, expected_hash = gap.height, gap.hash
-    for encoded_batch in encoded:
+    for encoded_batch in encoded_batches:
         if height <= gap.after:
             break
         try:
-            batches.append(verify_batch(encoded_batch, expected_hash))
+            batch = verify_batch(encoded_batch, expected_hash)
         except Refused as error:
-            log.warning("a node sent invalid findings", node=name, why=error.detail)
+            log.warning("a node sent invalid findings", node=node_name, why=error.detail)
             break
-        height, expected_hash = batches[-1].previous_height, batches[-1].previous_hash
+        batches.append(batch)
+        height, expected_hash = batch.previous_height, batch.previous_hash
     return batches

@@ -121,10 +121,14 @@ class NodeConnections:
             shard = resolve_configured_shard(config.banks, network.genesis)
             self.feed_bank = min(require_present(shard, "a feed has no bank"))
             # Each bank starts at another validator, which spreads the load.
-            start = self.feed_bank % len(network.endpoints)
-            self._entries = network.endpoints[start:] + network.endpoints[:start]
-            followed = [entry for entry in sources if entry in self._entries]
-            sources = tuple(followed) if config.follow and followed else self._entries
+            first_index = self.feed_bank % len(network.endpoints)
+            self._entries = network.endpoints[first_index:] + network.endpoints[:first_index]
+            followed_validators = [entry for entry in sources if entry in self._entries]
+            sources = (
+                tuple(followed_validators)
+                if config.follow and followed_validators
+                else self._entries
+            )
         self._token = read_token(config.token)
         self._endpoints = self._open_endpoints()
         self.nodes: Sequence[Node] = [HttpNode(entry.name, self) for entry in sources]
@@ -206,8 +210,9 @@ class NodeConnections:
     def _feed_path(self) -> str:
         return f"/v1/feed?version={FEED_VERSION}&bank={self.feed_bank}&"
 
-    async def _fetch_range(self, name: str, path: str, wait_ms: int) -> BlockRangeResponse:
-        endpoint = self._find_endpoint(name)
+    async def _fetch_range(self, node_name: str, path: str, wait_ms: int) -> BlockRangeResponse:
+        """Request a block range. Raises `Refused` if it is pruned, or `NoAnswer` on any failure."""
+        endpoint = self._find_endpoint(node_name)
         path += f"&wait_ms={wait_ms}"
         timeout_s = wait_ms / 1_000 + RESPONSE_TIMEOUT_S
         try:
@@ -222,12 +227,13 @@ class NodeConnections:
             problem = msgspec.json.decode(response.body, type=_Problem)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             raise NoAnswer(
-                f"{name}: could not parse the response (HTTP {response.status})"
+                f"{node_name}: could not parse the response (HTTP {response.status})"
             ) from None
         if problem.code == RejectReason.BELOW_SNAPSHOT.code:
-            reason = RejectReason.BELOW_SNAPSHOT
-            raise Refused(reason, problem.detail, whole_from=problem.whole_from)
-        raise NoAnswer(f"{name}: {problem.code}: {problem.detail}")
+            raise Refused(
+                RejectReason.BELOW_SNAPSHOT, problem.detail, whole_from=problem.whole_from
+            )
+        raise NoAnswer(f"{node_name}: {problem.code}: {problem.detail}")
 
     def _find_endpoint(self, name: str) -> Endpoint:
         return next(endpoint for endpoint in self._endpoints.all if endpoint.name == name)
@@ -271,16 +277,16 @@ def read_token(path: Path) -> str | AppToken:
         try:
             return AppToken.load(path)
         except BadFile as error:
-            raise OperationalError(error.sentence) from None
+            raise OperationalError(error.message) from None
     try:
         with path.open("rb") as file:
-            text = file.read(TOKEN_BYTES_MAX).decode("ascii").strip()
+            token = file.read(TOKEN_BYTES_MAX).decode("ascii").strip()
     except OSError as error:
         raise OperationalError(f"cannot read the token {path}: {error.strerror}") from None
     except ValueError:
-        text = ""
-    if not text or len(text.split()) != 1:
+        token = ""
+    if not token or len(token.split()) != 1:
         raise OperationalError(
             f"{path} does not contain a token; create one with `tallystick network token`"
         )
-    return text
+    return token

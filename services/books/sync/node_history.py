@@ -30,7 +30,7 @@ class NodeHistory:
         self._genesis, self._nodes, self._source = genesis, nodes, source or WholeBlocks()
 
     async def iter_ranges(
-        self, height: int, link: bytes, steps: Sequence[EpochStep] = ()
+        self, height: int, block_hash: bytes, steps: Sequence[EpochStep] = ()
     ) -> AsyncIterator[VerifiedRange]:
         """Yield the ranges that follow a verified block, without end.
 
@@ -39,7 +39,7 @@ class NodeHistory:
         Raises:
             OperationalError: The nodes have pruned the next block, or do not respond.
         """
-        verifier = BlockRangeVerifier(self._genesis, height, link, steps)
+        verifier = BlockRangeVerifier(self._genesis, height, block_hash, steps)
         while True:
             try:
                 async with asyncio.timeout(FETCH_S):

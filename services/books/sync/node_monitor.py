@@ -60,12 +60,11 @@ class HttpStatusSource:
         if self._endpoints is None or token != self._token:
             await self.close()
             entries = select_nodes(self._network, ())
-            self._token, self._endpoints = (
-                token,
-                Endpoints(entries, Credentials(token=token), _TIMEOUTS),
-            )
+            self._endpoints = Endpoints(entries, Credentials(token=token), _TIMEOUTS)
+            self._token = token
         genesis = self._network.genesis
-        return await Reader(self._endpoints, Checker(genesis), Terms.of(genesis)).status()
+        reader = Reader(self._endpoints, Checker(genesis), Terms.of(genesis))
+        return await reader.status()
 
     async def close(self) -> None:
         if self._endpoints is not None:
@@ -108,7 +107,7 @@ class NodeMonitor:
 def _build_node_state(report: NodeStatus, node_id: int | None, now_ms: int) -> NodeState:
     status = report.status
     if status is None:
-        reason = "" if report.error is None else report.error.sentence
+        reason = "" if report.error is None else report.error.message
         return NodeState(report.name, node_id, answers=False, sentence=reason)
     return NodeState(
         name=report.name,

@@ -9,9 +9,6 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
-from itertools import takewhile
-from operator import is_not
 from typing import Final
 
 import structlog
@@ -92,9 +89,8 @@ class NodeSelector:
             candidate = await self._choose_candidate(first_height)
             # Hedge only at the tip: two large responses could both time out on a slow link.
             is_at_tip = self._tip is not None and self._tip <= first_height
-            response = await self._fetch_hedged(
-                candidate, first_height, wait_ms, self._hedge_s if is_at_tip else None
-            )
+            hedge_s = self._hedge_s if is_at_tip else None
+            response = await self._fetch_hedged(candidate, first_height, wait_ms, hedge_s)
             self._tip = None if response is None else response.height
             if response is not None:
                 return response
@@ -107,10 +103,12 @@ class NodeSelector:
 
         Returns the first response with blocks, else one without blocks, else None.
         """
-        in_flight = {
-            asyncio.create_task(self._request_blocks(primary, first_height, wait_ms)): primary
-        }
-        untried = [candidate for candidate in self._candidates if candidate is not primary]
+
+        def start_request(candidate: Candidate) -> asyncio.Task[BlockResponse | None]:
+            return asyncio.create_task(self._request_blocks(candidate, first_height, wait_ms))
+
+        in_flight = {start_request(primary): primary}
+        backups = [candidate for candidate in self._candidates if candidate is not primary]
         empty_response: BlockResponse | None = None
         try:
             while in_flight:
@@ -120,8 +118,11 @@ class NodeSelector:
                 for task in done:
                     response = task.result()
                     if response is not None and response.run is not None:
-                        for slower in takewhile(partial(is_not, response.by), in_flight.values()):
-                            self.behind(slower, f"{response.by.name} responded sooner")
+                        # The nodes that were asked before the winner are slower than it.
+                        for candidate in in_flight.values():
+                            if candidate is response.by:
+                                break
+                            self.behind(candidate, f"{response.by.name} responded sooner")
                         return response
                     del in_flight[task]
                     if response is not None:
@@ -129,14 +130,12 @@ class NodeSelector:
                         self.behind(response.by, f"it is still at block {response.height}")
                         self._back_off(response.by, BACKOFF_S)
                         empty_response = response
-                if (
-                    not done
-                    and (backup := self._find_best_candidate(untried, first_height)) is not None
-                ):
-                    untried = [candidate for candidate in untried if candidate is not backup]
-                    in_flight[
-                        asyncio.create_task(self._request_blocks(backup, first_height, wait_ms))
-                    ] = backup
+                if done:
+                    continue
+                backup = self._find_best_candidate(backups, first_height)
+                if backup is not None:
+                    backups = [candidate for candidate in backups if candidate is not backup]
+                    in_flight[start_request(backup)] = backup
             return empty_response
         finally:
             for task in in_flight:
@@ -174,29 +173,28 @@ class NodeSelector:
         off.
         """
         while True:
-            eligible = [
+            candidates = [
                 candidate for candidate in self._candidates if candidate.whole_from <= first_height
             ]
-            if not eligible:
+            if not candidates:
                 raise HistoryUnavailable(self._reset_and_describe_gap(first_height))
-            if (best := self._find_best_candidate(eligible, first_height)) is not None:
-                return best
-            await asyncio.sleep(
-                min(candidate.backoff_until_s for candidate in eligible) - self._clock_s()
-            )
+            if (best_candidate := self._find_best_candidate(candidates, first_height)) is not None:
+                return best_candidate
+            next_retry_s = min(candidate.backoff_until_s for candidate in candidates)
+            await asyncio.sleep(next_retry_s - self._clock_s())
 
     def _find_best_candidate(
         self, nodes: Sequence[Candidate], first_height: int
     ) -> Candidate | None:
         """Return the preferred node that has `first_height` and is not backing off, or None."""
         now_s = self._clock_s()
-        available = [
+        available_nodes = [
             candidate
             for candidate in nodes
             if candidate.whole_from <= first_height and candidate.backoff_until_s <= now_s
         ]
         return min(
-            available,
+            available_nodes,
             key=lambda candidate: max(0.0, candidate.lagging_until_s - now_s),
             default=None,
         )
@@ -204,26 +202,24 @@ class NodeSelector:
     async def _request_blocks(
         self, candidate: Candidate, first_height: int, wait_ms: int
     ) -> BlockResponse | None:
+        """Request blocks from one node. Return None if it fails or no longer has them."""
         try:
             response: BlockRangeResponse = await candidate.node.blocks(first_height, wait_ms)
         except NoAnswer as error:
             candidate.failures += 1
             log_event = log.warning if candidate.failures == 1 else log.debug
             log_event("a node is not responding", node=candidate.name, why=str(error))
-            self._back_off(
-                candidate, min(BACKOFF_S_MAX, BACKOFF_S * 2 ** min(candidate.failures - 1, 16))
-            )
+            doublings = min(candidate.failures - 1, 16)
+            self._back_off(candidate, min(BACKOFF_S_MAX, BACKOFF_S * 2**doublings))
             return None
         except Refused as refusal:
-            candidate.whole_from = max(
-                first_height + 1, int(str(refusal.facts.get("whole_from", 0)))
-            )
+            reported_height = int(str(refusal.facts.get("whole_from", 0)))
+            candidate.whole_from = max(first_height + 1, reported_height)
             return None
         candidate.failures = 0
         encoded_range = bytes(response.run)
-        return BlockResponse(
-            candidate, response.height, None if encoded_range == b"\xc0" else encoded_range
-        )
+        is_empty = encoded_range == b"\xc0"  # MessagePack nil
+        return BlockResponse(candidate, response.height, None if is_empty else encoded_range)
 
     def _back_off(self, node: Candidate, seconds: float) -> None:
         node.backoff_until_s = self._clock_s() + seconds

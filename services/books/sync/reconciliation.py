@@ -92,31 +92,31 @@ class BalanceReconciler:
 
     def _choose_accounts(self, snapshot: ReadSnapshot) -> list[bytes]:
         """Choose the accounts for the next round."""
-        selected = dict.fromkeys(
-            map(
-                bytes.fromhex, list_open_alerts_of_kind(snapshot.connection, BooksAlertKind.BALANCE)
-            )
-        )
-        selected = {
-            account: None for account in selected if find_foreign_bank(snapshot, [account]) is None
-        }
-        selected |= dict.fromkeys(self._list_recently_active_accounts(snapshot))
-        selected = dict.fromkeys(
-            list(selected)[: ACCOUNTS_PER_ROUND - 2]
-        )  # reserve slots for the sequential pass
+        open_alerts = list_open_alerts_of_kind(snapshot.connection, BooksAlertKind.BALANCE)
+        alerted_accounts = [bytes.fromhex(subject) for subject in open_alerts]
+        candidates = [
+            account
+            for account in alerted_accounts
+            if find_foreign_bank(snapshot, [account]) is None
+        ]
+        candidates += self._list_recently_active_accounts(snapshot)
+        # Reserve two slots for the sequential pass over all accounts.
+        priority_accounts = list(dict.fromkeys(candidates))[: ACCOUNTS_PER_ROUND - 2]
         accounts = snapshot.tables.accounts.c
         sequential_rows = snapshot.connection.execute(
             select(accounts.number, accounts.account)
             .where(accounts.number > self._last_account_number, _stored_account_condition(snapshot))
             .order_by(accounts.number)
-            .limit(ACCOUNTS_PER_ROUND - len(selected))
+            .limit(ACCOUNTS_PER_ROUND - len(priority_accounts))
         ).all()
         self._last_account_number = sequential_rows[-1].number if sequential_rows else 0
-        return list(selected | dict.fromkeys(row.account for row in sequential_rows))
+        sequential_accounts = [row.account for row in sequential_rows]
+        return list(dict.fromkeys(priority_accounts + sequential_accounts))
 
     def _list_recently_active_accounts(self, snapshot: ReadSnapshot) -> list[bytes]:
         """Return the accounts of the newest payments since the previous round."""
-        payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts.c
+        payments = snapshot.tables.payments.c
+        accounts = snapshot.tables.accounts.c
         rows = snapshot.connection.execute(
             select(payments.position, payments.payer, payments.payee)
             .where(payments.position > self._last_payment_position)
@@ -126,41 +126,49 @@ class BalanceReconciler:
         if not rows:
             return []
         self._last_payment_position = rows[0].position
-        numbers = {number for row in rows for number in (row.payer, row.payee)} - {None}
-        conditions = accounts.number.in_(numbers), _stored_account_condition(snapshot)
-        return list(snapshot.connection.scalars(select(accounts.account).where(*conditions)))
+        account_numbers = {number for row in rows for number in (row.payer, row.payee)} - {None}
+        query = select(accounts.account).where(
+            accounts.number.in_(account_numbers), _stored_account_condition(snapshot)
+        )
+        return list(snapshot.connection.scalars(query))
 
     async def _reconcile_account(self, account: bytes) -> int:
         """Reconcile one account and update its alert. Return the height at which it matched, or
         0.
         """
-        proven = await self._proofs.account(account)
-        await self._books.wait_for(proven.height)
+        proof = await self._proofs.account(account)
+        await self._books.wait_for(proof.height)
         indexed_balances = await self._books.ask(
-            read_balances, _FULL_ACCESS_VIEWER, account, proven.height
+            read_balances, _FULL_ACCESS_VIEWER, account, proof.height
         )
-        indexed = {
+        indexed_amounts = {
             balance.asset.code: balance.balance_minor
             for balance in indexed_balances
             if balance.balance_minor
         }
-        certified = {code: amount for code, amount in proven.minor.items() if amount}
+        certified_amounts = {code: amount for code, amount in proof.minor.items() if amount}
         subject = account.hex()
         now_ms = self._now_ms()
         database = self._books.database
-        if indexed == certified:
+        if indexed_amounts == certified_amounts:
             if subject in await database.read(list_open_alerts_of_kind, BooksAlertKind.BALANCE):
                 await database.write(resolve_alert, BooksAlertKind.BALANCE, subject, now_ms)
                 log.info("account balance matches the certified state again", account=subject)
-            return proven.height
-        code = min(code for code in indexed | certified if indexed.get(code) != certified.get(code))
-        message = (
-            f"account {subject} has {certified.get(code, 0)} {code} (minor units) in the certified "
-            f"state after block {proven.height}, but {indexed.get(code, 0)} in the books "
-            "database. Run `tallystick books rebuild` to rebuild the tables from the stored "
-            "blocks"
+            return proof.height
+        asset = min(
+            code
+            for code in indexed_amounts | certified_amounts
+            if indexed_amounts.get(code) != certified_amounts.get(code)
         )
-        alert_args = BooksAlertKind.BALANCE, subject, proven.height, message, now_ms
-        if await database.write(raise_alert, *alert_args):
+        message = (
+            f"account {subject} has {certified_amounts.get(asset, 0)} {asset} (minor units) in the "
+            f"certified state after block {proof.height}, but {indexed_amounts.get(asset, 0)} in "
+            "the books database. Run `tallystick books rebuild` to rebuild the tables from the "
+            "stored blocks"
+        )
+        is_new_alert = await database.write(
+            raise_alert, BooksAlertKind.BALANCE, subject, proof.height, message, now_ms
+        )
+        if is_new_alert:
             log.error("a balance differs from the certified state", account=subject, why=message)
         return 0

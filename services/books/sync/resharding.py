@@ -56,30 +56,30 @@ async def rebuild_for_shard(
     grace_s: float = rebuild.READER_GRACE_S,
 ) -> None:
     """Rebuild the tables to hold `shard`. `open_nodes` is opened only if banks are added."""
-    recorded = await database.write_durably(rebuild.read_current_shard, genesis)
-    if recorded == shard:
+    current_shard = await database.write_durably(rebuild.read_current_shard, genesis)
+    if current_shard == shard:
         await rebuild.rebuild_tables(database, genesis, progress, grace_s)
         return
     generation = await database.write_durably(_begin_generation, genesis, shard)
     async with AsyncExitStack() as stack:
-        if covers(recorded, shard):
+        if covers(current_shard, shard):
             source = _iter_stored_ranges(database, generation.height)
         else:
-            steps = await database.write_durably(load_epoch_steps)
-            source = _iter_node_ranges(
-                await stack.enter_async_context(open_nodes()), generation, steps
+            epoch_steps = await database.write_durably(load_epoch_steps)
+            node_history = await stack.enter_async_context(open_nodes())
+            source = _iter_node_ranges(node_history, generation, epoch_steps)
+        writer = BlockWriter(generation.number)
+        height = generation.height
+        batch: list[_FetchedRange] = []
+        while True:
+            target_height = await database.write_durably(
+                _write_batch, writer, generation.number, batch
             )
-        writer, height, batch = (
-            BlockWriter(generation.number),
-            generation.height,
-            list[_FetchedRange](),
-        )
-        while (
-            target := await database.write_durably(_write_batch, writer, generation.number, batch)
-        ) is not None:
-            progress(height, target)
+            if target_height is None:
+                break
+            progress(height, target_height)
             await asyncio.sleep(rebuild.PAUSE_S)
-            batch = await _read_next_batch(source, target)
+            batch = await _read_next_batch(source, target_height)
             height = batch[-1].stored.run.blocks[-1].header.height
     progress(height, height)
     await rebuild.drop_replaced_generations(database, grace_s)
@@ -119,49 +119,50 @@ async def _read_next_batch(
     source: AsyncIterator[_FetchedRange], target: int
 ) -> list[_FetchedRange]:
     """Return the ranges for one transaction. The last one may extend beyond block `target`."""
-    batch = list[_FetchedRange]()
+    batch: list[_FetchedRange] = []
     payment_count = 0
     block_count = 0
     height = 0
     while (
         height < target and payment_count < rebuild.PAYMENTS_PER_BATCH and block_count < BLOCKS_MAX
     ):
-        batch.append(await anext(source))
-        new_blocks = batch[-1].stored.run.blocks
+        next_range = await anext(source)
+        batch.append(next_range)
+        new_blocks = next_range.stored.run.blocks
         payment_count += sum(len(block.bodies) for block in new_blocks)
-        block_count = block_count + len(new_blocks)
+        block_count += len(new_blocks)
         height = new_blocks[-1].header.height
     return batch
 
 
 def _write_batch(
-    connection: Connection, writer: BlockWriter, number: int, batch: Sequence[_FetchedRange]
+    connection: Connection, writer: BlockWriter, generation: int, batch: Sequence[_FetchedRange]
 ) -> int | None:
     """Index and stage some ranges. Return the height still to reach, or None after the switch."""
-    current = read_generation_state(connection)
-    staging_table = _define_staging_table(number)
-    if current is None or current.number == number:
+    current_state = read_generation_state(connection)
+    staging_table = _define_staging_table(generation)
+    if current_state is None or current_state.number == generation:
         raise OperationalError("another rebuild of this database ran at the same time")
-    written_blocks = iter(
-        writer.write(connection, [block for fetched in batch for block in fetched.stored.blocks()])
-    )
-    is_full = load_shard(connection, number) is None
-    for stored, _ in batch:
-        blocks = [next(written_blocks) for _ in stored.run.blocks]
-        data = (
-            encode_full_range(BLOCK_RUN.encode(stored.run))
-            if is_full
-            else encode_pruned_range(stored, blocks)
-        )
-        row = {"last": blocks[-1].header.height, "first": stored.first, "data": data}
+    batch_blocks = [block for fetched_range in batch for block in fetched_range.stored.blocks()]
+    written_blocks = iter(writer.write(connection, batch_blocks))
+    holds_all_banks = load_shard(connection, generation) is None
+    for stored_range, _ in batch:
+        blocks = [next(written_blocks) for _ in stored_range.run.blocks]
+        if holds_all_banks:
+            data = encode_full_range(BLOCK_RUN.encode(stored_range.run))
+        else:
+            data = encode_pruned_range(stored_range, blocks)
+        row = {"last": blocks[-1].header.height, "first": stored_range.first, "data": data}
         connection.execute(insert(staging_table), row)
-    rebuilt = require_present(
-        read_generation_state(connection, number), "the new generation is missing"
+    new_state = require_present(
+        read_generation_state(connection, generation), "the new generation is missing"
     )
-    if rebuilt.height < current.height:
-        return current.height
-    for step in (fetched.closes for fetched in batch if fetched.closes is not None):
-        if step.header.height > current.height:
+    if new_state.height < current_state.height:
+        return current_state.height
+
+    # The new generation has caught up, so replace the block store and switch to it.
+    for _, step in batch:
+        if step is not None and step.header.height > current_state.height:
             row = {"epoch": step.members.epoch, "step": EPOCH_STEP.encode(step)}
             connection.execute(insert(EPOCHS), row)
     connection.execute(delete(RECORDS).where(RECORDS.c.last > 0))
@@ -169,5 +170,5 @@ def _write_batch(
         insert(RECORDS).from_select(list(staging_table.c.keys()), select(staging_table))
     )
     staging_table.drop(connection)
-    rebuild.activate_generation(connection, current.number, number)
+    rebuild.activate_generation(connection, current_state.number, generation)
     return None

@@ -62,7 +62,7 @@ from tallystick.services.books.queries.name_lookup import (
 )
 from tallystick.services.books.queries.rejection_advice import Advice
 from tallystick.services.books.queries.running_totals import fetch_running_totals
-from tallystick.services.books.queries.statements import fetch_period_curve
+from tallystick.services.books.queries.statements import build_empty_totals, fetch_period_curve
 from tallystick.services.books.queries.turnover import Turnover, compute_turnover
 from tallystick.services.books.treasury.queues.pages import QueueTotal, load_queue_totals
 from tallystick.services.books.web.formatting import DAY_MS, Day, active_hours
@@ -205,51 +205,51 @@ def load_treasury_data(
     """
     snapshot = snapshot_as_of(latest_snapshot, day.to_ms)
     party = _load_party(snapshot, viewer, account_bytes)
-    days = _load_asset_days(latest_snapshot, viewer, account_bytes, day, zone)
-    charted = _choose_charted_asset(days, asset)
-    is_banks_own = account_bytes == _bank_root_account(snapshot.genesis, party.participant)
+    asset_days = _load_asset_days(latest_snapshot, viewer, account_bytes, day, zone)
+    charted_asset = _choose_charted_asset(asset_days, asset)
+    is_root_account = account_bytes == _bank_root_account(snapshot.genesis, party.participant)
     bank_positions = (
-        list_bank_positions(snapshot, viewer, party.participant) if is_banks_own else ()
+        list_bank_positions(snapshot, viewer, party.participant) if is_root_account else ()
     )
-    listed_codes = {asset_day.asset.code for asset_day in days}
+    listed_codes = {asset_day.asset.code for asset_day in asset_days}
     customer_only_days = (
-        AssetDay(Totals(position.asset, 0, 0, 0, 0, 0, 0, None), None, None, Turnover())
+        AssetDay(
+            build_empty_totals(position.asset), lowest_ms=None, usage=None, turnover=Turnover()
+        )
         for position in bank_positions
         if position.asset.code not in listed_codes and position.balance_minor
     )
     points: tuple[Point, ...] = ()
     chart_day = day
-    if charted is not None and charted.business_day is None:
+    if charted_asset is not None and charted_asset.business_day is None:
         points = fetch_balance_curve(
-            snapshot, viewer, account_bytes, charted.asset.code, day.from_ms, day.to_ms
+            snapshot, viewer, account_bytes, charted_asset.asset.code, day.from_ms, day.to_ms
         )
-    elif charted is not None and charted.business_day is not None:
-        business_date, period = charted.business_day
+    elif charted_asset is not None and charted_asset.business_day is not None:
+        business_date, period = charted_asset.business_day
         if period.begin_ms < period.end_ms:
             chart_day = Day(business_date, period.begin_ms, period.end_ms)
             points = fetch_period_curve(
-                latest_snapshot, viewer, account_bytes, charted.asset.code, period
+                latest_snapshot, viewer, account_bytes, charted_asset.asset.code, period
             )
     banks = load_bank_history(latest_snapshot).banks
     recent_query = PaymentQuery(limit=RECENT_LINES_MAX, markers=MarkerFilter.NONE)
+    all_days = sorted(
+        (*asset_days, *customer_only_days), key=lambda asset_day: asset_day.asset.code
+    )
+    recent_lines, _ = _fill_page(partial(history, snapshot, viewer, account_bytes), recent_query)
     return TreasuryPageData(
         as_of=latest_snapshot.as_of,
         account=party,
-        is_banks_own=is_banks_own,
-        assets=tuple(
-            sorted((*days, *customer_only_days), key=lambda asset_day: asset_day.asset.code)
-        ),
+        is_banks_own=is_root_account,
+        assets=tuple(all_days),
         positions={position.asset.code: position for position in bank_positions},
-        charted=None if charted is None else charted.asset,
+        charted=None if charted_asset is None else charted_asset.asset,
         curve=points,
         hours=active_hours((point.time_ms for point in points[1:-1]), chart_day),
-        lines=tuple(
-            _fill_page(partial(history, snapshot, viewer, account_bytes), recent_query)[0][
-                :RECENT_LINES_MAX
-            ]
-        ),
+        lines=tuple(recent_lines[:RECENT_LINES_MAX]),
         rejected=_load_rejection_groups(snapshot, viewer, party, day.from_ms - DAY_MS),
-        queues=load_queue_totals(snapshot, viewer, party.participant) if is_banks_own else (),
+        queues=load_queue_totals(snapshot, viewer, party.participant) if is_root_account else (),
         bank=None if party.participant is None else banks.get(party.participant),
     )
 
@@ -263,21 +263,21 @@ def _load_asset_days(
     That date can end after midnight, so its totals are read from the latest snapshot.
     """
     snapshot = snapshot_as_of(latest_snapshot, day.to_ms)
-    number = require_readable_account(snapshot, viewer, account_bytes)
+    account_number = require_readable_account(snapshot, viewer, account_bytes)
     first_height = resolve_period(snapshot, day.from_ms, day.to_ms).first_height
     day_heights = first_height, max(snapshot.as_of.height, first_height - 1)
     usage_by_asset = {
         asset_usage.asset.code: asset_usage
         for asset_usage in get_limit_usage(snapshot, viewer, account_bytes)
     }
-    dated_assets = find_assets_with_calendar(latest_snapshot)
-    days = []
+    calendar_assets = find_assets_with_calendar(latest_snapshot)
+    asset_days = []
     for day_totals in fetch_statement_totals(snapshot, viewer, account_bytes, *day_heights):
         code = day_totals.asset.code
         totals = day_totals
         heights = day_heights
         business_day = None
-        if code in dated_assets:
+        if code in calendar_assets:
             business_date = (
                 day.date
                 if snapshot.is_past
@@ -290,19 +290,19 @@ def _load_asset_days(
                 (totals,) = fetch_statement_totals(
                     latest_snapshot, viewer, account_bytes, *heights, code
                 )
-        day_turnover = compute_turnover(latest_snapshot, number, totals, *heights)
+        day_turnover = compute_turnover(latest_snapshot, account_number, totals, *heights)
         # Omit an asset that the account only received later, or that only its markers name.
         has_funds = totals.closing_minor or day_turnover.reserved_after_minor
         if (
             totals.payments
             or has_funds
-            or (not snapshot.is_past and _has_spent(snapshot, number, code))
+            or (not snapshot.is_past and _has_spent(snapshot, account_number, code))
         ):
             lowest_ms = _lowest_balance_time_ms(latest_snapshot, viewer, totals)
-            days.append(
+            asset_days.append(
                 AssetDay(totals, lowest_ms, usage_by_asset.get(code), day_turnover, business_day)
             )
-    return tuple(days)
+    return tuple(asset_days)
 
 
 def _has_spent(snapshot: ReadSnapshot, account: int, code: str) -> bool:
@@ -343,11 +343,11 @@ def _load_rejection_groups(
     newest first. They include those that the ISO 20022 gateway rejected.
     """
     read_history = partial(history, snapshot, viewer, payer.account)
-    results: list[tuple[Sequence[Line | KnownPayment], bool]] = []
+    pages: list[tuple[Sequence[Line | KnownPayment], bool]] = []
     for status in (Status.REJECTED, Status.EXPIRED):
         query = PaymentQuery(status=status, from_ms=since_ms, markers=MarkerFilter.NONE)
         lines, has_more = _fill_page(read_history, query)
-        results.append((lines, has_more))
+        pages.append((lines, has_more))
     if viewer.staff_bank is not None:
         query = PaymentQuery(
             other=payer.account,
@@ -356,15 +356,18 @@ def _load_rejection_groups(
             markers=MarkerFilter.REJECTIONS,
         )
         self_transfers, has_more = _fill_page(partial(list_payments, snapshot, viewer), query)
-        results.append(([entry for entry in self_transfers if entry.is_marker], has_more))
-    failures = [(entry, has_more) for entries, has_more in results for entry in entries]
+        pages.append(([entry for entry in self_transfers if entry.is_marker], has_more))
+    failures = [(entry, has_more) for entries, has_more in pages for entry in entries]
     failures.sort(key=lambda failure: failure[0].place, reverse=True)
-    causes: dict[tuple[RejectReason | str | None, EntryStatus], list[Line | KnownPayment]] = {}
+    entries_by_cause: dict[
+        tuple[RejectReason | str | None, EntryStatus], list[Line | KnownPayment]
+    ] = {}
     partial_causes = set()
     for entry, has_more in failures:
-        bank_cause = entry.decline and str(entry.decline)
-        cause = entry.gateway_reason or bank_cause or entry.reason, entry.status
-        causes.setdefault(cause, []).append(entry)
+        decline_reason = entry.decline and str(entry.decline)
+        reason = entry.gateway_reason or decline_reason or entry.reason
+        cause = (reason, entry.status)
+        entries_by_cause.setdefault(cause, []).append(entry)
         if has_more:
             partial_causes.add(cause)
     return tuple(
@@ -379,7 +382,7 @@ def _load_rejection_groups(
             more=max(0, len(entries) - LINES_PER_GROUP_MAX),
             is_partial=cause in partial_causes,
         )
-        for cause, entries in [*causes.items()][:REJECTION_GROUPS_MAX]
+        for cause, entries in list(entries_by_cause.items())[:REJECTION_GROUPS_MAX]
     )
 
 

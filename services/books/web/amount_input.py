@@ -35,13 +35,13 @@ def parse_possible_amounts(text: str, asset: str, decimals: int) -> tuple[int, .
     """Return every amount that `text` could mean, in minor units and ascending order. The result is
     empty if the text is not an amount or names another currency.
     """
-    digits = _DASH.sub("", _to_ascii(text).strip().lstrip(_SIGNS).upper())
+    unsigned_text = _to_ascii(text).strip().lstrip(_SIGNS)
+    digits = _DASH.sub("", unsigned_text.upper())
     amounts = set()
-    for mark in (".", ","):
+    for decimal_mark in (".", ","):
         try:
-            decimal_text = normalize_amount(
-                digits, asset, decimals, DecimalSeparator(mark, 1, _ONCE)
-            )
+            separator = DecimalSeparator(decimal_mark, 1, _ONCE)
+            decimal_text = normalize_amount(digits, asset, decimals, separator)
             amounts.add(_parse_minor(decimal_text, decimals))
         except Refused:
             continue

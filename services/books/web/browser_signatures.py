@@ -39,8 +39,8 @@ async def read_submit_form(page_request: PageRequest) -> dict[str, str]:
     """Return the submitted form's fields. Raise `Refused` if the user may not submit transactions
     or the CSRF token is invalid.
     """
-    posted = await page_request.request.post()
-    form = {name: value for name, value in posted.items() if isinstance(value, str)}
+    post_data = await page_request.request.post()
+    form = {name: value for name, value in post_data.items() if isinstance(value, str)}
     if page_request.identity.too_long:
         raise Refused(RejectReason.FORBIDDEN, _TOO_LONG)
     if not page_request.identity.token:
@@ -48,9 +48,9 @@ async def read_submit_form(page_request: PageRequest) -> dict[str, str]:
             RejectReason.FORBIDDEN,
             "To make payments, sign in with a token that has the scope submit.",
         )
-    if not page_request.pages.sessions.is_csrf_token_valid(
-        page_request.request.cookies.get(CSRF_COOKIE, ""), form.get("mark", "")
-    ):
+    csrf_cookie = page_request.request.cookies.get(CSRF_COOKIE, "")
+    csrf_token = form.get("mark", "")
+    if not page_request.pages.sessions.is_csrf_token_valid(csrf_cookie, csrf_token):
         raise Refused(
             RejectReason.FORBIDDEN, "This form has expired or did not come from this site."
         )
@@ -73,7 +73,8 @@ def decode_signed_transaction(
         raise Refused(RejectReason.BAD_FIELD, "The form data is invalid.") from None
     if not isinstance(draft, expected_type):
         raise Refused(RejectReason.BAD_FIELD, "The signed transaction is of the wrong type.")
-    witness = Witness(SUITE_SECP256K1_EIP712, *recover_signer(signature, digester.digest(draft)))
+    public_key, compact_signature = recover_signer(signature, digester.digest(draft))
+    witness = Witness(SUITE_SECP256K1_EIP712, public_key, compact_signature)
     return draft, encode_signed(replace(draft, witnesses=(witness,)), digester)
 
 
@@ -83,14 +84,17 @@ def recover_signer(signature: str, digest: bytes) -> tuple[bytes, bytes]:
     """
     _require_signature(signature)
     raw = bytes.fromhex(signature[2:])
-    parity = raw[64] - 27 if raw[64] >= 27 else raw[64]
+    compact_signature, recovery_id = raw[:64], raw[64]
+    if recovery_id >= 27:  # Ethereum's convention adds 27 to the recovery id
+        recovery_id -= 27
+    recoverable_signature = compact_signature + bytes([recovery_id])
     try:
         key = PublicKey.from_signature_and_message(
-            raw[:64] + bytes([parity]), digest, hasher=None
+            recoverable_signature, digest, hasher=None
         ).format()
     except Exception:  # noqa: BLE001  # coincurve raises no specific exception type
         raise Refused(RejectReason.BAD_SIGNATURE, "The signature is invalid.") from None
-    return key, normalize_low_s(raw[:64])
+    return key, normalize_low_s(compact_signature)
 
 
 def _require_signature(signature: str) -> None:

@@ -64,9 +64,8 @@ def parse_list_filters(
 ) -> Filters:
     """Parse the filters in a query string. `assets` lists the network's current asset codes."""
     values = {name: query.get(name, "").strip() for name in _FILTERS}
-    values["to"] = (
-        values["to"] or query.get("day", "").strip()
-    )  # `day` shows the list as of the end of that day
+    # `day` shows the list as of the end of that day.
+    values["to"] = values["to"] or query.get("day", "").strip()
     values = {name: text for name, text in values.items() if text}
     # Report misspelled filters. Otherwise the list would look filtered but show everything.
     errors = [
@@ -79,22 +78,24 @@ def parse_list_filters(
         result = _apply_filter(payment_query, name, text, banks, zone, assets)
         if isinstance(result, str):
             errors.append(result)
-        else:
-            payment_query = result
-            if name in ("from", "to") and (day := zone.parse_day(text)):
-                values[name] = day.date.isoformat()  # date inputs accept only ISO format
+            continue
+        payment_query = result
+        day = zone.parse_day(text) if name in ("from", "to") else None
+        if day:
+            values[name] = day.date.isoformat()  # date inputs accept only ISO format
     for name in ("before", "after"):
-        if text := query.get(name, "").strip():
-            try:
-                position = parse_position(text)
-            except Refused as error:
-                errors.append(error.detail)
-            else:
-                payment_query = (
-                    replace(payment_query, before=position)
-                    if name == "before"
-                    else replace(payment_query, after=position, newest_first=False)
-                )
+        cursor = query.get(name, "").strip()
+        if not cursor:
+            continue
+        try:
+            position = parse_position(cursor)
+        except Refused as error:
+            errors.append(error.detail)
+            continue
+        if name == "before":
+            payment_query = replace(payment_query, before=position)
+        else:
+            payment_query = replace(payment_query, after=position, newest_first=False)
     return Filters(payment_query, values, tuple(errors), assets, banks)
 
 
@@ -126,16 +127,12 @@ def _apply_filter(
             return f"Unknown asset {text!r}."
         case "bank":
             bank_ids = {str(bank.id): bank.id for bank in banks}
-            return (
-                replace(payment_query, other=int(bank_ids[text]))
-                if text in bank_ids
-                else f"Unknown bank {text!r}."
-            )
+            if text in bank_ids:
+                return replace(payment_query, other=int(bank_ids[text]))
+            return f"Unknown bank {text!r}."
     day = zone.parse_day(text)
     if day is None:
         return f"{text!r} is not a valid date. Use the format 2026-12-23."
-    return (
-        replace(payment_query, from_ms=day.from_ms)
-        if name == "from"
-        else replace(payment_query, to_ms=day.to_ms)
-    )
+    if name == "from":
+        return replace(payment_query, from_ms=day.from_ms)
+    return replace(payment_query, to_ms=day.to_ms)

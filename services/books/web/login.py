@@ -44,18 +44,16 @@ async def sign_in(request: web.Request) -> web.Response:
     pages = request.app[WEB_DEPENDENCIES]
     fields = await _read_sign_in_fields(request)
     next_path = safe_redirect_path(fields.get("next", "/"))
+    csrf_cookie = request.cookies.get(CSRF_COOKIE, "")
+    if not pages.sessions.is_csrf_token_valid(csrf_cookie, fields.get("mark", "")):
+        return render_sign_in_form(request, next_path, _FORM_EXPIRED, by_token_first=True)
     try:
-        error_message = _FORM_EXPIRED
-        if pages.sessions.is_csrf_token_valid(
-            request.cookies.get(CSRF_COOKIE, ""), fields.get("mark", "")
-        ):
-            identity = pages.sign_in.identify(fields.get("token") or fields.get("file", ""))
-            response = web.Response(status=303, headers={hdrs.LOCATION: next_path})
-            await begin_session(response, pages, identity)
-            return response
+        identity = pages.sign_in.identify(fields.get("token") or fields.get("file", ""))
+        response = web.Response(status=303, headers={hdrs.LOCATION: next_path})
+        await begin_session(response, pages, identity)
     except Refused as error:
-        error_message = error.detail
-    return render_sign_in_form(request, next_path, error_message, by_token_first=True)
+        return render_sign_in_form(request, next_path, error.detail, by_token_first=True)
+    return response
 
 
 def render_sign_in_form(
@@ -67,6 +65,10 @@ def render_sign_in_form(
     """
     pages = request.app[WEB_DEPENDENCIES]
     provider_names = () if pages.issuers is None else pages.issuers.provider_names()
+    provider_links = [
+        (name, f"/sign-in/with/{quote(name, safe='')}?{urlencode({'next': next_path})}")
+        for name in provider_names
+    ]
     return pages.renderer.render_page(
         request,
         "sign_in.html",
@@ -75,10 +77,7 @@ def render_sign_in_form(
         next=next_path,
         fault=error_message,
         by_token_first=by_token_first,
-        ways=[
-            (name, f"/sign-in/with/{quote(name, safe='')}?{urlencode({'next': next_path})}")
-            for name in provider_names
-        ],
+        ways=provider_links,
     )
 
 
@@ -103,9 +102,8 @@ async def sign_out(request: web.Request) -> web.Response:
     """
     pages = request.app[WEB_DEPENDENCIES]
     fields = await _read_sign_in_fields(request)
-    if not pages.sessions.is_csrf_token_valid(
-        request.cookies.get(CSRF_COOKIE, ""), fields.get("mark", "")
-    ):
+    csrf_cookie = request.cookies.get(CSRF_COOKIE, "")
+    if not pages.sessions.is_csrf_token_valid(csrf_cookie, fields.get("mark", "")):
         return web.Response(status=303, headers={hdrs.LOCATION: "/"})
     logout_url = _provider_logout_url(request)
     if logout_url:
@@ -154,11 +152,13 @@ async def _read_sign_in_fields(request: web.Request) -> dict[str, str]:
         if not isinstance(part, BodyPartReader):
             break
         data = bytearray()
-        while len(data) <= FIELD_BYTES_MAX and (chunk := await part.read_chunk()):
+        while chunk := await part.read_chunk():
             data += chunk
-        if len(data) > FIELD_BYTES_MAX:
-            await part.release()
-        fields[part.name or ""] = (
-            decode_secret(bytes(data)) if part.name == "file" else data.decode("utf-8", "replace")
-        )
+            if len(data) > FIELD_BYTES_MAX:
+                await part.release()
+                break
+        if part.name == "file":
+            fields["file"] = decode_secret(bytes(data))
+        else:
+            fields[part.name or ""] = data.decode("utf-8", "replace")
     return fields

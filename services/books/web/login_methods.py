@@ -63,14 +63,15 @@ def build_identity(
     token: str, principal: Principal, to_viewer: Callable[[Principal], Viewer]
 ) -> Identity:
     """Build the identity for a verified token. It expires when the token does."""
+    _, _, user_name = principal.name.partition(":")
     return Identity(
-        principal.name.partition(":")[2],
-        to_viewer(principal),
-        int(principal.expires_s * 1000),
-        str(_decode_jwt_header(token).get("kid", "")),
-        token if Scope.SUBMIT in principal.scopes else "",
-        principal.issuer,
-        principal.provider_permissions,
+        name=user_name,
+        viewer=to_viewer(principal),
+        ends_ms=int(principal.expires_s * 1000),
+        key=str(_decode_jwt_header(token).get("kid", "")),
+        token=token if Scope.SUBMIT in principal.scopes else "",
+        issuer=principal.issuer,
+        powers=principal.provider_permissions,
         compliance=Scope.COMPLIANCE in principal.scopes,
         gateway=Scope.GATEWAY in principal.scopes,
     )

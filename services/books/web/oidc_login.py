@@ -95,7 +95,9 @@ class IssuerSignIn:
             if provider.entry.people is not None
         ]
 
-    async def begin(self, name: str, back: str, next_path: str) -> tuple[str, PendingSignIn]:
+    async def begin(
+        self, name: str, redirect_uri: str, next_path: str
+    ) -> tuple[str, PendingSignIn]:
         """Return the provider's authorization URL and the state to store in the browser. Raise
         `Refused` if the provider is unknown or unavailable.
         """
@@ -103,24 +105,26 @@ class IssuerSignIn:
         if provider.endpoints is None:
             await provider.refresh_and_wait()  # concurrent requests share this refresh
         endpoints = provider.endpoints
-        if (
-            endpoints is None
-        ):  # discovery is incomplete; do not redirect to a provider that may hang
+        if endpoints is None:
+            # Discovery is incomplete. Do not redirect to a provider that may hang.
             raise _provider_unavailable(name)
         if not endpoints.sign_in:
             raise Refused(RejectReason.NOT_FOUND, f"{name} does not support browser sign-in.")
-        state, nonce, verifier = (secrets.token_urlsafe(32) for _ in range(3))
-        ends_ms = self._now_ms() + SIGN_IN_TIMEOUT_MS
         pending = PendingSignIn(
-            provider.entry.url, state, nonce, verifier, next_path, back, ends_ms
+            issuer=provider.entry.url,
+            state=secrets.token_urlsafe(32),
+            nonce=secrets.token_urlsafe(32),
+            verifier=secrets.token_urlsafe(32),
+            next=next_path,
+            back=redirect_uri,
+            ends_ms=self._now_ms() + SIGN_IN_TIMEOUT_MS,
         )
-        challenge = (
-            urlsafe_b64encode(sha256(pending.verifier.encode()).digest()).rstrip(b"=").decode()
-        )
+        verifier_hash = sha256(pending.verifier.encode()).digest()
+        challenge = urlsafe_b64encode(verifier_hash).rstrip(b"=").decode()
         params = {
             "response_type": "code",
             "client_id": login.client,
-            "redirect_uri": back,
+            "redirect_uri": redirect_uri,
             "scope": login.scope,
             "state": pending.state,
             "nonce": pending.nonce,
@@ -137,9 +141,8 @@ class IssuerSignIn:
         """Complete the sign-in from the provider's callback parameters. Raise `Refused` with a
         message for the user on failure.
         """
-        if pending is None or not hmac.compare_digest(
-            pending.state.encode(), params.get("state", "").encode()
-        ):
+        state = params.get("state", "")
+        if pending is None or not hmac.compare_digest(pending.state.encode(), state.encode()):
             raise _unauthenticated_error(
                 "This sign-in has expired or was started in another browser. Sign in again."
             )
@@ -153,16 +156,12 @@ class IssuerSignIn:
                 "This sign-in was started with a different identity provider. Sign in again."
             )
         if "code" not in params:
-            error_code = "".join(
-                character for character in params.get("error", "") if character.isprintable()
-            )[:100]
-            raise _unauthenticated_error(
-                f"{provider.name} did not sign you in{f' ({error_code})' if error_code else ''}."
-            )
-        tokens = await self._exchange_code(provider, provider.entry.people, pending, params["code"])
-        claims = await self._verify_id_token(
-            provider, provider.entry.people, tokens.id_token, pending.nonce
-        )
+            error_code = "".join(filter(str.isprintable, params.get("error", "")))[:100]
+            error_suffix = f" ({error_code})" if error_code else ""
+            raise _unauthenticated_error(f"{provider.name} did not sign you in{error_suffix}.")
+        login = provider.entry.people
+        tokens = await self._exchange_code(provider, login, pending, params["code"])
+        claims = await self._verify_id_token(provider, login, tokens.id_token, pending.nonce)
         principal = await self._authenticate_token(provider, tokens.token)
         name = claims.get("preferred_username")
         identity = build_identity(tokens.token, principal, self._to_viewer)
@@ -172,21 +171,18 @@ class IssuerSignIn:
     def logout_url(self, identity: Identity, id_token: str, redirect_uri: str) -> str:
         """Return the provider's sign-out URL for this user, or "" if there is none."""
         provider = self._issuers.get(identity.issuer)
-        endpoints = None if provider is None else provider.endpoints
-        if (
-            provider is None
-            or provider.entry.people is None
-            or endpoints is None
-            or not endpoints.sign_out
-        ):
+        if provider is None or provider.entry.people is None:
+            return ""
+        endpoints = provider.endpoints
+        if endpoints is None or not endpoints.sign_out:
             return ""  # do not redirect to a provider that is unreachable
         params = {
             "client_id": provider.entry.people.client,
             "post_logout_redirect_uri": redirect_uri,
         }
-        return _append_query(
-            endpoints.sign_out, params | ({"id_token_hint": id_token} if id_token else {})
-        )
+        if id_token:
+            params["id_token_hint"] = id_token
+        return _append_query(endpoints.sign_out, params)
 
     def _find_provider(self, name: str) -> tuple[ProviderKeyCache, LoginSettings]:
         for provider in self._issuers.values():
@@ -199,6 +195,7 @@ class IssuerSignIn:
     async def _exchange_code(
         self, provider: ProviderKeyCache, login: LoginSettings, pending: PendingSignIn, code: str
     ) -> TokenResponse:
+        """Exchange an authorization code for tokens at the provider's token endpoint."""
         form = {
             "grant_type": "authorization_code",
             "code": code,
@@ -206,13 +203,11 @@ class IssuerSignIn:
             "code_verifier": pending.verifier,
         }
         try:
-            secret = decode_secret(
-                (await asyncio.to_thread(login.secret.read_bytes))[:SECRET_BYTES_MAX]
-            )
+            secret_bytes = await asyncio.to_thread(login.secret.read_bytes)
+            secret = decode_secret(secret_bytes[:SECRET_BYTES_MAX])
+            client = Client(login.client, secret.strip())
             async with self._exchanges:
-                return await provider.issuer.request_token(
-                    Client(login.client, secret.strip()), form
-                )
+                return await provider.issuer.request_token(client, form)
         except (OperationalError, OSError) as error:
             log.warning("sign-in failed", issuer=provider.name, why=str(error))
             raise _provider_unavailable(provider.name) from None
@@ -228,9 +223,8 @@ class IssuerSignIn:
             claims = verify_and_decode_claims(id_token, provider.keys)
         audience = claims.get("aud")
         expires_s = claims.get("exp")
-        audience_matches = (audience if isinstance(audience, list) else [audience]) == [
-            login.client
-        ]
+        audiences = audience if isinstance(audience, list) else [audience]
+        audience_matches = audiences == [login.client]
         is_unexpired = isinstance(expires_s, int | float) and self._now_ms() < expires_s * 1000
         token_nonce = str(claims.get("nonce", "")).encode()
         if claims.get("iss") != provider.entry.url or not audience_matches or not is_unexpired:
@@ -242,10 +236,10 @@ class IssuerSignIn:
             raise _unauthenticated_error(
                 "This response belongs to a different sign-in attempt. Sign in again."
             )
-        methods = claims.get("amr")
-        if claims.get("acr") not in login.acr and not login.amr & set(
-            methods if isinstance(methods, list) else ()
-        ):
+        amr_claim = claims.get("amr")
+        methods = amr_claim if isinstance(amr_claim, list) else []
+        has_second_factor = claims.get("acr") in login.acr or bool(login.amr & set(methods))
+        if not has_second_factor:
             raise _unauthenticated_error(
                 f"A second factor is required, but {provider.name} did not ask you for one. Ask "
                 "its administrator to enable two-factor authentication."

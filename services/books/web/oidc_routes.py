@@ -54,25 +54,23 @@ async def handle_oidc_callback(request: web.Request) -> web.Response:
     pages = request.app[WEB_DEPENDENCIES]
     if pages.issuers is None:
         raise web.HTTPNotFound
-    pending = pages.sessions.decrypt_cookie(
-        SIGN_IN_STATE_COOKIE, request.cookies.get(SIGN_IN_STATE_COOKIE, ""), PendingSignIn
-    )
+    state_cookie = request.cookies.get(SIGN_IN_STATE_COOKIE, "")
+    pending = pages.sessions.decrypt_cookie(SIGN_IN_STATE_COOKIE, state_cookie, PendingSignIn)
     if pending is not None and pages.now_ms() >= pending.ends_ms:
         pending = None
     try:
-        completed = await pages.issuers.complete(pending, request.query)
+        sign_in = await pages.issuers.complete(pending, request.query)
         response = pages.renderer.render_page(
-            request, "arriving.html", pages.now_ms(), address=completed.next
+            request, "arriving.html", pages.now_ms(), address=sign_in.next
         )
-        session_length = await begin_session(response, pages, completed.identity)
+        session_length = await begin_session(response, pages, sign_in.identity)
     except Refused as error:
-        response = render_sign_in_form(
-            request, "/" if pending is None else pending.next, error.detail
-        )
+        next_path = "/" if pending is None else pending.next
+        response = render_sign_in_form(request, next_path, error.detail)
         delete_cookie(response, SIGN_IN_STATE_COOKIE)
         return response
     delete_cookie(response, SIGN_IN_STATE_COOKIE)
-    hint_cookie = pages.sessions.encrypt_cookie(OIDC_HINT_COOKIE, completed.id_token)
+    hint_cookie = pages.sessions.encrypt_cookie(OIDC_HINT_COOKIE, sign_in.id_token)
     if len(hint_cookie) <= min(COOKIE_CHARACTERS_MAX, ALL_CHARACTERS_MAX - session_length):
         set_cookie(response, OIDC_HINT_COOKIE, hint_cookie)
     else:  # without the ID token, the provider asks the user to confirm sign-out

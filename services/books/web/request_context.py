@@ -211,16 +211,16 @@ _DOWNLOAD_SUFFIXES: Final = ("/file", "/receipt", "/proven")
 
 async def _log_view(page_request: PageRequest) -> None:
     """Record in the access log that a bank's or supervisor's user requested personal data."""
-    request, viewer = page_request.request, page_request.viewer
-    is_staff = viewer.everything or viewer.bank is not None
-    if not is_staff or request.path.split("/")[1] not in _PERSONAL_SECTIONS:
+    request = page_request.request
+    viewer = page_request.viewer
+    if not viewer.everything and viewer.bank is None:
+        return
+    section = request.path.split("/")[1]
+    if section not in _PERSONAL_SECTIONS:
         return
     is_get = request.method == hdrs.METH_GET
-    action = (
-        AccessAction.EXPORT
-        if is_get and request.path.endswith(_DOWNLOAD_SUFFIXES)
-        else AccessAction.VIEW
-    )
+    is_download = is_get and request.path.endswith(_DOWNLOAD_SUFFIXES)
+    action = AccessAction.EXPORT if is_download else AccessAction.VIEW
     if is_get or request.path.startswith("/payees"):
         await page_request.pages.recorder.try_record(
             viewer, action, request.path, page_request.now_ms, request.query_string
@@ -234,10 +234,8 @@ def _redirect_to_sign_in(request: web.Request, pages: WebDependencies, now_ms: i
     url = f"/sign-in?{urlencode({'next': request.path_qs})}"
     if "HX-Request" in request.headers:
         return web.Response(status=401, headers={"HX-Redirect": url})
-    if (
-        SESSION_COOKIE not in request.cookies
-        and request.headers.get("Sec-Fetch-Site") == "cross-site"
-    ):
+    is_cross_site = request.headers.get("Sec-Fetch-Site") == "cross-site"
+    if SESSION_COOKIE not in request.cookies and is_cross_site:
         # The user followed a cross-site link, as in an email. Browsers withhold the session cookie
         # until one of our own pages navigates.
         return pages.renderer.render_page(request, "arriving.html", now_ms, address=request.path_qs)

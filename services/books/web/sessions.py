@@ -94,10 +94,12 @@ class Sessions:
         """
         nonce = secrets.token_bytes(_NONCE_BYTES)
         ciphertext = nonce + self._cipher.encrypt(nonce, _serialize_identity(identity), None)
-        if len(ciphertext) * 4 > ALL_CHARACTERS_MAX * 3 and identity.token:
+        # Base64 takes four characters for every three bytes.
+        is_too_long = len(ciphertext) * 4 > ALL_CHARACTERS_MAX * 3
+        if is_too_long and identity.token:
             # Drop the token. The user can still view pages but cannot pay here.
             return self.encrypt_session(replace(identity, token="", too_long=True))
-        if len(ciphertext) * 4 > ALL_CHARACTERS_MAX * 3:
+        if is_too_long:
             raise Refused(
                 RejectReason.OVERSIZED,
                 "This token lists too many accounts for a browser session. Use a token for "

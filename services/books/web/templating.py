@@ -202,7 +202,7 @@ class PageRenderer:
         if it has changed, that block.
         """
         template = self._environment.get_template(name)
-        browser = get_browser_id(request)
+        browser_id = get_browser_id(request)
         today = self._zone.day_containing(now_ms)
         is_live = as_of is not None and "live" in template.blocks
         context = {
@@ -211,7 +211,7 @@ class PageRenderer:
             "here": "/" + request.path.split("/")[1],
             "again": request.path_qs,
             "sought": "",
-            "mark": self.sessions.csrf_token(browser),
+            "mark": self.sessions.csrf_token(browser_id),
             "zone_name": self._zone.name(now_ms),
             "clock_or_day": self._make_time_formatter(today.from_ms, today.to_ms),
             "as_of": as_of,
@@ -230,7 +230,7 @@ class PageRenderer:
                 return _html_response(self._render_live_update(request, live_html, context), status)
         response = _html_response(template.render(context), status)
         if CSRF_COOKIE not in request.cookies:
-            set_cookie(response, CSRF_COOKIE, browser)
+            set_cookie(response, CSRF_COOKIE, browser_id)
         return response
 
     def _render_live_update(
@@ -264,37 +264,22 @@ class PageRenderer:
 def navigation_tabs(identity: Identity) -> tuple[Tab, ...]:
     """Return the navigation tabs that the user has access to. The first is the home page."""
     viewer = identity.viewer
-    leading_tabs: tuple[Tab, ...]
-    if viewer.everything:
-        leading_tabs = (
-            Tab("/", "Supervision"),
-            Tab("/compliance", "Compliance"),
-            Tab("/rules", "Rules"),
-        )
-    elif viewer.bank is not None:
-        leading_tabs = (
-            Tab("/", "Treasury"),
-            Tab("/compliance", "Compliance"),
-            Tab("/rules", "Rules"),
-        )
+    if viewer.everything or viewer.bank is not None:
+        home_tab = Tab("/", "Supervision" if viewer.everything else "Treasury")
+        tabs = [home_tab, Tab("/compliance", "Compliance"), Tab("/rules", "Rules")]
     else:
-        leading_tabs = (Tab("/", "Account"),)
-    pay_tabs = (Tab("/pay", "Pay"),) if identity.token else ()
-    has_approvals = viewer.staff_bank is not None or (viewer.is_customer and bool(identity.token))
-    approval_tabs = (Tab("/approvals", "Approvals"),) if has_approvals else ()
-    has_directory = viewer.bank is not None and not viewer.everything
-    payee_tabs = (Tab("/payees", "Payees"),) if has_directory else ()
+        tabs = [Tab("/", "Account")]
     if viewer.can_see_compliance(ComplianceDetail.CASES, compliance=identity.compliance):
-        leading_tabs = (*leading_tabs[:2], Tab("/cases", "Cases"), *leading_tabs[2:])
-    return (
-        *leading_tabs,
-        Tab("/payments", "Payments"),
-        Tab("/pending", "Pending"),
-        *approval_tabs,
-        Tab("/accounts", "Accounts"),
-        *payee_tabs,
-        *pay_tabs,
-    )
+        tabs.insert(2, Tab("/cases", "Cases"))  # after Compliance
+    tabs += [Tab("/payments", "Payments"), Tab("/pending", "Pending")]
+    if viewer.staff_bank is not None or (viewer.is_customer and identity.token):
+        tabs.append(Tab("/approvals", "Approvals"))
+    tabs.append(Tab("/accounts", "Accounts"))
+    if viewer.bank is not None and not viewer.everything:
+        tabs.append(Tab("/payees", "Payees"))
+    if identity.token:
+        tabs.append(Tab("/pay", "Pay"))
+    return tuple(tabs)
 
 
 def _html_response(text: str | Markup, status: int) -> web.Response:

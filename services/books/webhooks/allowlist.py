@@ -57,9 +57,11 @@ def validate_webhook_url(url: str, allowlist: Sequence[str]) -> Target:
         )
     if not (_HOST.fullmatch(host) or _is_ip_literal(host)):
         raise _bad_field_error(f"{host!r} is not a valid host name")
-    if not {host, _format_host_port(host, port)} & {entry.strip().lower() for entry in allowlist}:
+    host_port = _format_host_port(host, port)
+    allowed_hosts = {entry.strip().lower() for entry in allowlist}
+    if host not in allowed_hosts and host_port not in allowed_hosts:
         raise _bad_field_error(
-            f"webhooks to {_format_host_port(host, port)} are not allowed; ask the operator to add it to "
+            f"webhooks to {host_port} are not allowed; ask the operator to add it to "
             "`webhooks` in books.toml"
         )
     return Target(host, port)
@@ -78,7 +80,7 @@ async def resolve_allowed_addresses(
     for address in addresses:
         ip = ipaddress.ip_address(address)
         ip = getattr(ip, "ipv4_mapped", None) or ip
-        if not ip.is_global and not {str(ip), address} & _allowed_ips(allowlist):
+        if not ip.is_global and _allowed_ips(allowlist).isdisjoint({str(ip), address}):
             raise _bad_field_error(
                 f"{target.host} resolves to {address}, which is not a public address; to allow "
                 "it, also add that IP address to `webhooks`"

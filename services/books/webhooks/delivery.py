@@ -126,7 +126,8 @@ class WebhookSender:
         """
         try:
             target = validate_webhook_url(webhook.url, self._allowlist)
-            if ":" in target.host or target.host.replace(".", "").isdigit():
+            is_ip_literal = ":" in target.host or target.host.replace(".", "").isdigit()
+            if is_ip_literal:
                 # IP literals bypass the resolver, so check them here
                 await resolve_allowed_addresses(target, self._allowlist, system_resolve)
             signature_headers = build_signature_headers(
@@ -141,10 +142,11 @@ class WebhookSender:
                 await response.content.read(RESPONSE_BYTES_MAX)
                 if 200 <= response.status < 300:
                     return DeliveryAttempt()
+                retry_after = response.headers.get("Retry-After", "")
                 return DeliveryAttempt(
-                    f"the receiver returned HTTP {response.status}",
-                    response.status == HTTPStatus.GONE,
-                    parse_retry_after(response.headers.get("Retry-After", ""), time.time()),
+                    error=f"the receiver returned HTTP {response.status}",
+                    is_gone=response.status == HTTPStatus.GONE,
+                    retry_after_s=parse_retry_after(retry_after, time.time()),
                 )
         except Refused as refusal:
             return DeliveryAttempt(refusal.detail)

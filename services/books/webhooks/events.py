@@ -83,11 +83,14 @@ def _build_events(sources: Sequence[Line | PendingEvent]) -> list[Event]:
         position = source.cursor.place.position
         event_type: str
         if isinstance(source, PendingEvent):
-            event_type, data, side = source.type, source.document, source.cursor.number
+            event_type = source.type
+            data = source.document
+            side = source.cursor.number
         else:
             event_type = PAYMENT_EVENT_TYPE
             data = msgspec.to_builtins(serialize_line(source))
-            side = events[-1].side + 1 if events and events[-1].position == position else 0
+            shares_position = bool(events) and events[-1].position == position
+            side = events[-1].side + 1 if shares_position else 0
         document = {"type": event_type, **event_time_fields(source.time_ms), "data": data}
         events.append(Event(position, side, json.dumps(document, ensure_ascii=False).encode()))
     return events

@@ -27,11 +27,11 @@ def build_signature_headers(
     `keys`.
     """
     signed_content = f"{event_id}.{now_s}.".encode() + body
-    signatures = [
-        "v1,"
-        + b64encode(digest(b64decode(key.removeprefix(PREFIX)), signed_content, sha256)).decode()
-        for key in keys
-    ]
+    signatures = []
+    for key in keys:
+        secret = b64decode(key.removeprefix(PREFIX))
+        mac = digest(secret, signed_content, sha256)
+        signatures.append("v1," + b64encode(mac).decode())
     return {
         "webhook-id": event_id,
         "webhook-timestamp": str(now_s),

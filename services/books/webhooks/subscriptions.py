@@ -108,8 +108,8 @@ def create_webhook(
         "held_ms": 0,
         "events": ",".join(sorted(kinds)),
     }
-    number = connection.execute(insert(WEBHOOKS).returning(WEBHOOKS.c.number), row).scalar_one()
-    return Webhook(number, url, (secret,), viewer, account, position, kinds=kinds)
+    webhook_id = connection.execute(insert(WEBHOOKS).returning(WEBHOOKS.c.number), row).scalar_one()
+    return Webhook(webhook_id, url, (secret,), viewer, account, position, kinds=kinds)
 
 
 def list_webhooks(connection: Connection, vault: Vault, viewer: Viewer) -> list[Webhook]:
@@ -122,11 +122,14 @@ def list_webhooks(connection: Connection, vault: Vault, viewer: Viewer) -> list[
         .where(DELIVERIES.c.webhook.in_([row.number for row in rows]))
         .group_by(DELIVERIES.c.webhook)
     ).all()
-    counts_by_webhook = {number: (waiting, total - waiting) for number, total, waiting in counts}
+    counts_by_webhook = {
+        webhook_id: (pending_count, total - pending_count)
+        for webhook_id, total, pending_count in counts
+    }
     webhooks = []
     for webhook in read(vault, rows):
-        waiting, abandoned = counts_by_webhook.get(webhook.number, (0, 0))
-        webhooks.append(replace(webhook, waiting=waiting, given_up=abandoned))
+        pending_count, abandoned_count = counts_by_webhook.get(webhook.number, (0, 0))
+        webhooks.append(replace(webhook, waiting=pending_count, given_up=abandoned_count))
     return webhooks
 
 
@@ -162,7 +165,7 @@ def list_undelivered(
     connection: Connection,
     vault: Vault,
     viewer: Viewer,
-    number: int,
+    webhook_id: int,
     limit: int,
     after: tuple[int, int] = (-1, 0),
 ) -> list[Delivery]:
@@ -170,13 +173,14 @@ def list_undelivered(
 
     `after` is the paging cursor: the ledger position and payment side of the last event seen.
     """
-    get_webhook(connection, vault, viewer, number)
+    get_webhook(connection, vault, viewer, webhook_id)
+    after_position, after_side = after
     rows = connection.execute(
         select(DELIVERIES)
         .where(
-            DELIVERIES.c.webhook == number,
-            DELIVERIES.c.position >= after[0],
-            (DELIVERIES.c.position > after[0]) | (DELIVERIES.c.side > after[1]),
+            DELIVERIES.c.webhook == webhook_id,
+            DELIVERIES.c.position >= after_position,
+            (DELIVERIES.c.position > after_position) | (DELIVERIES.c.side > after_side),
         )
         .order_by(DELIVERIES.c.position, DELIVERIES.c.side)
         .limit(limit)
@@ -267,7 +271,7 @@ def has_queue_capacity(connection: Connection, number: int) -> bool:
 
 def record_results(
     connection: Connection,
-    number: int,
+    webhook_id: int,
     position: int | None,
     delivered: Sequence[Delivery],
     failed: Sequence[Delivery],
@@ -280,17 +284,17 @@ def record_results(
     for delivery in (*delivered, *failed):
         connection.execute(
             delete(DELIVERIES).where(
-                DELIVERIES.c.webhook == number,
+                DELIVERIES.c.webhook == webhook_id,
                 DELIVERIES.c.position == delivery.position,
                 DELIVERIES.c.side == delivery.side,
             )
         )
-    webhook_query = select(WEBHOOKS.c.number).where(WEBHOOKS.c.number == number)
+    webhook_query = select(WEBHOOKS.c.number).where(WEBHOOKS.c.number == webhook_id)
     if connection.execute(webhook_query).first() is None:
         return  # the webhook was deleted in the meantime
     rows = [
         {
-            "webhook": number,
+            "webhook": webhook_id,
             "position": delivery.position,
             "side": delivery.side,
             "attempts": delivery.attempts + 1,
@@ -303,7 +307,7 @@ def record_results(
         connection.execute(insert(DELIVERIES), rows)
     if position is not None:
         connection.execute(
-            update(WEBHOOKS).where(WEBHOOKS.c.number == number).values(position=position)
+            update(WEBHOOKS).where(WEBHOOKS.c.number == webhook_id).values(position=position)
         )
 
 
@@ -374,9 +378,10 @@ def read(vault: Vault, rows: Sequence[Row[Any]]) -> list[Webhook]:
 
 
 def _build_webhook(row: Row[Any], plaintext: bytes) -> Webhook:
-    viewer, *secrets = json.loads(plaintext)
-    name, everything, participant, accounts = json.loads(viewer)
-    owner = Viewer(name, everything, participant, frozenset(map(bytes.fromhex, accounts)))
+    """Build a webhook from its row and its decrypted owner and signing secrets."""
+    owner_json, *secrets = json.loads(plaintext)
+    name, has_full_access, participant, accounts = json.loads(owner_json)
+    owner = Viewer(name, has_full_access, participant, frozenset(map(bytes.fromhex, accounts)))
     return Webhook(
         row.number,
         row.url,

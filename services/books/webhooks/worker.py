@@ -101,13 +101,15 @@ class WebhookWorker:
         await self._sender.close()
 
     async def _poll_leases(self) -> None:
+        """Lease the webhooks that no server holds, and start a delivery task for each."""
         while True:
             try:
                 now_ms = self._now_ms()
                 until_ms = now_ms + int(1_000 * LEASE_S)
-                for webhook in await self._database.write(
+                webhooks = await self._database.write(
                     subscriptions.lease_webhooks, self._vault, now_ms, until_ms
-                ):
+                )
+                for webhook in webhooks:
                     self._delivery_tasks[webhook.number] = start_background_task(
                         self._deliver_leased(webhook), f"webhook {webhook.number}"
                     )
@@ -139,7 +141,7 @@ class WebhookWorker:
             log.warning("webhook suspended", webhook=webhook.number, why=str(suspended))
         except OperationalError as error:
             log.warning("webhook delivery delayed", webhook=webhook.number, why=str(error))
-        # unless it has been leased again
+        # If the webhook has been leased again, the entry belongs to a newer task.
         if self._delivery_tasks.get(webhook.number) is asyncio.current_task():
             del self._delivery_tasks[webhook.number]
 
@@ -169,7 +171,7 @@ class WebhookWorker:
         return bool(pairs)
 
     async def _send_batch(
-        self, webhook: Webhook, pairs: Sequence[tuple[Delivery, Event | None]], position: int | None
+        self, webhook: Webhook, batch: Sequence[tuple[Delivery, Event | None]], position: int | None
     ) -> None:
         """Send events and store the results. Raises `_Suspended` if the receiver asks to stop."""
 
@@ -179,26 +181,27 @@ class WebhookWorker:
             event_id = subscriptions.format_event_id(event.position, event.side)
             return await self._sender.deliver(webhook, event_id, event.body)
 
-        attempts = await asyncio.gather(*(deliver_event(event) for _, event in pairs))
+        attempts = await asyncio.gather(*(deliver_event(event) for _, event in batch))
         results = [
-            replace(pair[0], why=result.error) for pair, result in zip(pairs, attempts, strict=True)
+            replace(delivery, why=attempt.error)
+            for (delivery, _), attempt in zip(batch, attempts, strict=True)
         ]
-        delivered = [delivery for delivery in results if not delivery.why]
-        failed = [delivery for delivery in results if delivery.why]
-        if failed:
+        successes = [delivery for delivery in results if not delivery.why]
+        failures = [delivery for delivery in results if delivery.why]
+        if failures:
             log.info(
                 "webhook delivery failed",
                 webhook=webhook.number,
-                events=len(failed),
-                why=failed[0].why,
+                events=len(failures),
+                why=failures[0].why,
             )
-        is_gone = any(result.is_gone for result in attempts)
-        pause_s = max((result.retry_after_s for result in attempts), default=0)
+        is_gone = any(attempt.is_gone for attempt in attempts)
+        pause_s = max((attempt.retry_after_s for attempt in attempts), default=0)
         now_ms = self._now_ms()
 
         def store_results(connection: Connection) -> None:
             subscriptions.record_results(
-                connection, webhook.number, position, delivered, failed, now_ms
+                connection, webhook.number, position, successes, failures, now_ms
             )
             if is_gone:
                 subscriptions.disable_webhook(connection, webhook.number)

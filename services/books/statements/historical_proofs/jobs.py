@@ -72,14 +72,14 @@ def add_proof_job(connection: Connection, account: bytes, first: int, last: int)
     A failed job is returned with its error and deleted, so the next call retries it. Raises
     `Refused(QUOTA_SPENT)` if too many jobs are pending.
     """
-    existing = find_proof_job(connection, account, first, last)
-    if existing is None and is_following_feed(connection):
+    existing_job = find_proof_job(connection, account, first, last)
+    if existing_job is not None:
+        if not existing_job.is_open and existing_job.why:
+            # Report a failed job once, and remove it so that the next request retries.
+            connection.execute(delete(PROOF_JOBS).where(*_job_conditions(existing_job)))
+        return existing_job
+    if is_following_feed(connection):
         return ProofJob(account, first, last, why=NOT_ON_FEED_MESSAGE)
-    if existing is not None and (existing.is_open or not existing.why):
-        return existing
-    if existing is not None:
-        connection.execute(delete(PROOF_JOBS).where(*_job_conditions(existing)))
-        return existing
     pending_count_query = select(func.count()).where(
         PROOF_JOBS.c.reached < PROOF_JOBS.c.last, PROOF_JOBS.c.why.is_(None)
     )

@@ -111,28 +111,31 @@ async def _replay_and_prove(
     on_progress: ReplayProgressCallback,
     block_ranges: AsyncIterator[BlockRun],
 ) -> int:
+    """Replay the blocks on a temporary ledger, store the planned proofs and return their count."""
     last_height = max(accounts_by_height)
     proof_count = 0
-    height = 1
-    reported_s = 0.0
+    next_height = 1
+    last_report_s = 0.0
     with TemporaryDirectory(prefix="tallystick-") as folder:
         replay = await asyncio.to_thread(Replay, genesis, Path(folder))
         try:
-            while height <= last_height:
+            while next_height <= last_height:
                 block_range = await anext(block_ranges)
                 states = await asyncio.to_thread(
                     replay.execute_range, block_range, accounts_by_height
                 )
-                height = block_range.blocks[-1].header.height + 1
+                next_height = block_range.blocks[-1].header.height + 1
                 for state in states:
-                    await database.write_durably(
-                        store_proof, await database.read(_build_proven_record, state)
-                    )
+                    record = await database.read(_build_proven_record, state)
+                    await database.write_durably(store_proof, record)
                 proof_count += len(states)
-                if time.monotonic() > reported_s + PROGRESS_INTERVAL_S or height > last_height:
-                    reported_s = time.monotonic()
-                    await database.write_durably(record_job_progress, jobs, height - 1)
-                    on_progress(min(height - 1, last_height), last_height)
+                if (
+                    time.monotonic() > last_report_s + PROGRESS_INTERVAL_S
+                    or next_height > last_height
+                ):
+                    last_report_s = time.monotonic()
+                    await database.write_durably(record_job_progress, jobs, next_height - 1)
+                    on_progress(min(next_height - 1, last_height), last_height)
         finally:
             await asyncio.to_thread(replay.close)
     return proof_count
@@ -144,7 +147,8 @@ def _plan_proof_heights(connection: Connection, jobs: Sequence[ProofJob]) -> dic
     Each job needs proofs at both ends of its block range and at regular intervals in between.
     """
     generation_query = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
-    blocks = define_generation_tables(connection.execute(generation_query).scalar_one()).blocks.c
+    generation = connection.execute(generation_query).scalar_one()
+    blocks = define_generation_tables(generation).blocks.c
     accounts_by_height: defaultdict[int, set[bytes]] = defaultdict(set)
     for job in jobs:
         height = max(1, job.first - 1)
@@ -197,7 +201,7 @@ class Replay:
         `accounts_by_height` maps each block height to the accounts to prove at that height.
         """
         ledger = self._ledger
-        states = list[ReplayedAccount]()
+        states: list[ReplayedAccount] = []
         for block in block_range.blocks:
             header = block.header
             bodies = [self._checker.check(raw) for raw in block.bodies]

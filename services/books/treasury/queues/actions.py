@@ -64,14 +64,13 @@ async def show_queued_payment_page(page_request: PageRequest) -> web.StreamRespo
         return _redirect_to_outcome(page_request, payment)
     is_refresh = "HX-Request" in page_request.request.headers
     staff_signers = () if is_refresh else await list_signers(page_request)
+    signers = tuple(dict.fromkeys((payment.payer.account, *staff_signers))) if staff_signers else ()
     return page_request.render_page(
         "queued_payment.html",
         as_of,
         payment=payment,
         hits=await page_request.load_payment_hits(payment.digest),
-        signers=tuple(dict.fromkeys((payment.payer.account, *staff_signers)))
-        if staff_signers
-        else (),
+        signers=signers,
         root=staff_signers[0] if staff_signers else None,
         poll=page_request.request.path,
     )
@@ -86,13 +85,13 @@ async def prepare_queue_action(page_request: PageRequest) -> web.StreamResponse:
     action = ACTIONS.get(form.get("action", ""))
     if action is None:
         raise Refused(RejectReason.BAD_FIELD, "Choose an action for this queued payment.")
-    draft = _build_queue_transaction(
-        page_request, payment, action, parse_account(form.get("account", "").strip())
-    )
+    signer = parse_account(form.get("account", "").strip())
+    draft = _build_queue_transaction(page_request, payment, action, signer)
     amount = f"{format_money(payment.amount_minor, payment.asset.exponent)} {payment.asset.code}"
-    facts = [
-        ("Payment", f"{amount} to {payment.payee.bank}"),
-        *([("Reference", payment.reference)] if payment.reference else []),
+    details = [("Payment", f"{amount} to {payment.payee.bank}")]
+    if payment.reference:
+        details.append(("Reference", payment.reference))
+    details += [
         ("From", payment.payer.account.hex()),
         ("To", payment.payee.account.hex()),
         ("Payment digest", payment.digest.hex()),
@@ -100,12 +99,13 @@ async def prepare_queue_action(page_request: PageRequest) -> web.StreamResponse:
     return_url = f"/queue/{payment.digest.hex()}"
     if (approval_page := await offer_approval(page_request, draft, return_url)) is not None:
         return approval_page
-    return render_sign_page(page_request, draft, action.title, facts, return_url)
+    return render_sign_page(page_request, draft, action.title, details, return_url)
 
 
 def _build_queue_transaction(
     page_request: PageRequest, payment: QueuedPayment, action: _QueueActionOption, signer: AccountId
 ) -> ManageQueue | Resolve:
+    """Build the unsigned transaction that reorders a queued payment or removes it."""
     terms = Terms.of(page_request.pages.books.genesis)
     payment_id = PaymentId(token_bytes(32))
     envelope = build_envelope(terms, signer, payment_id, page_request.now_ms, VALID_MS)
@@ -127,9 +127,10 @@ async def _load_queued_payment(page_request: PageRequest) -> tuple[AsOf, QueuedP
         digest = b""
 
     def read_payment(snapshot: ReadSnapshot) -> tuple[AsOf, QueuedPayment | Place]:
-        result = find_queued_payment(
-            snapshot, page_request.viewer, digest
-        ) or find_queue_exit_position(snapshot, page_request.viewer, digest)
+        result: QueuedPayment | Place | None
+        result = find_queued_payment(snapshot, page_request.viewer, digest)
+        if result is None:
+            result = find_queue_exit_position(snapshot, page_request.viewer, digest)
         if result is None:
             raise Refused(RejectReason.NOT_FOUND, "No payment in your queues has this digest.")
         return snapshot.as_of, result

@@ -29,7 +29,11 @@ from tallystick.services.books.queries.business_dates import (
 )
 from tallystick.services.books.queries.limit_rows import get_bank_role_holders
 from tallystick.services.books.queries.name_lookup import lookup_account_number, parties_by_account
-from tallystick.services.books.queries.statements import fetch_period_curve, fetch_statement_totals
+from tallystick.services.books.queries.statements import (
+    build_empty_totals,
+    fetch_period_curve,
+    fetch_statement_totals,
+)
 from tallystick.services.books.queries.turnover import Turnover, compute_turnover
 from tallystick.services.books.treasury.queues.queries import (
     Funds,
@@ -151,43 +155,34 @@ def get_bank_liquidity(
     bank = require_readable_bank(snapshot, viewer, bank)
     asset_info = require_asset(snapshot, asset)
     today = get_current_business_date(snapshot, asset, zone)
-    if (day := day or today) > today:
+    day = day or today
+    if day > today:
         raise Refused(
             RejectReason.BAD_REQUEST, f"{day} is after the current business date, {today}."
         )
     period = get_business_period(snapshot, asset, day, zone)
     bank_rows = load_queue_rows(snapshot, asset, bank) if day == today else ()
     rows = load_queue_rows(snapshot, asset) if bank_rows and snapshot.shard is None else bank_rows
-    root_accounts = [account_id(chain_of(genesis_hash(snapshot.genesis)), ParticipantId(bank), 0)]
+    chain = chain_of(genesis_hash(snapshot.genesis))
+    root_account = account_id(chain, ParticipantId(bank), 0)
     holder = get_bank_role_holders(snapshot, viewer, bank).get(SETTLEMENT_ACCOUNT)
-    other_accounts = [
-        *([] if holder is None else [holder.account]),
-        *(row.payer for row in bank_rows),
-    ]
-    accounts = list(dict.fromkeys([*root_accounts, *other_accounts]))
+    settlement_accounts = [] if holder is None else [holder.account]
+    payers = [row.payer for row in bank_rows]
+    accounts = list(dict.fromkeys([root_account, *settlement_accounts, *payers]))
     funds = load_funds(snapshot, asset, {*accounts, *(row.payer for row in rows)})
     parties = parties_by_account(snapshot, accounts)
     positions = []
     heights = period.first_height, period.last_height
     for account in accounts:
-        empty_totals = Totals(asset_info, 0, 0, 0, 0, 0, 0, None)
-        totals = next(
-            iter(fetch_statement_totals(snapshot, viewer, account, *heights, asset)), empty_totals
-        )
+        asset_totals = fetch_statement_totals(snapshot, viewer, account, *heights, asset)
+        totals = asset_totals[0] if asset_totals else build_empty_totals(asset_info)
+        party = parties[account]
+        account_number = lookup_account_number(snapshot, account)
+        turnover = compute_turnover(snapshot, account_number, totals, *heights)
         has_duration = period.begin_ms < period.end_ms
-        positions.append(
-            AccountLiquidity(
-                parties[account],
-                totals,
-                compute_turnover(
-                    snapshot, lookup_account_number(snapshot, account), totals, *heights
-                ),
-                fetch_period_curve(snapshot, viewer, account, asset, period)
-                if has_duration
-                else (),
-                _compute_queue_needs(account, rows, funds, snapshot) if day == today else None,
-            )
-        )
+        curve = fetch_period_curve(snapshot, viewer, account, asset, period) if has_duration else ()
+        needs = _compute_queue_needs(account, rows, funds, snapshot) if day == today else None
+        positions.append(AccountLiquidity(party, totals, turnover, curve, needs))
     return BankLiquidity(bank, asset_info, day, period, tuple(positions))
 
 
@@ -199,65 +194,76 @@ def list_gridlocks(snapshot: ReadSnapshot, viewer: Viewer) -> tuple[Gridlock, ..
 
 
 def _compute_gridlock(snapshot: ReadSnapshot, asset: str) -> Gridlock:
-    due = [
+    """Simulate a netting pass, and report what the accounts that remain stuck are short of."""
+    due_rows = [
         row for row in load_queue_rows(snapshot, asset) if row.earliest_ms <= snapshot.as_of.time_ms
     ]
-    funds = load_funds(snapshot, asset, {row.payer for row in due})
-    spendable = Counter(
+    funds = load_funds(snapshot, asset, {row.payer for row in due_rows})
+    spendable_minor = Counter(
         {account: account_funds.spendable_minor for account, account_funds in funds.items()}
     )
-    settling = _select_netted_payments(_filter_payable(due, funds), spendable)
-    for row in settling:
-        spendable[row.payer] -= row.amount_minor
-        spendable[row.payee] += row.amount_minor
-    settled_digests = {row.digest for row in settling}
-    stuck: dict[bytes, list[Any]] = {}
-    incoming = Counter[bytes]()
-    for row in due:
+    netted_rows = _select_netted_payments(_filter_payable(due_rows, funds), spendable_minor)
+    for row in netted_rows:
+        spendable_minor[row.payer] -= row.amount_minor
+        spendable_minor[row.payee] += row.amount_minor
+    settled_digests = {row.digest for row in netted_rows}
+    stuck_by_payer: dict[bytes, list[Any]] = {}
+    incoming_minor = Counter[bytes]()
+    for row in due_rows:
         if row.digest not in settled_digests:
-            stuck.setdefault(row.payer, []).append(row)
-            incoming[row.payee] += 0 if funds[row.payer].is_stopped else row.amount_minor
-    parties = parties_by_account(snapshot, stuck)
-    accounts = [
+            stuck_by_payer.setdefault(row.payer, []).append(row)
+            if not funds[row.payer].is_stopped:
+                incoming_minor[row.payee] += row.amount_minor
+    parties = parties_by_account(snapshot, stuck_by_payer)
+    shortfalls = [
         Shortfall(
             account=parties[account],
-            funds_minor=spendable[account],
+            funds_minor=spendable_minor[account],
             payments=len(rows),
             outgoing_minor=_sum_amounts(rows),
-            incoming_minor=incoming[account],
+            incoming_minor=incoming_minor[account],
             oldest_ms=min(max(row.time_ms, row.earliest_ms) for row in rows),
             is_stopped=funds[account].is_stopped,
         )
-        for account, rows in stuck.items()
+        for account, rows in stuck_by_payer.items()
     ]
-    accounts.sort(key=lambda shortfall: -shortfall.shortfall_minor)
+    shortfalls.sort(key=lambda shortfall: -shortfall.shortfall_minor)
     return Gridlock(
-        require_asset(snapshot, asset), len(settling), _sum_amounts(settling), tuple(accounts)
+        require_asset(snapshot, asset),
+        len(netted_rows),
+        _sum_amounts(netted_rows),
+        tuple(shortfalls),
     )
 
 
 def _compute_queue_needs(
     account: bytes, rows: Sequence[Any], funds: Mapping[bytes, Funds], snapshot: ReadSnapshot
 ) -> QueueNeeds:
+    """Return the funds that an account needs to release its next payment, and all due ones."""
     time_ms = snapshot.as_of.time_ms
-    due = [row for row in rows if row.earliest_ms <= time_ms]
-    own_due = [row for row in due if row.payer == account]
-    timed = [row for row in rows if row.payer == account and row.earliest_ms > time_ms]
-    other_due = _filter_payable((row for row in due if row.payer != account), funds)
-    next_need, total_need = (
-        _compute_funds_needed(account, payments, other_due, funds)
-        for payments in (own_due[:1], own_due)
-    )
-    if snapshot.shard is None:  # later payments can unlock more incoming funds than they cost
+    due_rows = [row for row in rows if row.earliest_ms <= time_ms]
+    own_due_rows = [row for row in due_rows if row.payer == account]
+    scheduled_rows = [row for row in rows if row.payer == account and row.earliest_ms > time_ms]
+    other_due_rows = _filter_payable((row for row in due_rows if row.payer != account), funds)
+    next_need = _compute_funds_needed(account, own_due_rows[:1], other_due_rows, funds)
+    total_need = _compute_funds_needed(account, own_due_rows, other_due_rows, funds)
+    if snapshot.shard is None:
+        # Later payments can unlock more incoming funds than they cost.
         next_need = next_need._replace(
             netted_minor=min(next_need.netted_minor or 0, total_need.netted_minor or 0)
         )
     else:
-        next_need, total_need = (
-            FundsNeeded(need.gross_minor, None) for need in (next_need, total_need)
-        )
-    totals = len(own_due), _sum_amounts(own_due), len(timed), _sum_amounts(timed)
-    return QueueNeeds(funds[account], *totals, next_need, total_need)
+        next_need = FundsNeeded(next_need.gross_minor, netted_minor=None)
+        total_need = FundsNeeded(total_need.gross_minor, netted_minor=None)
+    return QueueNeeds(
+        funds=funds[account],
+        due=len(own_due_rows),
+        due_minor=_sum_amounts(own_due_rows),
+        timed=len(scheduled_rows),
+        timed_minor=_sum_amounts(scheduled_rows),
+        next=next_need,
+        all=total_need,
+    )
 
 
 def _compute_funds_needed(
@@ -266,14 +272,15 @@ def _compute_funds_needed(
     """Return what an account lacks for `own_rows`, before and after what paying them would bring
     in.
     """
-    gross_minor = max(0, _sum_amounts(own_rows) - funds[account].spendable_minor) if own_rows else 0
+    outgoing_minor = _sum_amounts(own_rows)
+    gross_minor = max(0, outgoing_minor - funds[account].spendable_minor) if own_rows else 0
     if not gross_minor:
         return FundsNeeded(0, 0)
-    spendable = {payer: payer_funds.spendable_minor for payer, payer_funds in funds.items()}
-    settling = _select_netted_payments(
-        [*own_rows, *other_rows], spendable | {account: _sum_amounts(own_rows)}
-    )
-    received_minor = _sum_amounts(row for row in settling if row.payee == account)
+    spendable_minor = {payer: payer_funds.spendable_minor for payer, payer_funds in funds.items()}
+    # Assume that the account can pay in full, and see which incoming payments that releases.
+    spendable_minor[account] = outgoing_minor
+    netted_rows = _select_netted_payments([*own_rows, *other_rows], spendable_minor)
+    received_minor = _sum_amounts(row for row in netted_rows if row.payee == account)
     return FundsNeeded(gross_minor, max(0, gross_minor - received_minor))
 
 
@@ -289,24 +296,22 @@ def _filter_payable(rows: Iterable[Any], funds: Mapping[bytes, Funds]) -> list[A
 
 def _select_netted_payments(rows: Sequence[Any], spendable: Mapping[bytes, int]) -> list[Any]:
     """Return the payments that can settle together. Each payer's rows must be in queue order."""
-    index_by_payer = {
-        account: index for index, account in enumerate(dict.fromkeys(row.payer for row in rows))
-    }
+    payers = dict.fromkeys(row.payer for row in rows)
+    index_by_payer = {account: index for index, account in enumerate(payers)}
+    # Accounts that only receive share one extra index, which has no funds.
+    receiver_index = len(index_by_payer)
     payments = tuple(
         Obligation(
             index_by_payer[row.payer],
-            index_by_payer.get(row.payee, len(index_by_payer)),
+            index_by_payer.get(row.payee, receiver_index),
             row.amount_minor,
             row.priority > 0,
         )
         for row in rows
     )
-    return [
-        rows[index]
-        for index in _choose_cached(
-            (*(spendable[account] for account in index_by_payer), 0), payments
-        )
-    ]
+    payer_funds = [spendable[account] for account in payers]
+    selected_indexes = _choose_cached((*payer_funds, 0), payments)
+    return [rows[index] for index in selected_indexes]
 
 
 @lru_cache(maxsize=16)

@@ -2,7 +2,6 @@
 the funds that would release the queue, and the phase of the business day.
 """
 
-from collections import Counter
 from dataclasses import dataclass
 from datetime import date
 from typing import Final, NamedTuple
@@ -73,18 +72,14 @@ class QueuePageData:
 
 async def show_queue_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the queue page for the user's bank, or for the bank that a supervisor names."""
-    bank = (
-        parse_int_param(page_request.query_parameter("bank"), "bank")
-        if page_request.query_parameter("bank")
-        else None
-    )
+    bank_param = page_request.query_parameter("bank")
+    bank = parse_int_param(bank_param, "bank") if bank_param else None
     asset = page_request.query_parameter("asset").upper()
     zone = page_request.pages.zone.info
     data = await page_request.ask(_load_page_data, bank, asset, zone)
     last_page = max(0, len(data.payments) - 1) // PAGE_SIZE + 1
-    page = min(
-        max(1, parse_int_param(page_request.query_parameter("page") or "1", "page")), last_page
-    )
+    requested_page = parse_int_param(page_request.query_parameter("page") or "1", "page")
+    page = min(max(1, requested_page), last_page)
     page_payments = data.payments[(page - 1) * PAGE_SIZE : page * PAGE_SIZE]
     return page_request.render_page(
         "queue.html",
@@ -137,19 +132,16 @@ def _load_page_data(
     if not codes:
         raise Refused(RejectReason.NOT_FOUND, "This network has no assets yet.")
     if not asset:
-        balances_by_asset = Counter(
-            {
-                position.asset.code: position.balance_minor
-                for position in list_bank_positions(snapshot, viewer, bank)
-            }
-        )
+        # Prefer an asset with queued payments, then one with a calendar, then the largest balance.
+        positions = list_bank_positions(snapshot, viewer, bank)
+        balances_by_asset = {position.asset.code: position.balance_minor for position in positions}
         calendar_assets = find_assets_with_calendar(snapshot)
         asset = max(
             codes,
             key=lambda code: (
                 code in queued_codes,
                 code in calendar_assets,
-                balances_by_asset[code],
+                balances_by_asset.get(code, 0),
             ),
         )
     liquidity = get_bank_liquidity(snapshot, viewer, asset, zone, bank)

@@ -98,7 +98,8 @@ def require_readable_bank(snapshot: ReadSnapshot, viewer: Viewer, bank: int | No
         Refused: FORBIDDEN if the viewer may not see that bank's queue; BAD_REQUEST if a supervisor
             names no bank or an unknown one.
     """
-    if not viewer.everything and (viewer.bank is None or bank not in (None, viewer.bank)):
+    is_own_bank = viewer.bank is not None and bank in (None, viewer.bank)
+    if not viewer.everything and not is_own_bank:
         raise Refused(
             RejectReason.FORBIDDEN, "Only a bank's own staff and supervisors can see its queue."
         )
@@ -139,41 +140,44 @@ def load_funds(
 ) -> dict[bytes, Funds]:
     """Return each account's balance and the effect of its restrictions. Checks no access."""
     asset_id = lookup_asset_number(snapshot, asset)
-    end = last_position_in(snapshot.as_of.height)
-    table, customers = snapshot.tables.controls.restrictions, snapshot.tables.controls.customers.c
+    end_position = last_position_in(snapshot.as_of.height)
     banks = load_bank_history(snapshot).banks
-    suspended = {bank for bank in banks if banks[bank].entry.flags & BankFlag.SUSPENDED}
-    parties = parties_by_account(snapshot, accounts) if suspended else {}
+    suspended_banks = {bank for bank in banks if banks[bank].entry.flags & BankFlag.SUSPENDED}
+    parties = parties_by_account(snapshot, accounts) if suspended_banks else {}
     funds_by_account = {}
     for account in accounts:
-        link_query = select(customers.account).where(
-            customers.account == account,
-            customers.bank == table.c.bank,
-            customers.customer == table.c.subject,
-        )
-        customer = select(customers.customer).where(customers.account == account).scalar_subquery()
-        restrictions = snapshot.connection.execute(
-            select(table.c.flags, table.c.asset, table.c.amount_minor).where(
-                (table.c.subject == account)
-                | ((table.c.subject == customer) & link_query.exists()),
-                table.c.flags != 0,
-                in_force_condition(snapshot, table),
-            )
-        ).all()
-        flags = reduce(or_, (restriction.flags for restriction in restrictions), 0)
+        restrictions = _load_restriction_rows(snapshot, account)
+        account_number = lookup_account_number(snapshot, account)
+        totals = fetch_running_totals(snapshot, account_number, asset_id, end_position)
+        flags = reduce(or_, (row.flags for row in restrictions), 0)
+        is_restricted = bool(flags & (STOPS_DEBITS | RestrictionFlag.REVIEW))
+        is_bank_suspended = account in parties and parties[account].participant in suspended_banks
         funds_by_account[account] = Funds(
-            fetch_running_totals(
-                snapshot, lookup_account_number(snapshot, account), asset_id, end
-            ).balance_minor,
-            sum(
-                restriction.amount_minor
-                for restriction in restrictions
-                if restriction.asset == asset
-            ),
-            bool(flags & (STOPS_DEBITS | RestrictionFlag.REVIEW))
-            or (account in parties and parties[account].participant in suspended),
+            balance_minor=totals.balance_minor,
+            blocked_minor=sum(row.amount_minor for row in restrictions if row.asset == asset),
+            is_stopped=is_restricted or is_bank_suspended,
         )
     return funds_by_account
+
+
+def _load_restriction_rows(snapshot: ReadSnapshot, account: bytes) -> Sequence[Any]:
+    """Return the restrictions in force on an account, or on the customer it is linked to."""
+    table = snapshot.tables.controls.restrictions
+    customers = snapshot.tables.controls.customers.c
+    link_query = select(customers.account).where(
+        customers.account == account,
+        customers.bank == table.c.bank,
+        customers.customer == table.c.subject,
+    )
+    customer = select(customers.customer).where(customers.account == account).scalar_subquery()
+    restricts_account = table.c.subject == account
+    restricts_customer = (table.c.subject == customer) & link_query.exists()
+    query = select(table.c.flags, table.c.asset, table.c.amount_minor).where(
+        restricts_account | restricts_customer,
+        table.c.flags != 0,
+        in_force_condition(snapshot, table),
+    )
+    return snapshot.connection.execute(query).all()
 
 
 def get_bank_queue(
@@ -196,16 +200,16 @@ def get_bank_queue(
         else {}
     )
     payments = []
-    blocked_payers = set[bytes]()
+    blocked_payers: set[bytes] = set()
     for number, row in enumerate(rows, start=1):
         if row.earliest_ms > snapshot.as_of.time_ms:
             waiting_for = WaitingFor.EARLIEST_TIME
         elif funds[row.payer].is_stopped:
             waiting_for = WaitingFor.RESTRICTION
+        elif row.payer in blocked_payers:
+            waiting_for = WaitingFor.EARLIER_PAYMENT
         else:
-            waiting_for = (
-                WaitingFor.EARLIER_PAYMENT if row.payer in blocked_payers else WaitingFor.FUNDS
-            )
+            waiting_for = WaitingFor.FUNDS
             if row.priority:
                 blocked_payers.add(row.payer)
         payments.append(
@@ -248,15 +252,14 @@ def find_queued_payment(
     snapshot: ReadSnapshot, viewer: Viewer, digest: bytes
 ) -> QueuedPayment | None:
     """Return a payment by its digest, or None if it is not in a queue that the viewer may see."""
-    queued = snapshot.tables.queues.queued.c
+    columns = snapshot.tables.queues.queued.c
     row = snapshot.connection.execute(
-        select(queued.asset, queued.bank).where(queued.digest == digest)
+        select(columns.asset, columns.bank).where(columns.digest == digest)
     ).first()
     if row is None or not (viewer.everything or viewer.bank == row.bank):
         return None
-    payments = [
-        payment for payment in get_bank_queue(snapshot, viewer, *row) if payment.digest == digest
-    ]
+    queue = get_bank_queue(snapshot, viewer, row.asset, row.bank)
+    payments = [payment for payment in queue if payment.digest == digest]
     return with_queue_messages(snapshot, viewer, payments)[0]
 
 

@@ -97,11 +97,11 @@ async def get_queue(request: web.Request) -> web.Response:
     viewer = get_viewer(request)
 
     def read_queue(snapshot: ReadSnapshot) -> schemas.PaymentQueue:
-        queued_payments = queues.get_bank_queue(
-            snapshot, viewer, _require_asset_param(query), _parse_bank_param(query)
-        )
-        asset = queues.require_asset(snapshot, _require_asset_param(query))
-        payments = list(map(_serialize_payment, queued_payments))
+        asset_code = _require_asset_param(query)
+        bank = _parse_bank_param(query)
+        queued_payments = queues.get_bank_queue(snapshot, viewer, asset_code, bank)
+        asset = queues.require_asset(snapshot, asset_code)
+        payments = [_serialize_payment(payment) for payment in queued_payments]
         return schemas.PaymentQueue(
             asset=asset.code, exponent=asset.exponent, payments=payments, as_of=snapshot.as_of
         )
@@ -158,20 +158,20 @@ async def get_calendar(request: web.Request) -> web.Response:
 
     def read_calendar(snapshot: ReadSnapshot) -> schemas.BusinessCalendar:
         code = queues.require_asset(snapshot, _require_asset_param(query)).code
-        record = load_current_calendar(snapshot, code)
+        calendar = load_current_calendar(snapshot, code)
         today = get_current_business_date(snapshot, code, zone)
-        span = parse_period(query["period"]) if "period" in query else (today, date.max)
+        start, end = parse_period(query["period"]) if "period" in query else (today, date.max)
+        days = []
+        for day in business_days(snapshot, code, start, end):
+            fields = asdict(day)
+            fields["date"] = date_from_number(day.date).isoformat()
+            days.append(schemas.BusinessDay(**fields))
         return schemas.BusinessCalendar(
             asset=code,
             date=today.isoformat(),
-            phase=record.phase_at(snapshot.as_of.time_ms).value,
-            until_ms=record.until_ms or None,
-            days=[
-                schemas.BusinessDay(
-                    **asdict(day) | {"date": date_from_number(day.date).isoformat()}
-                )
-                for day in business_days(snapshot, code, *span)
-            ],
+            phase=calendar.phase_at(snapshot.as_of.time_ms).value,
+            until_ms=calendar.until_ms or None,
+            days=days,
             as_of=snapshot.as_of,
         )
 
@@ -237,14 +237,14 @@ def _serialize_account(position: liquidity.AccountLiquidity) -> schemas.AccountL
     )
 
 
-def _serialize_needs(needs: liquidity.QueueNeeds) -> schemas.QueueSummary:
-    release_next, release_all = (
-        schemas.FundsNeeded(
-            gross_minor=str(funds.gross_minor),
-            netted_minor=None if funds.netted_minor is None else str(funds.netted_minor),
-        )
-        for funds in (needs.next, needs.all)
+def _serialize_funds_needed(funds: liquidity.FundsNeeded) -> schemas.FundsNeeded:
+    return schemas.FundsNeeded(
+        gross_minor=str(funds.gross_minor),
+        netted_minor=None if funds.netted_minor is None else str(funds.netted_minor),
     )
+
+
+def _serialize_needs(needs: liquidity.QueueNeeds) -> schemas.QueueSummary:
     return schemas.QueueSummary(
         due=needs.due,
         timed=needs.timed,
@@ -252,8 +252,8 @@ def _serialize_needs(needs: liquidity.QueueNeeds) -> schemas.QueueSummary:
         timed_minor=str(needs.timed_minor),
         blocked_minor=str(needs.funds.blocked_minor),
         is_restricted=needs.funds.is_stopped,
-        release_next=release_next,
-        release_all=release_all,
+        release_next=_serialize_funds_needed(needs.next),
+        release_all=_serialize_funds_needed(needs.all),
     )
 
 
