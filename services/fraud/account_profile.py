@@ -149,8 +149,8 @@ class AccountActivity(Struct, array_like=True, gc=False):
     def record_paid(self, payee: bytes, time_ms: int, amount_minor: int) -> None:
         """Add a settled payment to the pair's daily totals, and discard expired totals."""
         today = time_ms // DAY_MS
-        today_totals = self.totals_paid_to(payee, time_ms, 1)
-        earlier = [
+        today_totals = self.totals_paid_to(payee, time_ms, days=1)
+        earlier_days = [
             day_totals
             for day_totals in self.pairs.pop(payee, ())
             if today - DAYS < day_totals.day < today
@@ -161,12 +161,14 @@ class AccountActivity(Struct, array_like=True, gc=False):
             min(today_totals.sum_minor + amount_minor, SUM_MAX),
             max(today_totals.greatest_minor, amount_minor),
         )
-        self.pairs[payee] = (*earlier, totals)
+        self.pairs[payee] = (*earlier_days, totals)
+        # Evict the least recently paid payees while there are too many or they have expired.
         while True:
-            oldest = next(iter(self.pairs))
-            if len(self.pairs) <= COUNTERPARTIES_MAX and self.pairs[oldest][-1].day > today - DAYS:
+            oldest_payee = next(iter(self.pairs))
+            last_paid_day = self.pairs[oldest_payee][-1].day
+            if len(self.pairs) <= COUNTERPARTIES_MAX and last_paid_day > today - DAYS:
                 return
-            del self.pairs[oldest]
+            del self.pairs[oldest_payee]
 
     def record_received(self, time_ms: int, amount_minor: int) -> None:
         """Add an incoming payment to the recent ones, dropping the oldest if the list is full."""
@@ -217,7 +219,8 @@ def count_new_counterparties(
     for first_ms, last_ms in reversed(counterparties.values()):
         if last_ms <= since_ms:
             break
-        count += first_ms > since_ms
+        if first_ms > since_ms:
+            count += 1
     return count
 
 
@@ -231,6 +234,7 @@ def _get_or_create_bucket(ring: dict[int, Bucket], number: int, size: int) -> Bu
 
 
 def _sum_buckets(buckets: Iterable[Bucket]) -> Bucket:
+    """Combine buckets into one, capping the summed amounts at `SUM_MAX`."""
     sent = refused = moved = new_payees = out_minor = in_minor = greatest_minor = 0
     for bucket in buckets:
         sent += bucket.sent

@@ -101,19 +101,21 @@ class ScoreAttester:
     def get_rescreened_attestation(
         self, payer: bytes, payment: TxDigest, screened: ScreeningResult | None, now_ms: int
     ) -> bytes | None:
-        """Return the cached attestation like `said`, with a new screening result unless it has a
-        hit. Its score and monitoring result stay the same.
+        """Return the cached attestation, with a new screening result unless it has a hit. Its score
+        and monitoring result stay the same.
 
         The ledger keeps the first attestation that reaches it, so this matters only if the earlier
         one was never ordered.
         """
-        raw = self.said(payer, payment, now_ms)
-        cached = self._cache.get((payer, id_suffix(payment)))
-        if raw is None or cached is None or (earlier := cached.assessed) is None:
-            return raw
-        if earlier.screened == screened or (earlier.screened and earlier.screened.is_hit):
-            return raw
-        return self.attest_assessment(earlier._replace(screened=screened), now_ms)
+        attestation = self.said(payer, payment, now_ms)
+        cache_entry = self._cache.get((payer, id_suffix(payment)))
+        if attestation is None or cache_entry is None or cache_entry.assessed is None:
+            return attestation
+        previous_results = cache_entry.assessed
+        previous_screening = previous_results.screened
+        if previous_screening == screened or (previous_screening and previous_screening.is_hit):
+            return attestation
+        return self.attest_assessment(previous_results._replace(screened=screened), now_ms)
 
     def signed(self, payment: ObservedPayment) -> ScoredPayment | None:
         """Return the fraud score that was signed for a payment before it reached the ledger, or
@@ -150,21 +152,20 @@ class ScoreAttester:
         of the SHA-256 of that digest followed by the digest of the lists. The second half is
         random, so that a payer cannot test guesses of the results against a hash in a proof.
         """
-        scored, screened = results.scored, results.screened
-        value = Assessment(
-            None if scored is None else scored.score,
-            None if screened is None else screened.is_hit,
-            results.is_held,
-        ).value
-        basis = ZERO if scored is None else scored.model.digest
-        if screened is not None:
-            basis = sha256(basis + screened.lists).digest()
+        scored_payment = results.scored
+        screening = results.screened
+        score = None if scored_payment is None else scored_payment.score
+        is_hit = None if screening is None else screening.is_hit
+        value = Assessment(score, is_hit, results.is_held).value
+        basis = ZERO if scored_payment is None else scored_payment.model.digest
+        if screening is not None:
+            basis = sha256(basis + screening.lists).digest()
         basis = basis[:-SALT_BYTES] + token_bytes(SALT_BYTES)
         draft = self._build_attestation(results.digest, Subject.ASSESSMENT, value, basis, now_ms)
-        if screened is not None and screened.is_possible_match:
+        if screening is not None and screening.is_possible_match:
             value |= POSSIBLE_MATCH
         draft = replace(draft, value=value, valid_until_ms=results.valid_until_ms)
-        return self._sign_and_cache(results.payer, draft, now_ms, scored, results)
+        return self._sign_and_cache(results.payer, draft, now_ms, scored_payment, results)
 
     async def sign_key_proof(self, validator_id: int | None, until_ms: int) -> bytes:
         """Return an `Exchange.key_proof` for one validator, or for any if its id is unknown."""
@@ -217,13 +218,16 @@ class ScoreAttester:
         payer: bytes,
         draft: Attest,
         now_ms: int,
-        scored: ScoredPayment | None,
-        assessed: PaymentResults | None = None,
+        scored_payment: ScoredPayment | None,
+        results: PaymentResults | None = None,
     ) -> bytes:
-        raw = encode(draft) if self._is_external else self._sign(draft)
+        """Encode and cache an attestation. An external signer adds its signature later."""
+        attestation = encode(draft) if self._is_external else self._sign(draft)
         until_ms = min(now_ms + self.validity_ms, draft.valid_until_ms)
-        cached = _CachedAttestation(TxDigest(draft.id), raw, until_ms, scored, assessed)
-        self._cache.put((payer, id_suffix(draft.id)), cached)
+        cache_entry = _CachedAttestation(
+            TxDigest(draft.id), attestation, until_ms, scored_payment, results
+        )
+        self._cache.put((payer, id_suffix(draft.id)), cache_entry)
         if self._is_external:
-            self._unsigned.put(raw, cached)
-        return raw
+            self._unsigned.put(attestation, cache_entry)
+        return attestation

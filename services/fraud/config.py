@@ -172,25 +172,29 @@ def _normalize_settings(document: dict[str, Any]) -> dict[str, Any]:
     def normalize_hex(text: object) -> object:
         return text.strip().lower().removeprefix("0x") if isinstance(text, str) else text
 
-    normalized = document | {
-        name: normalize_hex(document[name])
-        for name in ("account", "trusted_until")
-        if name in document
-    }
-    if isinstance(people := normalized.get("people"), dict):
-        normalized["people"] = {name: normalize_hex(key) for name, key in people.items()}
-    for bank in normalized["monitoring"] if isinstance(normalized.get("monitoring"), list) else ():
-        if isinstance(bank, dict) and isinstance(officers := bank.get("officers"), dict):
-            bank["officers"] = {name: normalize_hex(key) for name, key in officers.items()}
-            bank["trusted_until"] = normalize_hex(bank.get("trusted_until", ""))
-    if isinstance(thresholds := normalized.get("thresholds"), dict):
-        normalized["thresholds"] = {
+    settings = dict(document)
+    for name in ("account", "trusted_until"):
+        if name in settings:
+            settings[name] = normalize_hex(settings[name])
+    people = settings.get("people")
+    if isinstance(people, dict):
+        settings["people"] = {name: normalize_hex(key) for name, key in people.items()}
+    monitored_banks = settings.get("monitoring")
+    if isinstance(monitored_banks, list):
+        for bank in monitored_banks:
+            officers = bank.get("officers") if isinstance(bank, dict) else None
+            if isinstance(officers, dict):
+                bank["officers"] = {name: normalize_hex(key) for name, key in officers.items()}
+                bank["trusted_until"] = normalize_hex(bank.get("trusted_until", ""))
+    thresholds = settings.get("thresholds")
+    if isinstance(thresholds, dict):
+        settings["thresholds"] = {
             asset: str(amount) if type(amount) is int else amount
             for asset, amount in thresholds.items()
         }
-    if percent := _PERCENT.fullmatch(str(normalized.get("notice_from"))):
-        normalized["notice_from"] = int(percent[1])
-    return normalized
+    if percent_match := _PERCENT.fullmatch(str(settings.get("notice_from"))):
+        settings["notice_from"] = int(percent_match[1])
+    return settings
 
 
 def _find_config_errors(config: FraudConfig) -> list[str]:
@@ -206,7 +210,8 @@ def _find_config_errors(config: FraudConfig) -> list[str]:
             "own model"
         )
     can_unlock = bool(config.password_file) or isinstance(config.keystore, ExternalKey)
-    if len({bool(config.account), bool(config.keystore), can_unlock}) > 1:
+    signing_settings = (config.account, config.keystore, can_unlock)
+    if any(signing_settings) and not all(signing_settings):
         errors.append("account, keystore and password_file must be set together")
     if config.account and not _ACCOUNT.fullmatch(config.account):
         errors.append("account: must be 40 hex digits")
@@ -222,17 +227,18 @@ def _find_config_errors(config: FraudConfig) -> list[str]:
 
 def _find_monitoring_errors(banks: tuple[MonitoredBank, ...]) -> list[str]:
     errors = []
-    for index, monitored in enumerate(banks):
+    for index, entry in enumerate(banks):
         context = f"monitoring[{index}]"
-        if any(other.bank == monitored.bank for other in banks[:index]):
-            errors.append(f"{context}: bank {monitored.bank} is listed twice")
+        if any(earlier_entry.bank == entry.bank for earlier_entry in banks[:index]):
+            errors.append(f"{context}: bank {entry.bank} is listed twice")
         errors += [
             f"{context}.officers: the key of {name!r} must be {KEY_BYTES * 2} hex digits starting "
             "with 02 or 03"
-            for name, key in monitored.officers.items()
+            for name, key in entry.officers.items()
             if not _KEY.fullmatch(key)
         ]
-        if len(set(monitored.officers.values())) < max(2, len(monitored.officers)):
+        key_count = len(set(entry.officers.values()))
+        if key_count < 2 or key_count < len(entry.officers):
             errors.append(
                 f"{context}.officers: list at least two officers, each with a different key, "
                 "because authors cannot activate their own rules"

@@ -91,21 +91,15 @@ def find_drifted_features(
     if not baseline or len(rows) < DRIFT_SAMPLE_MIN:
         return ()
     columns = _feature_columns(rows)
-    features = [
-        DriftedFeature(
-            name,
-            MONITORED_FEATURES[name],
-            _stability_index(histogram.counts, _count_bins(columns[name], histogram.edges)),
-        )
-        for name, histogram in baseline.items()
-        if name in columns
-    ]
-    return tuple(
-        sorted(
-            (feature for feature in features if feature.index > STABILITY_INDEX_MAX),
-            key=lambda feature: -feature.index,
-        )
-    )
+    drifted_features = []
+    for name, histogram in baseline.items():
+        if name not in columns:
+            continue
+        recent_counts = _count_bins(columns[name], histogram.edges)
+        stability_index = _stability_index(histogram.counts, recent_counts)
+        if stability_index > STABILITY_INDEX_MAX:
+            drifted_features.append(DriftedFeature(name, MONITORED_FEATURES[name], stability_index))
+    return tuple(sorted(drifted_features, key=lambda feature: -feature.index))
 
 
 class AnomalyRate:

@@ -84,13 +84,11 @@ def select_alerts(keys: Sequence[RankKey], banks: Iterable[int]) -> list[int]:
     indexes_by_bank: defaultdict[int, list[int]] = defaultdict(list)
     for index, bank in enumerate(banks):
         indexes_by_bank[bank].append(index)
-    return [
-        index
-        for indexes in indexes_by_bank.values()
-        for index in nlargest(
-            max(1, round(len(indexes) * ALERT_FRACTION)), indexes, key=keys.__getitem__
-        )
-    ]
+    alert_indexes: list[int] = []
+    for indexes in indexes_by_bank.values():
+        alert_count = max(1, round(len(indexes) * ALERT_FRACTION))
+        alert_indexes += nlargest(alert_count, indexes, key=keys.__getitem__)
+    return alert_indexes
 
 
 def evaluate_ranking(

@@ -44,13 +44,13 @@ def iter_visible_examples(
     Payments that `is_selected` does not select only add to the history.
     """
     histories: defaultdict[int, PaymentHistory] = defaultdict(PaymentHistory)
-    for labelled in payments:
-        payment = labelled.payment
+    for sample in payments:
+        payment = sample.payment
         payer_view = view(payment.payer)
         payee_view = view(payment.payee)
-        if payment.went.is_new and is_selected(labelled):
+        if payment.went.is_new and is_selected(sample):
             features = histories[payer_view].compute_features(payment)
-            yield Example(payment.time_ms, payment.payer, features, labelled.pattern)
+            yield Example(payment.time_ms, payment.payer, features, sample.pattern)
         histories[payer_view].record_payment(payment)
         if payee_view != payer_view:
             histories[payee_view].record_payment(payment)

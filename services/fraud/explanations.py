@@ -200,7 +200,9 @@ def _describe_pair_history(features: Features) -> str:
         f"{features.pair_payments_month + 1} payments to this payee within 30 days make up "
         f"{features.pair_share_month} % of the payer's outflow"
     )
-    return text + ", and this one is the largest" * (features.amount_of_pair_greatest > 100)
+    if features.amount_of_pair_greatest > 100:
+        text += ", and this one is the largest"
+    return text
 
 
 def _describe_customer_kinds(features: Features) -> str:

@@ -57,10 +57,10 @@ def parse_thresholds(texts: Mapping[str, str], exponents: Mapping[str, int]) -> 
     for name, text in texts.items():
         asset = name.strip().upper()
         exponent = exponents.get(asset, asset_decimals(asset))
+        amount_text = text.strip()
         try:
-            decimal_text = normalize_amount(
-                text.strip(), asset, exponent, infer_decimal_separator([(0, text.strip())])
-            )
+            separator = infer_decimal_separator([(0, amount_text)])
+            decimal_text = normalize_amount(amount_text, asset, exponent, separator)
             thresholds[asset] = parse_amount(decimal_text, exponent)
         except Refused as error:
             raise OperationalError(f"thresholds: {name}: {error.detail}") from None

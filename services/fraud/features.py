@@ -211,14 +211,15 @@ class PaymentHistory:
 
     def record_payment(self, payment: ObservedPayment) -> None:
         """Add a payment to the history. Payments must be added exactly once, in ledger order."""
+        is_later_leg = payment.leg > 0 and payment.position == self.position
         invariant(
-            payment.position > self.position
-            or (payment.leg > 0 and payment.position == self.position),
+            payment.position > self.position or is_later_leg,
             "payment was recorded twice or out of order",
             now=payment.position,
             before=self.position,
         )
-        self.position, self.time_ms = payment.position, payment.time_ms
+        self.position = payment.position
+        self.time_ms = payment.time_ms
         self.started_ms = self.started_ms or payment.time_ms
         payer = self._touch_account(payment.payer, payment)
         if payment.went.is_new:
@@ -301,10 +302,12 @@ class PaymentHistory:
                 f"release uses version {VERSION}"
             )
         history = cls()
-        history.position, history.time_ms = dump.position, dump.time_ms
+        history.position = dump.position
+        history.time_ms = dump.time_ms
         history.started_ms = dump.started_ms
         history._activities = OrderedDict(dump.pasts)
-        history._expired, history.version = OrderedDict(dump.expired), dump.version
+        history._expired = OrderedDict(dump.expired)
+        history.version = dump.version
         return history
 
     def _last_activity_ms(self, account: bytes, payment: ObservedPayment) -> int | None:
@@ -324,13 +327,16 @@ class PaymentHistory:
         return idle_ms
 
     def _touch_account(self, account: bytes, payment: ObservedPayment) -> AccountActivity:
-        activity = self.activity(account, payment) or AccountActivity(
-            payment.time_ms, payment.time_ms
-        )
+        """Mark an account as the most recently active, and return its possibly new history."""
+        activity = self.activity(account, payment)
+        if activity is None:
+            activity = AccountActivity(first_ms=payment.time_ms, last_ms=payment.time_ms)
         last_ms = self._last_activity_ms(account, payment)
         idle_ms = 0 if last_ms is None else payment.time_ms - last_ms
+        # Keep an idle period for a week after it ends, unless a longer one replaces it.
         if idle_ms > activity.idle_ms or activity.woke_ms <= payment.time_ms - WEEK_MS:
-            activity.idle_ms, activity.woke_ms = idle_ms, payment.time_ms
+            activity.idle_ms = idle_ms
+            activity.woke_ms = payment.time_ms
         activity.last_ms = payment.time_ms
         key = _activity_key(account, payment)
         self._expired.pop(key, None)
@@ -375,19 +381,22 @@ def _record_attempt(payment: ObservedPayment, payer: AccountActivity) -> None:
     """Record a payment attempt in the payer's history, whatever its outcome. The payee becomes
     known only if the payment was not rejected.
     """
-    hour, day = payer.get_buckets(payment.time_ms)
-    is_refused = payment.went is PaymentResult.REFUSED
-    is_new = (
-        payment.payee not in payer.payees
-        if is_refused
-        else record_counterparty(payer.payees, payment.payee, payment.time_ms)
-    )
-    for bucket in (hour, day):
+    hour_bucket, day_bucket = payer.get_buckets(payment.time_ms)
+    is_rejected = payment.went is PaymentResult.REFUSED
+    if is_rejected:
+        is_new_payee = payment.payee not in payer.payees
+    else:
+        is_new_payee = record_counterparty(payer.payees, payment.payee, payment.time_ms)
+    for bucket in (hour_bucket, day_bucket):
         bucket.sent += 1
-        bucket.refused += is_refused
-        bucket.new_payees += is_new
+        if is_rejected:
+            bucket.refused += 1
+        if is_new_payee:
+            bucket.new_payees += 1
     payer.last_sent_ms = payment.time_ms
-    payer.record_sent(Sent(payment.time_ms, payment.amount_minor, is_new, _is_just_below(payment)))
+    payer.record_sent(
+        Sent(payment.time_ms, payment.amount_minor, is_new_payee, _is_just_below(payment))
+    )
 
 
 def _record_transfer(
@@ -416,62 +425,64 @@ def _compute_features(
     payer_idle_ms: int,
     payee_idle_ms: int,
 ) -> Features:
-    now_ms, amount = payment.time_ms, payment.amount_minor
+    """Compute a payment's features from both parties' histories, which are None if unknown."""
+    now_ms = payment.time_ms
+    amount = payment.amount_minor
     payer_activity = payer or _EMPTY_ACTIVITY
     payee_activity = payee or _EMPTY_ACTIVITY
-    day = payer_activity.last_day_totals(now_ms)
-    month = payer_activity.baseline_month_totals(now_ms)
-    payee_day = payee_activity.last_day_totals(now_ms)
-    last_day = [sent for sent in payer_activity.sent if sent.time_ms > now_ms - DAY_MS]
-    last_hour = [sent for sent in last_day if sent.time_ms > now_ms - HOUR_MS]
-    pair = payer_activity.payees.get(payment.payee)
-    reverse_pair = payer_activity.payers.get(payment.payee)
+    day_totals = payer_activity.last_day_totals(now_ms)
+    month_totals = payer_activity.baseline_month_totals(now_ms)
+    payee_totals = payee_activity.last_day_totals(now_ms)
+    sent_last_day = [sent for sent in payer_activity.sent if sent.time_ms > now_ms - DAY_MS]
+    sent_last_hour = [sent for sent in sent_last_day if sent.time_ms > now_ms - HOUR_MS]
+    first_paid_ms, _ = payer_activity.payees.get(payment.payee, (None, None))
+    _, last_repaid_ms = payer_activity.payers.get(payment.payee, (None, None))
+    last_received_ms = payer_activity.last_got_ms
+    last_sent_ms = payer_activity.last_sent_ms
     known_days = min(DAYS - 1, _days_between(payer_activity.first_ms, now_ms)) if payer else 0
     return Features(
-        sent_hour=len(last_hour),
-        sent_day=day.sent,
-        sent_usual=month.sent * 100 // known_days if known_days else 0,
-        refused_day=day.refused,
+        sent_hour=len(sent_last_hour),
+        sent_day=day_totals.sent,
+        sent_usual=month_totals.sent * 100 // known_days if known_days else 0,
+        refused_day=day_totals.refused,
         payees_day=count_active_counterparties(payer_activity.payees, now_ms - DAY_MS),
-        new_payees_hour=sum(sent.is_new_payee for sent in last_hour),
+        new_payees_hour=sum(sent.is_new_payee for sent in sent_last_hour),
         new_payees_day=count_new_counterparties(
             payer_activity.payees, now_ms - DAY_MS, payer_activity.first_ms
         ),
-        new_payees_month=month.new_payees,
-        payee_known_days=UNKNOWN if pair is None else _days_between(pair[0], now_ms),
-        amount_of_usual=_capped_percent(amount * month.moved, month.out_minor),
-        amount_of_greatest=_capped_percent(amount, month.greatest_minor),
+        new_payees_month=month_totals.new_payees,
+        payee_known_days=UNKNOWN if first_paid_ms is None else _days_between(first_paid_ms, now_ms),
+        amount_of_usual=_capped_percent(amount * month_totals.moved, month_totals.out_minor),
+        amount_of_greatest=_capped_percent(amount, month_totals.greatest_minor),
         amount_of_limit=_capped_percent(amount, payment.limit_minor),
-        just_below_day=sum(sent.is_just_below for sent in last_day) + _is_just_below(payment),
-        same_amount_day=sum(sent.amount_minor == amount for sent in last_day),
-        passed_on=_capped_percent(day.out_minor + amount, day.in_minor),
-        minutes_since_got=(now_ms - payer_activity.last_got_ms) // 60_000
-        if payer_activity.last_got_ms
-        else UNKNOWN,
+        just_below_day=sum(sent.is_just_below for sent in sent_last_day) + _is_just_below(payment),
+        same_amount_day=sum(sent.amount_minor == amount for sent in sent_last_day),
+        passed_on=_capped_percent(day_totals.out_minor + amount, day_totals.in_minor),
+        minutes_since_got=(now_ms - last_received_ms) // 60_000 if last_received_ms else UNKNOWN,
         payers_day=count_active_counterparties(payer_activity.payers, now_ms - DAY_MS),
         payer_days=_days_between(payer_activity.first_ms, now_ms) if payer else UNKNOWN,
-        silent_days=_days_between(payer_activity.last_sent_ms, now_ms)
-        if payer_activity.last_sent_ms
-        else UNKNOWN,
+        silent_days=_days_between(last_sent_ms, now_ms) if last_sent_ms else UNKNOWN,
         payee_payers_day=count_active_counterparties(payee_activity.payers, now_ms - DAY_MS),
         payee_new_payers_day=count_new_counterparties(
             payee_activity.payers, now_ms - DAY_MS, payee_activity.first_ms
         ),
         payee_payees_day=count_active_counterparties(payee_activity.payees, now_ms - DAY_MS),
-        payee_passed_on=_capped_percent(payee_day.out_minor, payee_day.in_minor),
+        payee_passed_on=_capped_percent(payee_totals.out_minor, payee_totals.in_minor),
         payee_days=_days_between(payee_activity.first_ms, now_ms) if payee else UNKNOWN,
-        comes_back=int(reverse_pair is not None and reverse_pair[1] > now_ms - DAY_MS),
+        comes_back=int(last_repaid_ms is not None and last_repaid_ms > now_ms - DAY_MS),
         payer_kind=int(payment.payer_kind),
         payee_kind=int(payment.payee_kind),
-        out_day_of_threshold=_capped_percent(day.out_minor + amount, payment.threshold_minor),
-        in_day_of_threshold=_capped_percent(day.in_minor, payment.threshold_minor),
-        payee_in_day_of_threshold=_capped_percent(
-            payee_day.in_minor + amount, payment.threshold_minor
+        out_day_of_threshold=_capped_percent(
+            day_totals.out_minor + amount, payment.threshold_minor
         ),
-        pair_age_hours=0 if pair is None else (now_ms - pair[0]) // HOUR_MS,
+        in_day_of_threshold=_capped_percent(day_totals.in_minor, payment.threshold_minor),
+        payee_in_day_of_threshold=_capped_percent(
+            payee_totals.in_minor + amount, payment.threshold_minor
+        ),
+        pair_age_hours=0 if first_paid_ms is None else (now_ms - first_paid_ms) // HOUR_MS,
         dormant_days=payer_idle_ms // DAY_MS,
         payee_dormant_days=payee_idle_ms // DAY_MS,
-        **_compute_weekly_features(payment, payer_activity, payee_activity, month.out_minor),
+        **_compute_weekly_features(payment, payer_activity, payee_activity, month_totals.out_minor),
     )
 
 
@@ -482,7 +493,9 @@ def _compute_weekly_features(
 
     `month_out_minor` is the payer's outflow in the 30 days before today.
     """
-    now_ms, amount, threshold = payment.time_ms, payment.amount_minor, payment.threshold_minor
+    now_ms = payment.time_ms
+    amount = payment.amount_minor
+    threshold = payment.threshold_minor
     week = payer.last_week_totals(now_ms)
     payee_week = payee.last_week_totals(now_ms)
     pair_week = payer.totals_paid_to(payment.payee, now_ms, WEEK_DAYS)
@@ -490,16 +503,24 @@ def _compute_weekly_features(
     pair_minor = pair_month.sum_minor + amount
     today = payer.days.get(now_ms // DAY_MS)
     out_minor = month_out_minor + (today.out_minor if today else 0) + amount
-    near_range = range(-(-threshold * NEAR_THRESHOLD_PERCENT // 100), threshold)
-    sent_near = [sent.time_ms for sent in payer.sent if sent.amount_minor in near_range]
-    received_near = [time_ms for time_ms, minor in payee.received if minor in near_range]
-    is_near = amount in near_range
+    returned_minor = payee.totals_paid_to(payment.payer, now_ms, DAYS).sum_minor
+    _, last_received_minor = payer.received[-1] if payer.received else (0, 0)
+
+    # The times of the payments just below the threshold, including this one.
+    near_min = (threshold * NEAR_THRESHOLD_PERCENT + 99) // 100  # rounded up
+    near_range = range(near_min, threshold)
+    sent_near_ms = [sent.time_ms for sent in payer.sent if sent.amount_minor in near_range]
+    received_near_ms = [time_ms for time_ms, minor in payee.received if minor in near_range]
+    if amount in near_range:
+        sent_near_ms.append(now_ms)
+        received_near_ms.append(now_ms)
+
     week_ago = now_ms - WEEK_MS
     return {
         "amount_of_threshold": _capped_percent(amount, threshold),
-        "near_threshold_day": sum(time_ms > now_ms - DAY_MS for time_ms in sent_near) + is_near,
-        "near_threshold_week": sum(time_ms > week_ago for time_ms in sent_near) + is_near,
-        "payee_near_threshold_week": sum(time_ms > week_ago for time_ms in received_near) + is_near,
+        "near_threshold_day": sum(time_ms > now_ms - DAY_MS for time_ms in sent_near_ms),
+        "near_threshold_week": sum(time_ms > week_ago for time_ms in sent_near_ms),
+        "payee_near_threshold_week": sum(time_ms > week_ago for time_ms in received_near_ms),
         "out_week_of_threshold": _capped_percent(week.out_minor + amount, threshold),
         "in_week_of_threshold": _capped_percent(week.in_minor, threshold),
         "payee_in_week_of_threshold": _capped_percent(payee_week.in_minor + amount, threshold),
@@ -509,13 +530,9 @@ def _compute_weekly_features(
         "pair_month_of_threshold": _capped_percent(pair_minor, threshold),
         "pair_share_month": _capped_percent(pair_minor, out_minor),
         "amount_of_pair_greatest": _capped_percent(amount, pair_month.greatest_minor),
-        "pair_returned_month": _capped_percent(
-            payee.totals_paid_to(payment.payer, now_ms, DAYS).sum_minor, pair_minor
-        ),
+        "pair_returned_month": _capped_percent(returned_minor, pair_minor),
         "passed_on_week": _capped_percent(week.out_minor + amount, week.in_minor),
-        "amount_of_last_received": _capped_percent(
-            amount, payer.received[-1][1] if payer.received else 0
-        ),
+        "amount_of_last_received": _capped_percent(amount, last_received_minor),
         "new_payers_week": count_new_counterparties(payer.payers, week_ago, payer.first_ms),
         "payee_new_payers_week": count_new_counterparties(payee.payers, week_ago, payee.first_ms),
         "payee_payers_month": count_active_counterparties(

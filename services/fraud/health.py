@@ -62,8 +62,10 @@ class FraudServiceStatus(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield the metrics for a Prometheus scrape."""
-        health = self.health or Health(0, "", False, 0, 0, False)
-        for name, value, description in (
+        health = self.health or Health(
+            height=0, model="", is_approved=False, judged=0, odd_per_mille=0, is_score_drift=False
+        )
+        gauges: tuple[tuple[str, float, str], ...] = (
             (
                 "ready",
                 not self.not_ready_reasons,
@@ -105,14 +107,16 @@ class FraudServiceStatus(Collector):
                 self.rule_errors,
                 "Number of banks whose monitoring rules or their approval log fail verification.",
             ),
-        ):
-            yield GaugeMetricFamily(f"tallystick_fraud_{name}", description, float(value))
-        for name, value, description in (
+        )
+        counters = (
             ("payments", self.payments, "Payments processed."),
             ("noticed", self.alert_count, "Payments with a high score."),
             ("answered", self.answered, "Scores signed before the payment was ordered."),
             ("rule_alerts", self.rule_alerts, "Alerts raised by monitoring rules."),
-        ):
+        )
+        for name, value, description in gauges:
+            yield GaugeMetricFamily(f"tallystick_fraud_{name}", description, float(value))
+        for name, value, description in counters:
             yield CounterMetricFamily(f"tallystick_fraud_{name}", description, value)
         yield from self._collect_connections()
         yield from self.screening.collect()

@@ -68,48 +68,57 @@ def evaluate_history(
     amounts = array("q")
     labels = array("q")
     pattern_ids = {"": 0}
-    scored_from = dict.fromkeys(SCORES_SHOWN, 0)
-    featured = _pair_with_features(payments, since_ms)
-    while batch := list(islice(featured, _BATCH_SIZE)):
-        for (labelled, _), raw_score in zip(
-            batch, model.raw_scores([row for _, row in batch]), strict=True
-        ):
-            is_listed = labelled.pattern in pattern_ids or len(pattern_ids) <= PATTERNS_MAX
-            pattern_id = pattern_ids.setdefault(
-                labelled.pattern if is_listed else "other", len(pattern_ids)
-            )
+    counts_by_min_score = dict.fromkeys(SCORES_SHOWN, 0)
+    records_with_features = _pair_with_features(payments, since_ms)
+    while batch := list(islice(records_with_features, _BATCH_SIZE)):
+        batch_scores = model.raw_scores([features for _, features in batch])
+        for (record, _), raw_score in zip(batch, batch_scores, strict=True):
+            is_listed = record.pattern in pattern_ids or len(pattern_ids) <= PATTERNS_MAX
+            pattern = record.pattern if is_listed else "other"
+            pattern_id = pattern_ids.setdefault(pattern, len(pattern_ids))
             raw_scores.append(raw_score)
-            amounts.append(labelled.payment.amount_minor)
-            labels.append(pattern_id if labelled.is_labelled else _UNLABELLED)
+            amounts.append(record.payment.amount_minor)
+            labels.append(pattern_id if record.is_labelled else _UNLABELLED)
             for score in SCORES_SHOWN:
-                scored_from[score] += model.scale.score(raw_score) >= score * 100
+                if model.scale.score(raw_score) >= score * 100:
+                    counts_by_min_score[score] += 1
     if not raw_scores:
         raise OperationalError("the history file has no payments from the time in --since on")
-    is_known = np.asarray(labels) != _UNLABELLED
-    known_labels = np.asarray(labels)[is_known]
-    known_amounts = np.asarray(amounts)[is_known]
-    unlabelled = len(raw_scores) - len(known_labels)
+
+    has_label = np.asarray(labels) != _UNLABELLED
+    known_labels = np.asarray(labels)[has_label]
+    known_amounts = np.asarray(amounts)[has_label]
+    unlabelled_count = len(raw_scores) - len(known_labels)
     fraud_count = int(np.count_nonzero(known_labels))
     if not fraud_count:
-        return HistoryEvaluation(len(raw_scores), unlabelled, scored_from, None, None, ())
+        return HistoryEvaluation(
+            len(raw_scores),
+            unlabelled_count,
+            counts_by_min_score,
+            model=None,
+            amount=None,
+            patterns=(),
+        )
+
     alert_count = max(1, round(len(known_labels) * alert_share))
-    by_model = known_labels[
-        np.lexsort((known_amounts, np.asarray(raw_scores)[is_known]))[-alert_count:]
-    ]
-    by_amount = known_labels[np.argsort(known_amounts, kind="stable")[-alert_count:]]
+    model_order = np.lexsort((known_amounts, np.asarray(raw_scores)[has_label]))
+    model_alerts = known_labels[model_order[-alert_count:]]
+    amount_alerts = known_labels[np.argsort(known_amounts, kind="stable")[-alert_count:]]
     return HistoryEvaluation(
         len(raw_scores),
-        unlabelled,
-        scored_from,
-        compute_ranking_metrics(
-            len(known_labels), fraud_count, alert_count, int(np.count_nonzero(by_model))
+        unlabelled_count,
+        counts_by_min_score,
+        model=compute_ranking_metrics(
+            len(known_labels), fraud_count, alert_count, int(np.count_nonzero(model_alerts))
         ),
-        compute_ranking_metrics(
-            len(known_labels), fraud_count, alert_count, int(np.count_nonzero(by_amount))
+        amount=compute_ranking_metrics(
+            len(known_labels), fraud_count, alert_count, int(np.count_nonzero(amount_alerts))
         ),
-        tuple(
+        patterns=tuple(
             PatternRecall(
-                name, int(np.sum(known_labels == pattern_id)), int(np.sum(by_model == pattern_id))
+                name,
+                int(np.sum(known_labels == pattern_id)),
+                int(np.sum(model_alerts == pattern_id)),
             )
             for name, pattern_id in sorted(pattern_ids.items())
             if name

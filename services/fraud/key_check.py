@@ -50,11 +50,13 @@ class KeyCheck:
         self.status.key_problem = problem
 
     def _find_account_problem(self, snapshot: ReadSnapshot, key: bytes) -> str:
-        """The books database lists an account's keys only if one of them can sign alone."""
+        """Return why `key` cannot sign for the service's account, or "" if no problem is known."""
         holder = fetch_payers(snapshot, [self.account]).get(self.account)
         if holder is None or holder.is_foreign:  # not indexed yet, or in another shard
             return ""
-        accounts, keys = snapshot.tables.accounts.c, snapshot.tables.keys.c
+        # The books database lists an account's keys only if one of them can sign alone.
+        accounts = snapshot.tables.accounts.c
+        keys = snapshot.tables.keys.c
         query = select(keys.address).where(
             keys.account == accounts.number, accounts.account == self.account
         )

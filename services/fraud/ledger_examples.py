@@ -54,32 +54,27 @@ def read_alert_labels(snapshot: ReadSnapshot) -> AlertLabels:
     """
     if not has_fraud_tables(snapshot.connection):
         return AlertLabels({}, frozenset())
-    notices, waits, payments = NOTICES.c, snapshot.tables.waits.c, snapshot.tables.payments.c
-    execute = snapshot.connection.execute
-    high_alert_banks = {
-        row.position: row.bank
-        for row in execute(select(notices.position, notices.bank).where(notices.is_high))
-    }
+    alerts = NOTICES.c
+    waits = snapshot.tables.waits.c
+    payments = snapshot.tables.payments.c
+    alerts_query = select(alerts.position, alerts.bank).where(alerts.is_high)
+    high_alert_banks = {row.position: row.bank for row in snapshot.connection.execute(alerts_query)}
     reviews_query = (
         select(waits.position, payments.cause)
         .join(snapshot.tables.payments, payments.position == waits.ended)
         .where(review_case_condition(snapshot))
+        .where((payments.cause == int(Cause.DENIED)) | (payments.status == int(Status.SETTLED)))
     )
     dispositions = {
         row.position: (high_alert_banks[row.position], row.cause == Cause.DENIED)
-        for row in execute(
-            reviews_query.where(
-                (payments.cause == int(Cause.DENIED)) | (payments.status == int(Status.SETTLED))
-            )
-        )
+        for row in snapshot.connection.execute(reviews_query)
         if row.position in high_alert_banks
     }
-    for verdict in reversed(list_dispositions(snapshot.connection)):
-        dispositions[verdict.position] = verdict.house, verdict.is_fraud
+    for disposition in reversed(list_dispositions(snapshot.connection)):
+        dispositions[disposition.position] = disposition.house, disposition.is_fraud
     labels = _limit_per_bank(dispositions)
-    return AlertLabels(
-        labels, frozenset((high_alert_banks.keys() | dispositions.keys()) - labels.keys())
-    )
+    unlabelled_positions = (high_alert_banks.keys() | dispositions.keys()) - labels.keys()
+    return AlertLabels(labels, frozenset(unlabelled_positions))
 
 
 def _limit_per_bank(dispositions: dict[int, tuple[int, bool]]) -> dict[int, bool]:
@@ -95,9 +90,9 @@ def _limit_per_bank(dispositions: dict[int, tuple[int, bool]]) -> dict[int, bool
     for position in sorted(dispositions, reverse=True):
         bank, is_fraud = dispositions[position]
         used_by_bank[bank] += 1
-        if bank == SUPERVISOR or used_by_bank[bank] <= max(
-            BANK_QUOTA_MIN, len(dispositions) - total_by_bank[bank]
-        ):
+        other_banks_total = len(dispositions) - total_by_bank[bank]
+        quota = max(BANK_QUOTA_MIN, other_banks_total)
+        if bank == SUPERVISOR or used_by_bank[bank] <= quota:
             labels[position] = is_fraud
     return labels
 
@@ -108,8 +103,8 @@ async def load_ledger_examples(
     """Return training examples for the payments on the ledger, in chronological order."""
     labels = await books.ask(read_alert_labels)
     history = PaymentHistory()
-    reviewed: list[Example] = []
-    unreviewed: deque[Example] = deque(maxlen=EXAMPLES_MAX)
+    reviewed_examples: list[Example] = []
+    unreviewed_examples: deque[Example] = deque(maxlen=EXAMPLES_MAX)
     suspect_payer_days: set[tuple[bytes, int]] = set()
     async for payments in iter_payment_batches(books, _BATCH_SIZE, settings):
         for payment in payments:
@@ -122,16 +117,19 @@ async def load_ledger_examples(
                     CONFIRMED_FRAUD_PATTERN if is_fraud else "",
                     is_fraud is not None,
                 )
-                (reviewed if example.is_judged else unreviewed).append(example)
+                if example.is_judged:
+                    reviewed_examples.append(example)
+                else:
+                    unreviewed_examples.append(example)
                 if is_fraud is not None or payment.position in labels.unknown:
                     suspect_payer_days.add((payment.payer, payment.time_ms // DAY_MS))
             history.record_payment(payment)
-    legitimate = (
+    legitimate_examples = (
         example
-        for example in unreviewed
+        for example in unreviewed_examples
         if (example.payer, example.time_ms // DAY_MS) not in suspect_payer_days
     )
-    return sorted((*reviewed, *legitimate), key=lambda example: example.time_ms)
+    return sorted((*reviewed_examples, *legitimate_examples), key=lambda example: example.time_ms)
 
 
 def interleave_examples(synthetic: Sequence[Example], ledger: Sequence[Example]) -> list[Example]:

@@ -141,11 +141,12 @@ class DecisionLogReader:
             OperationalError: The log is invalid, as in `read_approval_state`, or a previously read
                 decision has changed or disappeared.
         """
-        lines = _read_log_lines(self._log_dir / LOG_FILE)
+        log_path = self._log_dir / LOG_FILE
+        lines = _read_log_lines(log_path)
         verified_count = len(self._verified_lines)
         if list(lines[:verified_count]) != list(self._verified_lines):
             raise OperationalError(
-                f"{self._log_dir / LOG_FILE}: a recorded decision to approve or roll back a "
+                f"{log_path}: a recorded decision to approve or roll back a "
                 f"{self._policy.noun} was modified or removed"
             )
         hashes = [sha256(line).hexdigest() for line in lines[verified_count:]]
@@ -153,22 +154,25 @@ class DecisionLogReader:
         if self._trusted_until and not verified_count and self._trusted_until not in hashes:
             raise OperationalError(
                 "trusted_until in fraud.toml does not match any decision in the "
-                f"{self._policy.noun} approval log {self._log_dir / LOG_FILE}: the value is mistyped, "
+                f"{self._policy.noun} approval log {log_path}: the value is mistyped, "
                 "or decisions were removed from the log"
             )
-        first_checked = (
-            hashes.index(self._trusted_until) + 1 if self._trusted_until in hashes else 0
-        )
+        trusted_count = 0
+        if self._trusted_until in hashes:
+            trusted_count = hashes.index(self._trusted_until) + 1
         for index, line in enumerate(lines[verified_count:]):
-            location = f"{self._log_dir / LOG_FILE}, line {verified_count + index + 1}"
-            decision = self._parse_and_verify(line, state.last, index >= first_checked, location)
+            location = f"{log_path}, line {verified_count + index + 1}"
+            check_signature = index >= trusted_count
+            decision = self._parse_and_verify(line, state.last, check_signature, location)
             state = _apply_decision(state, decision, hashes[index], self._policy)
-        self._verified_lines, self._state = lines, state
+        self._verified_lines = lines
+        self._state = state
         return state
 
     def _parse_and_verify(
         self, line: bytes, previous_hash: str, check_signature: bool, location: str
     ) -> Decision:
+        """Parse a log line, and check that it follows `previous_hash` and is validly signed."""
         try:
             decision = msgspec.json.decode(line, type=Decision)
             signature = bytes.fromhex(decision.signature)
@@ -205,9 +209,9 @@ def check_signer(signer_keys: Mapping[str, bytes], name: str, signer: SigningKey
 def record_decision(
     log_dir: Path,
     signer_keys: Mapping[str, bytes],
-    what: DecisionKind,
+    kind: DecisionKind,
     model: str,
-    by: str,
+    signer_name: str,
     signer: SigningKey,
     trusted_until: str = "",
     policy: LogPolicy = MODEL_LOG,
@@ -216,36 +220,36 @@ def record_decision(
     log, and return the new approval state.
 
     Raises:
-        OperationalError: The person named in `by` is not allowed to make this decision.
+        OperationalError: The person named in `signer_name` is not allowed to make this decision.
     """
-    check_signer(signer_keys, by, signer)
+    check_signer(signer_keys, signer_name, signer)
     with _exclusive_lock(log_dir):
         old_state = read_approval_state(log_dir, signer_keys, trusted_until, policy)
-        if what == "back":
+        if kind == "back":
             model = old_state.active or ""
-        draft = Decision(what, model, by, old_state.last)
-        signed = Decision(
-            what, model, by, old_state.last, normalize_low_s(signer.sign(draft.digest)).hex()
-        )
-        line = msgspec.json.encode(signed)
-        new_state = _apply_decision(old_state, signed, sha256(line).hexdigest(), policy)
+        draft = Decision(kind, model, signer_name, old_state.last)
+        signature = normalize_low_s(signer.sign(draft.digest))
+        decision = Decision(kind, model, signer_name, old_state.last, signature.hex())
+        line = msgspec.json.encode(decision)
+        new_state = _apply_decision(old_state, decision, sha256(line).hexdigest(), policy)
         # Write atomically: the service may read the file at any time, and a power failure must not
         # truncate it.
-        write_output(
-            log_dir / LOG_FILE, b"\n".join((*_read_log_lines(log_dir / LOG_FILE), line, b""))
-        )
+        lines = [*_read_log_lines(log_dir / LOG_FILE), line]
+        write_output(log_dir / LOG_FILE, b"\n".join(lines) + b"\n")
         return new_state
 
 
 def _apply_decision(
     state: ApprovalState, decision: Decision, line_hash: str, policy: LogPolicy
 ) -> ApprovalState:
+    """Return the state after a decision. Raises `OperationalError` if it is not allowed."""
     authors = dict(state.authors)
-    approved = state.approved
-    shadow = state.shadow
+    approved_models = state.approved
+    shadow_model = state.shadow
     if decision.what == "made":
         authors.setdefault(decision.model, decision.by)
-        shadow = shadow if decision.model in approved else decision.model
+        if decision.model not in approved_models:
+            shadow_model = decision.model
     elif decision.what == "approved":
         author = authors.get(decision.model)
         if author is None:
@@ -254,23 +258,25 @@ def _apply_decision(
             )
         if author == decision.by:
             raise OperationalError(
-                f"{decision.by} {policy.authored} this {policy.noun}, so a different person must approve it"
+                f"{decision.by} {policy.authored} this {policy.noun}, "
+                "so a different person must approve it"
             )
         if decision.model != state.active:
-            approved = (*approved, decision.model)
-        shadow = None if shadow == decision.model else shadow
-    else:
-        if not approved or decision.model != state.active:
+            approved_models = (*approved_models, decision.model)
+        if shadow_model == decision.model:
+            shadow_model = None
+    else:  # a rollback
+        if not approved_models or decision.model != state.active:
             raise OperationalError(
                 f"no {policy.noun} is approved, so there is nothing to roll back"
             )
-        if len(approved) == 1 and not policy.has_fallback:
+        if len(approved_models) == 1 and not policy.has_fallback:
             raise OperationalError(
                 f"there is no earlier {policy.noun} to roll back to; propose a new one and have "
                 "a second person approve it"
             )
-        approved = approved[:-1]
-    return ApprovalState(authors, approved, shadow, line_hash)
+        approved_models = approved_models[:-1]
+    return ApprovalState(authors, approved_models, shadow_model, line_hash)
 
 
 def _read_log_lines(path: Path) -> Sequence[bytes]:

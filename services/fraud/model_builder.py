@@ -73,13 +73,14 @@ def generate_synthetic_examples(
             "these random seeds are reserved for evaluation data and cannot be used for training; "
             "choose a lower seed"
         )
-    populations = (
-        generate_payments(seed + offset, size.days, size.people)
-        if feature_version == 1
-        else generate_varied_payments(seed + offset, 2 * size.days, size.people)
-        for offset in range(size.towns)
-    )
-    examples = [example for population in populations for example in build_examples(population)]
+    examples: list[Example] = []
+    for population_seed in range(seed, seed + size.towns):
+        payments = (
+            generate_payments(population_seed, size.days, size.people)
+            if feature_version == 1
+            else generate_varied_payments(population_seed, 2 * size.days, size.people)
+        )
+        examples.extend(build_examples(payments))
     return sorted(examples, key=lambda example: example.time_ms)
 
 
@@ -93,36 +94,31 @@ def combine_training_data(
     """Combine the synthetic, ledger and history-file examples that are not None. Return them with
     their description for the model card.
     """
-    parts: list[tuple[Sequence[Example], str]] = []
+    datasets: list[Sequence[Example]] = []
+    descriptions = []
     if size is not None:
-        days = size.days * (1 if feature_version == 1 else 2)
-        synthetic_description = (
-            f"{size.towns} synthetic towns of {size.people} people over {days} days"
-        )
-        parts.append(
-            (
-                generate_synthetic_examples(size, seed, feature_version),
-                f"{synthetic_description}, from seed {seed}",
-            )
+        days = size.days if feature_version == 1 else 2 * size.days
+        datasets.append(generate_synthetic_examples(size, seed, feature_version))
+        descriptions.append(
+            f"{size.towns} synthetic towns of {size.people} people over {days} days, "
+            f"from seed {seed}"
         )
     if history is not None:
         fraud_count = sum(example.is_fraud for example in history)
-        description = (
+        datasets.append(history)
+        descriptions.append(
             f"{len(history)} payments from a history file, {fraud_count} of them labelled as fraud"
         )
-        parts.append((history, description))
     if ledger is not None:
         reviewed_count = sum(example.is_judged for example in ledger)
-        parts.append(
-            (
-                ledger,
-                f"{len(ledger)} ledger payments, {reviewed_count} of them reviewed by officers",
-            )
+        datasets.append(ledger)
+        descriptions.append(
+            f"{len(ledger)} ledger payments, {reviewed_count} of them reviewed by officers"
         )
-    examples = list(parts[0][0])
-    for extra_examples, _ in parts[1:]:
+    examples = list(datasets[0])
+    for extra_examples in datasets[1:]:
         examples = interleave_examples(examples, extra_examples)
-    return examples, ", and ".join(description for _, description in reversed(parts))
+    return examples, ", and ".join(reversed(descriptions))
 
 
 def build_model(
@@ -138,20 +134,18 @@ def build_model(
     Evaluation never uses more than the default data set size, so that model cards remain
     comparable.
     """
-    trained = train_model(examples, feature_version)
+    training = train_model(examples, feature_version)
     default_size = DatasetSize()
-    size = DatasetSize(
+    evaluation_size = DatasetSize(
         min(size.days, default_size.days),
         min(size.people, default_size.people),
         min(size.towns, default_size.towns),
     )
-    results = _evaluate_with_baselines(
-        TrainedTrees(trained.text, trained.scale, b""), size, EVALUATION_SEED, with_trees=False
-    )
+    model = TrainedTrees(training.text, training.scale, b"")
+    results = _evaluate_with_baselines(model, evaluation_size, EVALUATION_SEED, with_trees=False)
     results_json = msgspec.json.format(msgspec.json.encode(results))
-    return save_model(
-        models_dir, trained, source, results_json, format_model_card(trained, source, results)
-    )
+    model_card = format_model_card(training, source, results)
+    return save_model(models_dir, training, source, results_json, model_card)
 
 
 def evaluate_model(
@@ -178,7 +172,9 @@ def _evaluate_with_baselines(
             RULES: rank_by_rules,
             AMOUNT: rank_by_amount,
         }
-        return rankings | {TREES: train_online_ranker(population)} if with_trees else rankings
+        if with_trees:
+            rankings[TREES] = train_online_ranker(population)
+        return rankings
 
     population_seeds = [f"judged {seed}/{number}" for number in range(size.towns)]
     return evaluate_rankings(population_seeds, size.days, size.people, build_rankings)

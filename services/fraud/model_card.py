@@ -22,6 +22,11 @@ def format_results(results: Iterable[EvaluationResult]) -> str:
         comparisons[result.view, result.patterns][result.ranked_by] = result
     names = list(dict.fromkeys(name for by_ranking in comparisons.values() for name in by_ranking))
     losses = [f"- {loss}" for loss in _describe_baseline_wins(comparisons)]
+    losses_heading = (
+        "Where another ranking beats the model (small differences may be due to chance):"
+        if losses
+        else "No other ranking detects more fraud than the model in any group or pattern."
+    )
     parts = (
         "Precision / recall, by payment:",
         _format_markdown_table(
@@ -31,9 +36,7 @@ def format_results(results: Iterable[EvaluationResult]) -> str:
         _format_markdown_table(
             ("view", "patterns", "pattern", "cases", *names), _build_case_rows(comparisons)
         ),
-        "Where another ranking beats the model (small differences may be due to chance):"
-        if losses
-        else "No other ranking detects more fraud than the model in any group or pattern.",
+        losses_heading,
         "\n".join(losses),
     )
     return "\n\n".join(parts).rstrip()
@@ -45,20 +48,17 @@ def _format_markdown_table(header: Sequence[str], rows: Iterable[Sequence[str]])
 
 
 def _build_payment_rows(comparisons: _Comparisons) -> Iterator[Sequence[str]]:
+    """Yield a table row of precision and recall for each view and group of patterns."""
     for (view, group), results in comparisons.items():
         model_figures = results[MODEL].figures
         max_detectable = min(model_figures.fraud, model_figures.alerts)
-        best_possible = f"{percent(max_detectable, model_figures.alerts)} / {percent(max_detectable, model_figures.fraud)} %"
+        best_precision = percent(max_detectable, model_figures.alerts)
+        best_recall = percent(max_detectable, model_figures.fraud)
         rate_cells = (
             f"{result.figures.precision} / {result.figures.recall} %" for result in results.values()
         )
-        yield (
-            view,
-            group,
-            f"{100 * model_figures.fraud / model_figures.payments:.2f} %",
-            best_possible,
-            *rate_cells,
-        )
+        fraud_share = f"{100 * model_figures.fraud / model_figures.payments:.2f} %"
+        yield (view, group, fraud_share, f"{best_precision} / {best_recall} %", *rate_cells)
 
 
 def _build_case_rows(comparisons: _Comparisons) -> Iterator[Sequence[str]]:
@@ -93,8 +93,9 @@ def _describe_baseline_wins(comparisons: _Comparisons) -> Iterator[str]:
             ]
             if better_baselines:
                 yield (
-                    f"{view.capitalize()}, {model_counts.pattern}: of {model_counts.cases} cases, {model_counts.noticed} "
-                    f"detected by the model, {' and '.join(better_baselines)}."
+                    f"{view.capitalize()}, {model_counts.pattern}: of {model_counts.cases} cases, "
+                    f"{model_counts.noticed} detected by the model, "
+                    f"{' and '.join(better_baselines)}."
                 )
 
 

@@ -78,31 +78,23 @@ def fetch_payments_after(snapshot: ReadSnapshot, position: int, payments_max: in
     columns = snapshot.tables.payments.c
     last_position = last_position_in(snapshot.as_of.height)
     query = _select_payments(snapshot, position, last_position)
-    rows_found = list(snapshot.connection.execute(query.limit(payments_max)))
-    if len(rows_found) == payments_max:
+    rows = list(snapshot.connection.execute(query.limit(payments_max)))
+    if len(rows) == payments_max:
+        # Do not split the legs of the last transaction between two batches.
         remaining_legs = query.where(
-            columns.position == rows_found[-1].position, columns.leg > rows_found[-1].leg
+            columns.position == rows[-1].position, columns.leg > rows[-1].leg
         )
-        rows_found += snapshot.connection.execute(remaining_legs)
+        rows += snapshot.connection.execute(remaining_legs)
     get_caps = _make_cap_lookup(make_limits_lookup(snapshot))
-    observed = []
-    for (
-        row_position,
-        time_ms,
-        payer_id,
-        payee_id,
-        code,
-        amount,
-        status,
-        cause,
-        tier,
-        *other_columns,
-    ) in rows_found:
-        bank, digest_end, payee_bank, payee_tier, leg = other_columns
+    payments = []
+    for row in rows:
+        row_position, time_ms, payer_id, payee_id, code, amount, status, cause, *details = row
+        tier, bank, digest_end, payee_bank, payee_tier, leg = details
         result = _classify_outcome(status, cause)
         if result is not None:
-            limit = get_caps(row_position >> INDEX_BITS).get((code, tier), NO_LIMIT)
-            observed.append(
+            height = row_position >> INDEX_BITS
+            limit = get_caps(height).get((code, tier), NO_LIMIT)
+            payments.append(
                 ObservedPayment(
                     row_position,
                     time_ms,
@@ -120,12 +112,12 @@ def fetch_payments_after(snapshot: ReadSnapshot, position: int, payments_max: in
                     leg=leg,
                 )
             )
-    until = last_position if len(rows_found) < payments_max else rows_found[-1].position
-    last_change = (
-        snapshot.connection.scalar(select(func.max(snapshot.tables.changes.c.position))) or 0
-    )
+    end_position = last_position if len(rows) < payments_max else rows[-1].position
+    last_change_query = select(func.max(snapshot.tables.changes.c.position))
+    last_change_position = snapshot.connection.scalar(last_change_query) or 0
+    next_block_caps = get_caps(snapshot.as_of.height + 1)
     return PaymentBatch(
-        observed, until, snapshot.as_of, get_caps(snapshot.as_of.height + 1), last_change
+        payments, end_position, snapshot.as_of, next_block_caps, last_change_position
     )
 
 
@@ -133,10 +125,12 @@ def _select_payments(
     snapshot: ReadSnapshot, position: int, last_position: int
 ) -> Select[*tuple[Any, ...]]:
     """Build the query for the legs after `position` and up to `last_position`, in ledger order."""
-    payments, blocks = snapshot.tables.payments, snapshot.tables.blocks
+    payments = snapshot.tables.payments
+    blocks = snapshot.tables.blocks
     payer = snapshot.tables.accounts.alias("payers")
     payee = snapshot.tables.accounts.alias("payees")
-    assets, columns = snapshot.tables.assets, payments.c
+    assets = snapshot.tables.assets
+    columns = payments.c
     return (
         select(
             columns.position,
@@ -210,7 +204,8 @@ def fetch_payers(snapshot: ReadSnapshot, account_ids: Collection[bytes]) -> dict
     that exists.
     """
     accounts = snapshot.tables.accounts.c
-    tier = func.coalesce(accounts.tier, UNSPECIFIED).label("tier")  # a feed lacks other banks'
+    # A feed does not include the tiers of other banks' accounts.
+    tier = func.coalesce(accounts.tier, UNSPECIFIED).label("tier")
     rows = snapshot.connection.execute(
         select(accounts.account, accounts.participant, tier).where(
             accounts.account.in_(account_ids), accounts.participant.is_not(None)

@@ -55,20 +55,22 @@ class InFlightPayments:
         """
         key = payment.payer, payment.asset
         in_flight = self._payers.get_or_put(key, _PayerInFlight())
-        remaining = [
-            earlier
-            for earlier in in_flight.payments
-            if abs(earlier.time_ms - payment.time_ms)
-            <= self._lifetime_ms  # node clocks may be wrong
-            and earlier.digest_end != payment.digest_end
+        # Drop expired payments and an earlier copy of this one. Node clocks may be wrong, so the
+        # time difference counts in both directions.
+        live_payments = [
+            earlier_payment
+            for earlier_payment in in_flight.payments
+            if abs(earlier_payment.time_ms - payment.time_ms) <= self._lifetime_ms
+            and earlier_payment.digest_end != payment.digest_end
         ]
-        if len(remaining) < len(in_flight.payments):
-            in_flight.payments, in_flight.part = remaining, None
+        if len(live_payments) < len(in_flight.payments):
+            in_flight.payments = live_payments
+            in_flight.part = None
         if in_flight.payments:
             if in_flight.part is None:
                 in_flight.part = self._history.copy_payer_history(payment)
-                for earlier in in_flight.payments:
-                    _record_as_settled(in_flight.part, earlier)
+                for earlier_payment in in_flight.payments:
+                    _record_as_settled(in_flight.part, earlier_payment)
             payment = replace(payment, time_ms=max(payment.time_ms, in_flight.part.time_ms))
             features = self._history.compute_features_with(in_flight.part, payment)
             if inspect is not None:
@@ -78,7 +80,7 @@ class InFlightPayments:
             features = self._history.compute_features(payment)
             if inspect is not None:
                 inspect(self._history, payment)
-        in_flight.payments = [*in_flight.payments[1 - RECENT_PAYMENTS_MAX :], payment]
+        in_flight.payments = [*in_flight.payments, payment][-RECENT_PAYMENTS_MAX:]
         return features
 
     def mark_ordered(self, payment: ObservedPayment) -> None:

@@ -51,24 +51,24 @@ async def replay_scores(
 
     Each hash covers a range of payments. If recorded ranges overlap, only the first is compared.
     """
-    recorded: list[ScoredRange] = []
+    recorded_ranges: list[ScoredRange] = []
     for scored_range in await books.database.read(read_scored_ranges):
-        if not recorded or scored_range.after >= recorded[-1].until:
-            recorded.append(scored_range)
+        if not recorded_ranges or scored_range.after >= recorded_ranges[-1].until:
+            recorded_ranges.append(scored_range)
     settings = settings or SettingsLog()
-    rescorer = _Rescorer(recorded, model_loader)
+    rescorer = _Rescorer(recorded_ranges, model_loader)
     async for payments in iter_payment_batches(books, _BATCH_SIZE):
         rescorer.rescore(list(map(settings.apply, payments)))
         if not rescorer.open:
             break
     mismatches = (
-        original
-        for original, replayed in zip(recorded, rescorer.digests, strict=True)
-        if original != replayed.to_range()
+        recorded_range
+        for recorded_range, replay_digest in zip(recorded_ranges, rescorer.digests, strict=True)
+        if recorded_range != replay_digest.to_range()
     )
     return FraudReplayResult(
-        sum(scored_range.payments for scored_range in recorded),
-        len({scored_range.model for scored_range in recorded}),
+        sum(scored_range.payments for scored_range in recorded_ranges),
+        len({scored_range.model for scored_range in recorded_ranges}),
         tuple(mismatches),
     )
 
@@ -87,21 +87,19 @@ class _Rescorer:
         self._scorer = PaymentScorer()
 
     def rescore(self, payments: Sequence[ObservedPayment]) -> None:
+        """Score the next payments with the model that each recorded range used, and hash them."""
         while payments and self.open:
-            recorded, digest = self.open[0]
-            first, end = (
-                bisect_right(payments, position, key=_get_position)
-                for position in (recorded.after, recorded.until)
-            )
-            for payment in payments[:first]:
+            recorded_range, digest = self.open[0]
+            start = bisect_right(payments, recorded_range.after, key=_get_position)
+            end = bisect_right(payments, recorded_range.until, key=_get_position)
+            for payment in payments[:start]:
                 self._scorer.update_without_scoring(payment)
-            self._scorer.set_models(self._model_loader(recorded.model), None)
-            if first < end:
-                digest.add(
-                    self._scorer.process_payments(payments[first:end]), payments[end - 1].position
-                )
+            self._scorer.set_models(self._model_loader(recorded_range.model), shadow=None)
+            if start < end:
+                scores = self._scorer.process_payments(payments[start:end])
+                digest.add(scores, payments[end - 1].position)
             payments = payments[end:]
-            if payments or digest.until == recorded.until:
+            if payments or digest.until == recorded_range.until:
                 self.open.popleft()
 
 

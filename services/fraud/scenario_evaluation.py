@@ -100,23 +100,25 @@ class _Tally:
         resulting alerts and detections to the totals.
         """
         legitimate_keys, banks = legitimate
-        fraud = [example for case in cases for example in case]
-        case_indexes = [number for number, case in enumerate(cases) for _ in case]
+        fraud_examples = [example for case in cases for example in case]
+        case_indexes = [case_index for case_index, case in enumerate(cases) for _ in case]
         alerts = select_alerts(
-            legitimate_keys + compute_rank_keys(fraud, rank),
-            banks + [view(example.payer) for example in fraud],
+            legitimate_keys + compute_rank_keys(fraud_examples, rank),
+            banks + [view(example.payer) for example in fraud_examples],
         )
-        detected = [
+        detected_cases = [
             case_indexes[index - len(legitimate_keys)]
             for index in alerts
             if index >= len(legitimate_keys)
         ]
-        self.payments += len(legitimate_keys) + len(fraud)
-        self.fraud += len(fraud)
+        self.payments += len(legitimate_keys) + len(fraud_examples)
+        self.fraud += len(fraud_examples)
         self.alerts += len(alerts)
-        self.detected_count += len(detected)
+        self.detected_count += len(detected_cases)
         self.cases.update(case[0].pattern for case in cases)
-        self.alerts_by_pattern.update(cases[number][0].pattern for number in set(detected))
+        self.alerts_by_pattern.update(
+            cases[case_index][0].pattern for case_index in set(detected_cases)
+        )
 
     def to_result(self, view: str, group: str, ranked_by: str) -> EvaluationResult:
         figures = compute_ranking_metrics(
@@ -148,23 +150,23 @@ def evaluate_rankings(
             for group, patterns in GROUPS.items()
         }
         for view_name, view in VIEWS.items():
-            legitimate = _build_legitimate_examples(population, view)
-            banks = [view(example.payer) for example in legitimate]
+            legitimate_examples = _build_legitimate_examples(population, view)
+            banks = [view(example.payer) for example in legitimate_examples]
             legitimate_keys = {
-                ranking_name: compute_rank_keys(legitimate, rank)
+                ranking_name: compute_rank_keys(legitimate_examples, rank)
                 for ranking_name, rank in rankings.items()
             }
             for group, ledgers in cases_by_group.items():
                 cases = [
-                    list(iter_visible_examples(ledger, view, lambda labelled: labelled.is_fraud))
+                    list(iter_visible_examples(ledger, view, lambda payment: payment.is_fraud))
                     for ledger in ledgers
                 ]
                 for start in range(0, len(cases), cases_per_round):
                     round_cases = cases[start : start + cases_per_round]
                     for ranking_name, rank in rankings.items():
-                        tallies[view_name, group, ranking_name].add_round(
-                            (legitimate_keys[ranking_name], banks), round_cases, view, rank
-                        )
+                        tally = tallies[view_name, group, ranking_name]
+                        baseline = (legitimate_keys[ranking_name], banks)
+                        tally.add_round(baseline, round_cases, view, rank)
     return [tally.to_result(*key) for key, tally in tallies.items()]
 
 

@@ -137,15 +137,15 @@ class ResultBuffer:
         """
         if not self._unexplained:
             return False
-        payment, scored = self._unexplained.pop()
+        payment, scored_payment = self._unexplained.pop()
         self.notices.append(
             {
                 "position": payment.position,
                 "bank": payment.bank,
-                "score": scored.score,
-                "is_high": scored.score >= self._high_threshold,
-                "model": scored.model.digest,
-                "reasons": msgspec.json.encode(scored.reasons()),
+                "score": scored_payment.score,
+                "is_high": scored_payment.score >= self._high_threshold,
+                "model": scored_payment.model.digest,
+                "reasons": msgspec.json.encode(scored_payment.reasons()),
             }
         )
         return True

@@ -75,14 +75,17 @@ class ScoreRequestHandler:
         self._verify_credential = verify_credential
         self._monitor = monitor or RuleMonitor()
         self._screener = screener
-        self._books, self._scorer, self._attester = books, scorer, attester
+        self._books = books
+        self._scorer = scorer
+        self._attester = attester
         self._checker = BodyChecker(books.genesis)
         self._in_flight = InFlightPayments(scorer.memory, attester.validity_ms)
         self._payers: dict[bytes, Payer] = {}
         self._new_payers: BoundedCache[bytes, int] = BoundedCache(limit=NEW_PAYERS_MAX)
         """The node's time at which a payer that the books lack was first seen."""
         self._caps: Mapping[tuple[str, int], int] = {}
-        self._accounts_changed = self._time_ms = 0
+        self._accounts_changed = 0
+        self._time_ms = 0
 
     def update_from_block(self, batch: PaymentBatch) -> None:
         """Update the ledger time and limits from the latest block, and clear the payer cache if
@@ -134,12 +137,12 @@ class ScoreRequestHandler:
             return []
         payments = _decode_payments(raw_transactions, assess)
         account_info = await self._load_accounts(payments, assess, now_ms, deferred)
-        raws = [
+        local_payments = [
             raw
             for raw, payment in payments
             if payment.account in account_info and not account_info[payment.account].is_foreign
         ]
-        required_raws = {
+        required_payments = {
             raw_transactions[index] for index in required if 0 <= index < len(raw_transactions)
         }
         credential_by_raw = {
@@ -149,17 +152,19 @@ class ScoreRequestHandler:
         }
         attestations: list[bytes] = []
         slice_size = choose_slice_size(budget_s)
-        for start in range(0, len(raws), slice_size):
-            verified = self._verify_payments(raws[start : start + slice_size])
-            screened = None
+        for start in range(0, len(local_payments), slice_size):
+            verified_payments = self._verify_payments(local_payments[start : start + slice_size])
+            screening_results = None
             if assess:
-                verified, screened = await self._screen_or_defer(
-                    verified, credential_by_raw, account_info, now_ms, deadline_s, deferred
+                verified_payments, screening_results = await self._screen_or_defer(
+                    verified_payments, credential_by_raw, account_info, now_ms, deadline_s, deferred
                 )
-            by_digest = {body.digest: payment for body, payment in verified}
-            required_digests = {body.digest for body, _ in verified if body.raw in required_raws}
+            payments_by_digest = {body.digest: payment for body, payment in verified_payments}
+            required_digests = {
+                body.digest for body, _ in verified_payments if body.raw in required_payments
+            }
             drafts = self._attest_payments(
-                by_digest, account_info, now_ms, screened, required_digests
+                payments_by_digest, account_info, now_ms, screening_results, required_digests
             )
             attestations += await self._attester.complete_signatures(drafts)
             if time.monotonic() > deadline_s:
@@ -179,16 +184,16 @@ class ScoreRequestHandler:
         deferred until the books have reached the time at which that payer was first seen.
         """
         account_info = self._payers
-        unknown = {
+        missing_accounts = {
             account
             for _, payment in payments
             for account in _collect_accounts(payment, with_counterparties)
             if account not in account_info
         }
-        if not unknown:
+        if not missing_accounts:
             return account_info
         indexed_ms, indexed_accounts = await self._books.ask(
-            lambda snapshot: (snapshot.as_of.time_ms, fetch_payers(snapshot, unknown))
+            lambda snapshot: (snapshot.as_of.time_ms, fetch_payers(snapshot, missing_accounts))
         )
         account_info |= indexed_accounts
         if deferred is not None and now_ms - indexed_ms < BOOKS_LAG_MS_MAX:
@@ -210,7 +215,7 @@ class ScoreRequestHandler:
 
     async def _screen_or_defer(
         self,
-        verified: list[_Verified],
+        verified_payments: list[_Verified],
         credential_by_raw: Mapping[bytes, str],
         account_info: Mapping[bytes, Payer],
         now_ms: int,
@@ -222,26 +227,28 @@ class ScoreRequestHandler:
         Return the payments that were not deferred, and the results by digest.
         """
         if (screener := self._screener) is None:
-            return verified, {}
+            return verified_payments, {}
         now_ms = self._ledger_time_ms(now_ms)
-        payments = {body.digest: payment for body, payment in verified}
+        payments = {body.digest: payment for body, payment in verified_payments}
         credentials = {
             body.digest: credential_by_raw[body.raw]
-            for body, _ in verified
+            for body, _ in verified_payments
             if body.raw in credential_by_raw
         }
         names = await self._verify_names(payments, credentials, now_ms)
-        to_screen = [
+        screening_requests = [
             _describe_payment(digest, payment, account_info[payment.account].bank)
             for digest, payment in payments.items()
         ]
         versions = screener.attempted_versions
-        results = await screener.screen(to_screen, now_ms, deadline_s, names)
+        results = await screener.screen(screening_requests, now_ms, deadline_s, names)
         is_incomplete = len(results) < len(payments)
         if deferred is not None and is_incomplete and await screener.catch_up(versions):
-            deferred.update(body.raw for body, _ in verified if body.digest not in results)
-            verified = [(body, payment) for body, payment in verified if body.digest in results]
-        return verified, results
+            deferred.update(body.raw for body, _ in verified_payments if body.digest not in results)
+            verified_payments = [
+                (body, payment) for body, payment in verified_payments if body.digest in results
+            ]
+        return verified_payments, results
 
     def _ledger_time_ms(self, now_ms: int) -> int:
         return max(now_ms, self._time_ms, self._scorer.memory.time_ms)
@@ -253,13 +260,14 @@ class ScoreRequestHandler:
         now_ms: int,
     ) -> dict[bytes, CertifiedName]:
         """Return the name in each payment's payee credential, unless the credential is invalid."""
-        if self._verify_credential is None or not (texts := list(set(credentials.values()))):
+        if self._verify_credential is None or not credentials:
             return {}
+        texts = list(set(credentials.values()))
         results = await asyncio.gather(*(self._verify_credential(text, now_ms) for text in texts))
-        verified = dict(zip(texts, results, strict=True))
-        names = dict[bytes, CertifiedName]()
+        credential_by_text = dict(zip(texts, results, strict=True))
+        names: dict[bytes, CertifiedName] = {}
         for digest, text in credentials.items():
-            if (credential := verified[text]) is not None:
+            if (credential := credential_by_text[text]) is not None:
                 payment = payments[digest]
                 until_ms = 0 if isinstance(payment, Transfer) else payment.valid_until_ms
                 names[digest] = CertifiedName(
@@ -272,15 +280,15 @@ class ScoreRequestHandler:
         payments: Mapping[TxDigest, _Outgoing],
         account_info: Mapping[bytes, Payer],
         now_ms: int,
-        screened: Mapping[bytes, ScreeningResult] | None,
-        required: Container[TxDigest],
+        screening_results: Mapping[bytes, ScreeningResult] | None,
+        required_digests: Container[TxDigest],
     ) -> list[bytes]:
-        """Score the payments and sign their assessments, or only scores if `screened` is None.
+        """Score the payments and sign their assessments, or only scores without screening results.
 
         A payment with several legs gets the highest of their scores, and is held if any leg is.
 
         The ledger accepts one assessment per payment, and a payer can delay a payment after it was
-        assessed. A `required` assessment therefore expires soon, which stops the delayed payment.
+        assessed. A required assessment therefore expires soon, which stops the delayed payment.
         Any other lasts until the payment's deadline, or the payer could wait for a hit to expire.
         """
         history = self._scorer.memory
@@ -288,50 +296,58 @@ class ScoreRequestHandler:
         self._scorer.settings.advance(history.position)
         attestations: list[bytes] = []
         digests: list[TxDigest] = []
-        held: set[TxDigest] = set()
-        with_features: list[tuple[ObservedPayment, Features]] = []
+        held_digests: set[TxDigest] = set()
+        legs_with_features: list[tuple[ObservedPayment, Features]] = []
         for digest, payment in payments.items():
-            result = None if screened is None else screened.get(digest)
-            if (
-                attestation := self._attester.get_rescreened_attestation(
-                    payment.account, digest, result, now_ms
-                )
-            ) is not None:
+            screening = None if screening_results is None else screening_results.get(digest)
+            attestation = self._attester.get_rescreened_attestation(
+                payment.account, digest, screening, now_ms
+            )
+            if attestation is not None:
                 attestations.append(attestation)
                 continue
             for leg in own_legs(payment):
                 # Until a payment is ordered, its position is its index in `digests`.
-                observed = self._build_observed_payment(
+                leg_payment = self._build_observed_payment(
                     len(digests), digest, leg, account_info, now_ms
                 )
-                if screened is None:
-                    features = self._in_flight.compute_features(observed)
+                if screening_results is None:
+                    features = self._in_flight.compute_features(leg_payment)
                 else:
-                    features, is_held = self._monitor.assess_payment(observed, self._in_flight)
-                    held.update([digest] if is_held else [])
-                with_features.append((observed, features))
+                    features, is_held = self._monitor.assess_payment(leg_payment, self._in_flight)
+                    if is_held:
+                        held_digests.add(digest)
+                legs_with_features.append((leg_payment, features))
             digests.append(digest)
-        ascending = sorted(self._scorer.score_batch(with_features), key=lambda item: item.score)
-        scores = {digests[item.payment.position]: item for item in ascending}
+
+        # Sort by score, so that each payment keeps its highest-scoring leg.
+        scored_legs = sorted(
+            self._scorer.score_batch(legs_with_features), key=lambda item: item.score
+        )
+        scores = {digests[item.payment.position]: item for item in scored_legs}
         for digest in digests:
             payer = payments[digest].account
-            scored = scores.get(digest)
-            if screened is not None:
-                verdict = (
-                    digest in held if account_info[payer].bank in self._monitor.active else None
-                )
+            scored_payment = scores.get(digest)
+            if screening_results is not None:
+                is_monitored = account_info[payer].bank in self._monitor.active
+                monitoring_result = (digest in held_digests) if is_monitored else None
                 until_ms = payments[digest].valid_until_ms
-                result = screened.get(digest)
-                if digest in required:
+                screening = screening_results.get(digest)
+                if digest in required_digests:
                     until_ms = min(until_ms, now_ms + self._attester.validity_ms)
-                results = PaymentResults(digest, payer, scored, result, verdict, until_ms)
-                if (scored, results.screened, verdict) != (None, None, None):
+                results = PaymentResults(
+                    digest, payer, scored_payment, screening, monitoring_result, until_ms
+                )
+                if any(part is not None for part in (scored_payment, screening, monitoring_result)):
                     attestations.append(self._attester.attest_assessment(results, now_ms))
-            elif scored is not None:
-                attestations.append(self._attester.attest_score(digest, scored))
-            if scored is not None:
+            elif scored_payment is not None:
+                attestations.append(self._attester.attest_score(digest, scored_payment))
+            if scored_payment is not None:
                 log.debug(
-                    "scored", payment=digest.hex(), score=scored.score, after=history.position
+                    "scored",
+                    payment=digest.hex(),
+                    score=scored_payment.score,
+                    after=history.position,
                 )
         return attestations
 
@@ -343,9 +359,10 @@ class ScoreRequestHandler:
         account_info: Mapping[bytes, Payer],
         now_ms: int,
     ) -> ObservedPayment:
+        """Describe one leg of a payment that is not ordered yet, as input for the scorer."""
         bank, tier, _ = account_info[leg.debtor]
         payee = account_info.get(leg.creditor, Payer(UNSPECIFIED, UNSPECIFIED))
-        observed = ObservedPayment(
+        payment = ObservedPayment(
             position,
             now_ms,
             leg.debtor,
@@ -360,7 +377,7 @@ class ScoreRequestHandler:
             tier=tier,
             payee_tier=payee.tier,
         )
-        return self._scorer.settings.current.apply(observed)
+        return self._scorer.settings.current.apply(payment)
 
 
 def choose_slice_size(budget_s: float) -> int:

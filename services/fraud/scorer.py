@@ -70,34 +70,31 @@ class PaymentScorer:
         Raises:
             HistoryOutdated: A model reads features that the loaded history cannot compute.
         """
-        self.memory.require_version(
-            max(
-                (candidate.feature_version for candidate in (model, shadow) if candidate), default=1
-            )
-        )
+        feature_versions = [candidate.feature_version for candidate in (model, shadow) if candidate]
+        self.memory.require_version(max(feature_versions, default=1))
         old_digest = self.digest
-        self.model, self.shadow, self.shadow_anomaly_rate = model, shadow, AnomalyRate()
+        self.model = model
+        self.shadow = shadow
+        self.shadow_anomaly_rate = AnomalyRate()
         if self.digest != old_digest:
             self.odd = AnomalyRate()
 
-    def score_batch(
-        self, with_features: Sequence[tuple[ObservedPayment, Features]]
-    ) -> list[ScoredPayment]:
+    def score_batch(self, batch: Sequence[tuple[ObservedPayment, Features]]) -> list[ScoredPayment]:
         """Score these payments without updating the history. Payments that the online model cannot
         score yet are omitted.
         """
         if self.model is not None:
-            scores = self.model.score_batch([features for _, features in with_features])
+            scores = self.model.score_batch([features for _, features in batch])
             return [
-                ScoredPayment(*pair, score, self.model)
-                for pair, score in zip(with_features, scores, strict=True)
+                ScoredPayment(payment, features, score, self.model)
+                for (payment, features), score in zip(batch, scores, strict=True)
             ]
-        scored = []
-        for payment, features in with_features:
+        scored_payments = []
+        for payment, features in batch:
             trees = self.trees[payment.bank]
             if (score := trees.score(features)) is not None:
-                scored.append(ScoredPayment(payment, features, score, trees))
-        return scored
+                scored_payments.append(ScoredPayment(payment, features, score, trees))
+        return scored_payments
 
     def process_payments(
         self, payments: Sequence[ObservedPayment], inspect: Inspector | None = None
@@ -107,26 +104,28 @@ class PaymentScorer:
         A held payment is not scored again when it is released. A payment's own outcome never
         affects its score. `inspect` is called for every payment.
         """
-        with_features = []
-        scored = list[ScoredPayment]()
+        batch = []
+        scored_payments: list[ScoredPayment] = []
         for payment in payments:
             if payment.went.is_new:
-                with_features.append((payment, self.memory.compute_features(payment)))
+                features = self.memory.compute_features(payment)
+                batch.append((payment, features))
                 if self.model is None:  # score before learning from the payment
-                    scored += self.score_batch(with_features[-1:])
-                self.trees[payment.bank].learn(with_features[-1][1], payment.time_ms)
+                    scored_payments += self.score_batch([(payment, features)])
+                self.trees[payment.bank].learn(features, payment.time_ms)
             if inspect is not None:
                 inspect(self.memory, payment)
             self.memory.record_payment(payment)
         if self.model is not None:
-            scored = self.score_batch(with_features)
-        rows = [features for _, features in with_features]
-        self._recent_features.extend(rows)
-        for result in scored:
+            scored_payments = self.score_batch(batch)
+        feature_rows = [features for _, features in batch]
+        self._recent_features.extend(feature_rows)
+        for result in scored_payments:
             self.odd.record_score(result.score)
-        for score in () if self.shadow is None else self.shadow.score_batch(rows):
-            self.shadow_anomaly_rate.record_score(score)
-        return scored
+        if self.shadow is not None:
+            for score in self.shadow.score_batch(feature_rows):
+                self.shadow_anomaly_rate.record_score(score)
+        return scored_payments
 
     def process_payment(self, payment: ObservedPayment) -> ScoredPayment | None:
         """Process one ordered payment and return its score, or None if it gets none."""

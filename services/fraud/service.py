@@ -106,6 +106,7 @@ async def serve_fraud(
         try:
             await _resume_service(config, books, signer, on_ready, version_min, screener)
         except* HistoryOutdated:
+            # A model needs newer features, so restart and rebuild the saved history.
             version_min = VERSION
         except* RecordedScoresLost:
             log.warning("the books' database has lost scores: these payments are scored again")
@@ -120,10 +121,12 @@ async def _resume_service(
     screener: Screener | None,
 ) -> None:
     """Run the service, resuming from the last position recorded in the database."""
-    network = genesis_hash(books.genesis)
-    until = await write_when_reachable(books.database, _initialize_database, books.genesis)
-    scorer = load_state(config.state, network, until, version_min)
-    results = ResultBuffer(until, config.notice_from * 100)
+    network_hash = genesis_hash(books.genesis)
+    recorded_position = await write_when_reachable(
+        books.database, _initialize_database, books.genesis
+    )
+    scorer = load_state(config.state, network_hash, recorded_position, version_min)
+    results = ResultBuffer(recorded_position, config.notice_from * 100)
     settings = SettingsSource(config, books, results)
     scorer.settings = settings.log
     monitor = start_monitor(config, books.genesis, await books.load_banks())
@@ -171,7 +174,7 @@ async def _resume_service(
         # The next start will rescore these payments.
         with suppress(OperationalError, RecordedScoresLost):
             await stream.write_results()
-            save_state(config.state, network, scorer)
+            save_state(config.state, network_hash, scorer)
         raise
     finally:
         await server.stop()
@@ -235,22 +238,26 @@ def apply_approved_models(
     }
 
     def get_or_load_model(name: str | None) -> TrainedTrees | None:
-        return None if name is None else loaded_models.get(name) or load_model(config.models, name)
+        if name is None:
+            return None
+        return loaded_models.get(name) or load_model(config.models, name)
 
     try:
-        active = get_or_load_model(state.active)
+        active_model = get_or_load_model(state.active)
     except OperationalError:
+        # Even if its successor cannot be loaded, a model that was rolled back must stop scoring.
         if scorer.model is not None and scorer.digest.hex() not in state.approved:
             scorer.set_models(None, scorer.shadow)
             log.info("model", counts=_ONLINE_MODEL_NAME)
         raise
     try:
-        shadow = get_or_load_model(state.shadow)
+        shadow_model = get_or_load_model(state.shadow)
     except OperationalError as error:
-        shadow, error_message = None, str(error)
+        shadow_model = None
+        error_message = str(error)
     _report_model_error(stream, error_message)
-    if active is not scorer.model or shadow is not scorer.shadow:
-        scorer.set_models(active, shadow)
+    if active_model is not scorer.model or shadow_model is not scorer.shadow:
+        scorer.set_models(active_model, shadow_model)
         log.info("model", counts=state.active or _ONLINE_MODEL_NAME, shadow=state.shadow)
 
 

@@ -36,11 +36,12 @@ class SettingsLog:
             OperationalError: A file of the log is unreadable or missing.
         """
         self._folder = folder
-        count = len(list(folder.glob("[0-9]*.json"))) if folder else 0
-        self._pending = deque(
-            _read_change(_change_path(folder, number)) for number in range(count) if folder
-        )
-        self._count = count
+        self._count = 0
+        self._pending: deque[_Change] = deque()
+        if folder is not None:
+            self._count = len(list(folder.glob("[0-9]*.json")))
+            for number in range(self._count):
+                self._pending.append(_read_change(_change_path(folder, number)))
         self._kinds: dict[bytes, CustomerKind] = {}
         self.current = FeatureSettings({}, self._kinds)
         """The settings of the latest payment, which also apply to payments not yet ordered."""
@@ -67,20 +68,21 @@ class SettingsLog:
         """
         kinds = dict(self._kinds)
         thresholds = self.current.thresholds
-        after = scored_until
+        effective_after = scored_until
         for pending_change in self._pending:
             kinds.update(pending_change.kinds)
             thresholds = pending_change.thresholds
-            after = max(after, pending_change.after)
-        unknown = CustomerKind.UNKNOWN
-        changed = {
+            effective_after = max(effective_after, pending_change.after)
+        # An account that the new settings omit becomes unknown.
+        new_kinds = {**dict.fromkeys(kinds, CustomerKind.UNKNOWN), **settings.kinds}
+        changed_kinds = {
             account: kind
-            for account, kind in {**dict.fromkeys(kinds, unknown), **settings.kinds}.items()
-            if kind is not kinds.get(account, unknown)
+            for account, kind in new_kinds.items()
+            if kind is not kinds.get(account, CustomerKind.UNKNOWN)
         }
-        if not changed and thresholds == settings.thresholds:
+        if not changed_kinds and thresholds == settings.thresholds:
             return
-        change = _Change(after, dict(settings.thresholds), changed)
+        change = _Change(effective_after, dict(settings.thresholds), changed_kinds)
         if self._folder is not None:
             try:
                 self._folder.mkdir(parents=True, exist_ok=True)

@@ -65,9 +65,11 @@ class ScoringStream:
         self.scorer = scorer
         self.monitor = monitor or RuleMonitor()
         self.progress = FraudServiceStatus()
-        self._books, self._record, self._handler = books, results, handler
+        self._books = books
+        self._record = results
+        self._handler = handler
         self._screener = screener
-        self._until = scorer.memory.position
+        self._position = scorer.memory.position
         self._last_write_s = -math.inf
         self._backoff_s = 0.0
 
@@ -90,7 +92,7 @@ class ScoringStream:
 
     async def process_next_batch(self) -> bool:
         """Process the next batch of payments, and return whether the stream has caught up."""
-        batch = await self._books.ask(poll_payments, self._until, PAYMENTS_MAX)
+        batch = await self._books.ask(poll_payments, self._position, PAYMENTS_MAX)
         if batch is None:
             self.progress.is_caught_up = True
             return True
@@ -103,18 +105,16 @@ class ScoringStream:
             self._process_payments(batch.payments[start : start + SLICE_SIZE])
             await asyncio.sleep(0)
         cpu_time_s = time.process_time() - cpu_started_s
-        self._backoff_s = BACKOFF_FACTOR * min(
-            cpu_time_s, max(0.0, time.monotonic() - started_s - cpu_time_s)
-        )
-        self._until = max(self._until, batch.until)
-        progress = self.progress
-        progress.height = (
-            batch.as_of.height if batch.is_caught_up else decode_position(self._until).height - 1
-        )
-        progress.lag_ms = (
-            0 if batch.is_caught_up else batch.as_of.time_ms - self.scorer.memory.time_ms
-        )
-        progress.is_caught_up = progress.is_caught_up or batch.is_caught_up
+        waited_s = max(0.0, time.monotonic() - started_s - cpu_time_s)
+        self._backoff_s = BACKOFF_FACTOR * min(cpu_time_s, waited_s)
+        self._position = max(self._position, batch.until)
+        if batch.is_caught_up:
+            self.progress.height = batch.as_of.height
+            self.progress.lag_ms = 0
+            self.progress.is_caught_up = True
+        else:
+            self.progress.height = decode_position(self._position).height - 1
+            self.progress.lag_ms = batch.as_of.time_ms - self.scorer.memory.time_ms
         return batch.is_caught_up
 
     async def write_results(self) -> None:
@@ -140,25 +140,31 @@ class ScoringStream:
             await screen_ordered_payments(self._screener, unscreened)
 
     def _process_payments(self, payments: Sequence[ObservedPayment]) -> None:
+        """Score payments and queue their alerts. Those already recorded only update the history."""
         payments = list(map(self.scorer.settings.apply, payments))
-        scored_before = bisect_right(
+        recorded_count = bisect_right(
             payments, self._record.until, key=lambda payment: payment.position
         )
-        for payment in payments[:scored_before]:
+        for payment in payments[:recorded_count]:
             self.scorer.update_without_scoring(payment)
-        if unscored := payments[scored_before:]:
-            scores = self.scorer.process_payments(unscored, self.monitor.queue_alerts)
+        if new_payments := payments[recorded_count:]:
+            scores = self.scorer.process_payments(new_payments, self.monitor.queue_alerts)
             alerts = self.monitor.drain_alerts()
             self._record.rule_alerts += alerts
             self.progress.rule_alerts += len(alerts)
-            self._record.count(scores, self.scorer.digest, unscored[-1].position)
-            by_leg = {(result.payment.position, result.payment.leg): result for result in scores}
-            for payment in unscored:
-                signed = None if self._handler is None else self._handler.mark_ordered(payment)
-                if (scored := signed or by_leg.get((payment.position, payment.leg))) is not None:
-                    self.progress.alert_count += self._record.queue_alert(payment, scored)
-            self.progress.payments += len(unscored)
-        self._until = payments[-1].position
+            self._record.count(scores, self.scorer.digest, new_payments[-1].position)
+            scores_by_leg = {
+                (result.payment.position, result.payment.leg): result for result in scores
+            }
+            for payment in new_payments:
+                signed_score = (
+                    None if self._handler is None else self._handler.mark_ordered(payment)
+                )
+                score = signed_score or scores_by_leg.get((payment.position, payment.leg))
+                if score is not None and self._record.queue_alert(payment, score):
+                    self.progress.alert_count += 1
+            self.progress.payments += len(new_payments)
+        self._position = payments[-1].position
 
     def _is_write_due(self) -> bool:
         last_health = self.progress.health
@@ -183,7 +189,8 @@ class ScoringStream:
 
     def _update_health(self) -> Health:
         """Return the service's current health, and log a warning when drift begins."""
-        scorer, previous = self.scorer, self.progress.health
+        scorer = self.scorer
+        previous_health = self.progress.health
         health = self.progress.health = Health(
             height=self.progress.height,
             model=scorer.digest.hex(),
@@ -195,8 +202,9 @@ class ScoringStream:
             shadow="" if scorer.shadow is None else scorer.shadow.digest.hex(),
             shadow_odd_per_mille=scorer.shadow_anomaly_rate.per_mille,
         )
-        if _has_drift(health) and not (previous and _has_drift(previous)):
-            features = [drifted.feature for drifted in health.drifted]
+        had_drift = previous_health is not None and _has_drift(previous_health)
+        if _has_drift(health) and not had_drift:
+            features = [drift.feature for drift in health.drifted]
             log.warning(
                 "drift",
                 odd_per_mille=health.odd_per_mille,

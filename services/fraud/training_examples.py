@@ -36,12 +36,11 @@ def build_examples(
     Payments for which `is_visible` returns False are ignored, as if they were not visible.
     """
     history = PaymentHistory()
-    for labelled in payments:
-        payment = labelled.payment
+    for record in payments:
+        payment = record.payment
         if not is_visible(payment):
             continue
         if payment.went.is_new:
-            yield Example(
-                payment.time_ms, payment.payer, history.compute_features(payment), labelled.pattern
-            )
+            features = history.compute_features(payment)
+            yield Example(payment.time_ms, payment.payer, features, record.pattern)
         history.record_payment(payment)

@@ -62,7 +62,8 @@ class ValidatorAccess:
             network = NetworkFile.load(network_path)
         except BadFile as error:
             raise OperationalError(error.message) from None
-        if (network_hash := genesis_hash(network.genesis)) != genesis_hash(self._genesis):
+        network_hash = genesis_hash(network.genesis)
+        if network_hash != genesis_hash(self._genesis):
             raise OperationalError(
                 f"{network_path} describes another network than the books database"
             )
@@ -72,13 +73,13 @@ class ValidatorAccess:
         self.endpoints.credentials = Credentials(token)
         if network.endpoints == tuple(validator.entry for validator in self.validators):
             return
-        previous = self.endpoints
+        old_endpoints = self.endpoints
         self.endpoints = self.endpoints.like(network.endpoints)
         digester = Digester(Domain(chain_of(network_hash), network_hash))
         self._credential_checker = Badges(
             self.endpoints, Checker(self._genesis, self.endpoints), digester, unix_ms
         )
-        await previous.close()
+        await old_endpoints.close()
 
     async def verify_payee_credential(self, text: str, now_ms: int) -> PayeeCredential | None:
         """Return the credential if it is valid and its bank's current keys signed it, else None.

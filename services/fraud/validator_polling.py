@@ -60,8 +60,11 @@ class ValidatorPolling:
         status: FraudServiceStatus,
         clock_ms: Callable[[], int] = unix_ms,
     ) -> None:
-        self._access, self._handler, self._attester = access, handler, attester
-        self._status, self._clock_ms = status, clock_ms
+        self._access = access
+        self._handler = handler
+        self._attester = attester
+        self._status = status
+        self._clock_ms = clock_ms
         self._errors: dict[str, str] = {}
         self._key_proofs: dict[int | None, tuple[int, bytes]] = {}
         """By validator id: the time of signing, and the proof."""
@@ -78,6 +81,7 @@ class ValidatorPolling:
             self._status.is_connecting = False
             async with asyncio.TaskGroup() as group:
                 tasks = [group.create_task(self._serve(validator)) for validator in validators]
+                # Restart the tasks when a reload replaces the endpoints.
                 endpoints = self._access.endpoints
                 while self._access.endpoints is endpoints:
                     await asyncio.sleep(RELOAD_INTERVAL_S)
@@ -85,30 +89,34 @@ class ValidatorPolling:
                 for task in tasks:
                     task.cancel()
 
-    async def assess_batch(self, question: Question) -> BatchReply:
+    async def assess_batch(self, request: Question) -> BatchReply:
         """Assess a batch in slices, until its time is used up.
 
         A slice is always finished. A payment therefore never lacks a result because others came
         before it: the node offers the rest again. A payment that must wait for the books or for a
         new list is deferred, so the service stays in contact and other payments proceed.
         """
-        budget_s = min(BATCH_BUDGET_S_MAX, WAIT_SHARE * question.wait_ms / 1_000)
+        budget_s = min(BATCH_BUDGET_S_MAX, WAIT_SHARE * request.wait_ms / 1_000)
         deadline_s = time.monotonic() + budget_s
         slice_size = choose_slice_size(budget_s)
         attestations: list[bytes] = []
         deferred: set[bytes] = set()
-        processed = 0
-        while processed < len(question.payments):
-            start = processed
-            processed = min(processed + slice_size, len(question.payments))
+        processed_count = 0
+        while processed_count < len(request.payments):
+            start = processed_count
+            processed_count = min(processed_count + slice_size, len(request.payments))
+            now_ms = min(request.now_ms, self._clock_ms() + CLOCK_LEAD_MS_MAX)
+            # The handler expects indexes relative to the slice.
+            required_indexes = [index - start for index in request.required]
+            credentials = {index - start: text for index, text in request.payee_credentials.items()}
             try:
                 attestations += await self._handler.scores(
-                    question.payments[start:processed],
-                    min(question.now_ms, self._clock_ms() + CLOCK_LEAD_MS_MAX),
-                    question.assess,
-                    [index - start for index in question.required],
-                    math.inf,
-                    {index - start: text for index, text in question.payee_credentials.items()},
+                    request.payments[start:processed_count],
+                    now_ms,
+                    request.assess,
+                    required_indexes,
+                    math.inf,  # this loop enforces the time budget
+                    credentials,
                     deferred,
                 )
                 self._log_error("assessing payments", "")
@@ -117,15 +125,18 @@ class ValidatorPolling:
             if time.monotonic() > deadline_s:
                 break
         self._status.answered += len(attestations)
-        indexes = tuple(index for index, raw in enumerate(question.payments) if raw in deferred)
-        return BatchReply(question.batch, attestations, processed, indexes)
+        deferred_indexes = tuple(
+            index for index, raw in enumerate(request.payments) if raw in deferred
+        )
+        return BatchReply(request.batch, attestations, processed_count, deferred_indexes)
 
     async def _serve(self, validator: Endpoint) -> None:
+        """Poll one validator for batches until cancelled. Each poll carries the last reply."""
         reply = None
         while True:
             is_connected = self._status.validators[validator.name]
             try:
-                question = await self._exchange(validator, reply, POLL_MS if is_connected else 0)
+                request = await self._exchange(validator, reply, POLL_MS if is_connected else 0)
             except (Silent, OperationalError) as error:
                 self._status.validators[validator.name] = False
                 self._log_error(validator.name, str(error))
@@ -133,11 +144,12 @@ class ValidatorPolling:
                 continue
             self._status.validators[validator.name] = True
             self._log_error(validator.name, "")
-            reply = None if question is None else await self.assess_batch(question)
+            reply = None if request is None else await self.assess_batch(request)
 
     async def _exchange(
         self, validator: Endpoint, reply: BatchReply | None, poll_ms: int
     ) -> Question | None:
+        """Send a reply, and return the next batch, or None if none arrives within `poll_ms`."""
         exchange = Exchange(await self._get_key_proof(validator.entry.node), reply, poll_ms)
         response = await self._access.endpoints.call(
             validator,

@@ -76,16 +76,17 @@ def parse_account(text: str) -> bytes:
     """Return the 20-byte id of an account: a ledger id itself, or a hash of any other identifier,
     such as an IBAN. Case, spaces, NUL padding and Unicode normalization are ignored.
     """
-    compact = "".join(unicodedata.normalize("NFKC", text).replace("\0", "").split()).upper()
-    if is_null(compact):
+    normalized_text = unicodedata.normalize("NFKC", text).replace("\0", "")
+    identifier = "".join(normalized_text.split()).upper()
+    if is_null(identifier):
         raise ValueError("an account is empty")
-    if _SHORTENED.fullmatch(compact):
+    if _SHORTENED.fullmatch(identifier):
         raise ValueError(
             f"the account {text!r} was shortened by a spreadsheet: export the column as text"
         )
-    if ledger_id := _LEDGER_ID.fullmatch(compact):
-        return bytes.fromhex(ledger_id[1])
-    return sha256(compact.encode()).digest()[:20]
+    if ledger_id_match := _LEDGER_ID.fullmatch(identifier):
+        return bytes.fromhex(ledger_id_match[1])
+    return sha256(identifier.encode()).digest()[:20]
 
 
 @lru_cache(maxsize=256)

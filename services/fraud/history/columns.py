@@ -96,25 +96,28 @@ def find_columns(
     Raises:
         OperationalError: Two columns have the header of a field.
     """
-    exact_words = [normalize_word(strip_cell(cell)) for cell in header]
-    words = [normalize_word(_NOTE.sub("", strip_cell(cell))) for cell in header]
-    override_words = {field: normalize_word(name) for field, name in overrides.items() if name}
+    full_names = [normalize_word(strip_cell(cell)) for cell in header]
+    bare_names = [normalize_word(_NOTE.sub("", strip_cell(cell))) for cell in header]
+    override_names = {field: normalize_word(name) for field, name in overrides.items() if name}
     positions = {
-        field: exact_words.index(word)
-        for field, word in override_words.items()
-        if word in exact_words
+        field: full_names.index(column_name)
+        for field, column_name in override_names.items()
+        if column_name in full_names
     }
-    unassigned = ["" if index in positions.values() else word for index, word in enumerate(words)]
-    for field, names in known_headers.items():
-        name = next((candidate for candidate in names if candidate in unassigned), None)
+    unassigned_names = [
+        "" if index in positions.values() else column_name
+        for index, column_name in enumerate(bare_names)
+    ]
+    for field, aliases in known_headers.items():
+        name = next((candidate for candidate in aliases if candidate in unassigned_names), None)
         if field in overrides or name is None:
             continue
-        if unassigned.count(name) > 1:
+        if unassigned_names.count(name) > 1:
             duplicates = " and ".join(
                 repr(header[index])
-                for index, candidate in enumerate(unassigned)
+                for index, candidate in enumerate(unassigned_names)
                 if candidate == name
             )
             raise OperationalError(f"the columns {duplicates} could both be `{field}`: rename one")
-        positions[field] = unassigned.index(name)
+        positions[field] = unassigned_names.index(name)
     return positions

@@ -1,5 +1,6 @@
 """Reads the file in which a bank records whether each account belongs to a person or a business."""
 
+from collections.abc import Mapping
 from pathlib import Path
 
 from tallystick.network.wire.errors import OperationalError
@@ -16,14 +17,13 @@ def read_customer_kinds(path: Path) -> dict[bytes, CustomerKind]:
     Raises:
         OperationalError: The file is unreadable or has an invalid row, which the message names.
     """
+
+    def find_missing_fields(columns: Mapping[str, int]) -> list[str]:
+        return sorted(CUSTOMER_HEADERS.keys() - columns.keys())
+
     kinds: dict[bytes, CustomerKind] = {}
     try:
-        table = open_table(
-            path,
-            CUSTOMER_HEADERS,
-            {},
-            lambda columns: sorted(CUSTOMER_HEADERS.keys() - columns.keys()),
-        )
+        table = open_table(path, CUSTOMER_HEADERS, overrides={}, find_missing=find_missing_fields)
         for row in table.rows():
             try:
                 fields = table.fields(row)

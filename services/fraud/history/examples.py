@@ -2,7 +2,6 @@
 
 from collections import deque
 from collections.abc import Iterable
-from itertools import takewhile
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.fraud.features import PaymentHistory
@@ -25,16 +24,16 @@ def build_history_examples(
     history = PaymentHistory()
     has_labels = False
     examples: deque[Example] = deque(maxlen=EXAMPLES_MAX)
-    for labelled in takewhile(
-        lambda candidate: not before_ms or candidate.payment.time_ms < before_ms, payments
-    ):
-        payment = labelled.payment
-        if labelled.is_labelled and not has_labels:
+    for record in payments:
+        payment = record.payment
+        if before_ms and payment.time_ms >= before_ms:
+            break
+        if record.is_labelled and not has_labels:
             has_labels = True
             examples.clear()
-        if labelled.is_labelled or not has_labels:
+        if record.is_labelled or not has_labels:
             features = history.compute_features(payment)
-            examples.append(Example(payment.time_ms, payment.payer, features, labelled.pattern))
+            examples.append(Example(payment.time_ms, payment.payer, features, record.pattern))
         history.record_payment(payment)
     if not examples:
         raise OperationalError("the history file has no payments before the time in --before")

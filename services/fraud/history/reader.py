@@ -102,14 +102,14 @@ def read_history(
     try:
         if unknown_fields := sorted(options.columns.keys() - PAYMENT_HEADERS.keys()):
             raise OperationalError(
-                f"unknown field {unknown_fields[0]!r} in --column; use one of {', '.join(PAYMENT_HEADERS)}"
+                f"unknown field {unknown_fields[0]!r} in --column; "
+                f"use one of {', '.join(PAYMENT_HEADERS)}"
             )
         table = _open_history(path, options)
-        parsed = _RowParser(table, options, settings, names).payments()
-        for position, labelled in enumerate(_drop_duplicates(_sort_by_time(parsed))):
-            yield replace(
-                labelled, payment=settings.apply(replace(labelled.payment, position=position))
-            )
+        records = _RowParser(table, options, settings, names).payments()
+        for position, record in enumerate(_drop_duplicates(_sort_by_time(records))):
+            payment = settings.apply(replace(record.payment, position=position))
+            yield replace(record, payment=payment)
     except OSError as error:
         raise OperationalError(f"{path}: {error.strerror}") from None
     except MissingColumns as error:
@@ -119,6 +119,7 @@ def read_history(
 
 
 def _open_history(path: Path, options: HistoryOptions) -> ExportedTable:
+    """Open a history file or an audit export, and warn if its label column may have been missed."""
     table = open_table(
         path, PAYMENT_HEADERS, options.columns, _find_missing_fields, options.encoding
     )
@@ -127,11 +128,13 @@ def _open_history(path: Path, options: HistoryOptions) -> ExportedTable:
         table = open_table(
             path, export_headers, options.columns, _find_missing_fields, options.encoding
         )
-    has_labels = {"label", "pattern"} & table.columns.keys() or "label" in options.columns
-    if not has_labels and (unused := format_unused_headers(table.header, table.columns)):
+    if "label" in table.columns or "pattern" in table.columns or "label" in options.columns:
+        return table
+    if unused_headers := format_unused_headers(table.header, table.columns):
         options.on_warning(
             f"{path} has no label column, so no payment counts as fraud. The unused columns are "
-            f"{unused}. Specify --column label=HEADER, or --column label= if there are no labels"
+            f"{unused_headers}. Specify --column label=HEADER, "
+            "or --column label= if there are no labels"
         )
     return table
 
@@ -187,11 +190,10 @@ class _RowParser:
         self._asset = options.asset.upper() or (asset_match[1] if asset_match else "")
         if not self._asset and "asset" not in columns:
             raise OperationalError("the file has no currency column: specify --asset")
-        self._decimal_sign = DecimalSeparator()
-        is_utc = audit_export.is_audit_export(table.header)  # even if its times are not marked
-        self._time_parser = TimeParser(
-            options.date_order, UTC if is_utc else _load_zone(options.time_zone)
-        )
+        self._decimal_separator = DecimalSeparator()
+        # The times in an audit export are in UTC, even if they are not marked.
+        zone = UTC if audit_export.is_audit_export(table.header) else _load_zone(options.time_zone)
+        self._time_parser = TimeParser(options.date_order, zone)
         self._has_positive = self._has_negative = False
         self._infer_formats()
         if self._is_statement and "direction" not in columns and not self._has_negative:
@@ -201,26 +203,30 @@ class _RowParser:
             )
 
     def _infer_formats(self) -> None:
-        whole_count, has_fractions = 0, False
+        """Scan all rows to infer the use of signs, the decimal separator and the date order."""
+        decimal_asset_rows = 0
+        has_fractions = False
         for row in self._table.rows():
             try:
                 fields = self._table.fields(row)
             except ValueError:
                 continue  # reported by the second pass
             amount, is_negative = _split_sign(fields[self._amount_field])
-            self._has_negative |= is_negative
-            self._has_positive |= not is_negative and any(map(str.isdigit, amount))
-            if not self._decimal_sign.mark:
-                self._decimal_sign = infer_decimal_separator([(row.number, amount)])
-            self._time_parser.order = self._time_parser.order or infer_date_order(
-                [_join_date_and_time(fields)]
-            )
-            has_fractions |= "." in amount or "," in amount
-            whole_count += (
-                self._settings.exponent(fields.get("asset", "").upper() or self._asset) > 0
-            )
-        is_explicit = self._amount_field == "amount_minor" or "amount" in self._options.columns
-        if whole_count > WHOLE_AMOUNTS_MAX and not has_fractions and not is_explicit:
+            if is_negative:
+                self._has_negative = True
+            elif any(map(str.isdigit, amount)):
+                self._has_positive = True
+            if not self._decimal_separator.mark:
+                self._decimal_separator = infer_decimal_separator([(row.number, amount)])
+            if not self._time_parser.order:
+                self._time_parser.order = infer_date_order([_join_date_and_time(fields)])
+            if "." in amount or "," in amount:
+                has_fractions = True
+            asset = fields.get("asset", "").upper() or self._asset
+            if self._settings.exponent(asset) > 0:
+                decimal_asset_rows += 1
+        is_unit_explicit = self._amount_field == "amount_minor" or "amount" in self._options.columns
+        if decimal_asset_rows > WHOLE_AMOUNTS_MAX and not has_fractions and not is_unit_explicit:
             header = self._table.header[self._table.columns["amount"]]
             raise OperationalError(
                 f"no amount has decimal places: specify --column amount_minor={header!r} if they "
@@ -230,43 +236,49 @@ class _RowParser:
     def payments(self) -> Iterator[LabelledPayment]:
         """Yield the payments in file order, then raise `OperationalError` if rows were invalid."""
         table = self._table
-        errors = list[str]()
+        errors: list[str] = []
         invalid_count = 0
         valid_count = 0
         for row in table.rows():
             try:
-                if audit_export.is_bookkeeping(fields := table.fields(row)):
+                fields = table.fields(row)
+                if audit_export.is_bookkeeping(fields):
                     continue
                 payment = self._parse_row(fields, row.number)
             except (ValueError, Refused) as error:
                 words = [normalize_word(cell) for cell in row.cells if cell.strip()]
-                if row.cells == table.header or (words and words[0] in _TOTALS):
+                is_totals_row = bool(words) and words[0] in _TOTALS
+                if row.cells == table.header or is_totals_row:
                     continue
                 reason = error.detail if isinstance(error, Refused) else str(error)
                 message = f"{table.unit} {row.number}: {reason[:300]}"
-                invalid_count = invalid_count + 1
+                invalid_count += 1
                 if self._options.on_bad_row is not None:
                     self._options.on_bad_row(message)
                 elif invalid_count <= ERRORS_SHOWN:
                     errors.append(message)
                 continue
-            if (valid_count := valid_count + 1) > ROWS_MAX:
+            valid_count += 1
+            if valid_count > ROWS_MAX:
                 raise OperationalError(f"the file has more than {ROWS_MAX:,} payments: split it")
             yield payment
         if errors:
-            summary = f"{invalid_count:,} of {invalid_count + valid_count:,} rows are invalid; fix them or use --skip-bad-rows"
+            summary = (
+                f"{invalid_count:,} of {invalid_count + valid_count:,} rows are invalid; "
+                "fix them or use --skip-bad-rows"
+            )
             raise OperationalError("\n  ".join((summary, *errors)))
         if not valid_count:
             raise OperationalError("the file contains no valid payments")
 
     def _parse_row(self, fields: Mapping[str, str], row_number: int) -> LabelledPayment:
+        """Convert a row to a payment. Raises `ValueError` or `Refused` if a cell is invalid."""
         asset = fields.get("asset", "").upper() or self._asset
         if not _ASSET.fullmatch(asset):
             raise ValueError(f"{asset!r} is not a currency code such as EUR")
         is_release = audit_export.is_release(fields)
-        amount, is_negative = _split_sign(
-            fields["moved_minor" if is_release else self._amount_field]
-        )
+        amount_field = "moved_minor" if is_release else self._amount_field
+        amount, is_negative = _split_sign(fields[amount_field])
         payer, payee = self._parse_parties(fields, is_negative=is_negative)
         limit = fields.get("limit", "")
         payment = ObservedPayment(
@@ -293,9 +305,8 @@ class _RowParser:
         else:
             is_fraud = bool(pattern) if "pattern" in fields else None
         pattern = (pattern or FRAUD) if is_fraud else ""
-        return LabelledPayment(
-            payment, pattern, is_fraud is not None, row_number, fields.get("id", "")
-        )
+        is_labelled = is_fraud is not None
+        return LabelledPayment(payment, pattern, is_labelled, row_number, fields.get("id", ""))
 
     def _parse_parties(self, fields: Mapping[str, str], *, is_negative: bool) -> tuple[str, str]:
         """Return the payer and the payee."""
@@ -324,17 +335,18 @@ class _RowParser:
     def _parse_minor(
         self, text: str, asset: str, *, is_minor: bool = False, minimum_minor: int = 1
     ) -> int:
+        """Convert an amount to minor units. `is_minor` means that the text already uses them."""
         exponent = 0 if is_minor else self._settings.exponent(asset)
-        shows_points = self._table.shows_points
         decimal_text = normalize_amount(
-            text, asset, exponent, self._decimal_sign, prefers_point=shows_points
+            text, asset, exponent, self._decimal_separator, prefers_point=self._table.shows_points
         )
-        whole, _, fraction = decimal_text.partition(".")  # databases pad both ends with zeros
-        whole = whole.lstrip("0") or "0"
-        fraction = fraction.rstrip("0")
-        return parse_amount(
-            decimal_text and whole + f".{fraction}" * bool(fraction), exponent, minimum_minor
-        )
+        if decimal_text:
+            # Databases pad both ends with zeros.
+            whole, _, fraction = decimal_text.partition(".")
+            whole = whole.lstrip("0") or "0"
+            fraction = fraction.rstrip("0")
+            decimal_text = f"{whole}.{fraction}" if fraction else whole
+        return parse_amount(decimal_text, exponent, minimum_minor)
 
 
 def _split_sign(text: str) -> tuple[str, bool]:
@@ -388,20 +400,20 @@ def _drop_duplicates(payments: Iterable[LabelledPayment]) -> Iterator[LabelledPa
     exports and the two sides of an internal transfer do.
     """
     time_ms = 0
-    seen = set[tuple[object, ...]]()
-    for labelled in payments:
-        payment = labelled.payment
-        if payment.time_ms != time_ms or len(seen) >= RUN_ROWS:
+    seen_keys: set[tuple[object, ...]] = set()
+    for record in payments:
+        payment = record.payment
+        if payment.time_ms != time_ms or len(seen_keys) >= RUN_ROWS:
             time_ms = payment.time_ms
-            seen = set()
+            seen_keys = set()
         key = (
-            labelled.id,
+            record.id,
             payment.payer,
             payment.payee,
             payment.asset,
             payment.amount_minor,
             payment.went,
         )
-        if cells.is_null(labelled.id) or key not in seen:
-            seen.add(key)
-            yield labelled
+        if cells.is_null(record.id) or key not in seen_keys:
+            seen_keys.add(key)
+            yield record

@@ -90,19 +90,19 @@ def open_table(
     if prefix == b"PAR1":
         tables = [_open_parquet_table(path, known_headers, overrides)]
     else:
-        tables = list(
-            _iter_csv_tables(path, detect_encoding(prefix), encoding, known_headers, overrides)
-        )
+        bom_encoding = detect_encoding(prefix)
+        tables = list(_iter_csv_tables(path, bom_encoding, encoding, known_headers, overrides))
     if not tables:
         raise OperationalError("the file is empty")
 
     def list_missing_fields(table: ExportedTable) -> list[str]:
-        overridden = (
+        missing_overrides = (
             field for field, name in overrides.items() if name and field not in table.columns
         )
-        return list(dict.fromkeys((*overridden, *find_missing(table.columns))))
+        return list(dict.fromkeys((*missing_overrides, *find_missing(table.columns))))
 
-    best = min(
+    # The real header lacks the fewest fields. On a tie, prefer the one with more columns.
+    best_table = min(
         tables,
         key=lambda candidate: (
             len(list_missing_fields(candidate)),
@@ -110,10 +110,12 @@ def open_table(
             -len(candidate.header),
         ),
     )
-    if fields := list_missing_fields(best):
-        headers = ", ".join(repr(name[:40]) for name in best.header[:40])
-        raise MissingColumns(f"no column found for {', '.join(fields)}; the headers are {headers}")
-    return best
+    if missing_fields := list_missing_fields(best_table):
+        headers = ", ".join(repr(name[:40]) for name in best_table.header[:40])
+        raise MissingColumns(
+            f"no column found for {', '.join(missing_fields)}; the headers are {headers}"
+        )
+    return best_table
 
 
 class MissingColumns(OperationalError):
@@ -129,6 +131,7 @@ def _iter_csv_tables(
 ) -> Iterator[ExportedTable]:
     """Yield one table for each separator and each row that could be the header."""
     try:
+        # Encoding an empty string also rejects codecs that are not text encodings.
         "".encode(codecs.lookup(encoding or WESTERN).name)
     except LookupError:
         raise OperationalError(
@@ -157,15 +160,17 @@ def _read_lines(path: Path, bom_encoding: str, fallback_encoding: str) -> Iterat
     """
     with path.open(encoding=bom_encoding or "latin-1", errors="replace") as file:
         while line := file.readline(4 * LINE_LENGTH_MAX + 4):
-            rest = line
-            while rest and not rest.endswith("\n"):
-                rest = file.readline(LINE_LENGTH_MAX)
+            # Skip the remainder of an overlong line.
+            remainder = line
+            while remainder and not remainder.endswith("\n"):
+                remainder = file.readline(LINE_LENGTH_MAX)
             if not bom_encoding and not line.isascii():
                 raw = line.encode("latin-1")
                 try:
                     line = raw.decode()
                 except UnicodeDecodeError:
                     line = raw.decode(fallback_encoding, "replace")
+            # Strip a DOS end-of-file character and a byte order mark.
             yield line.rstrip("\n\x1a").lstrip("\ufeff")
 
 
@@ -177,20 +182,22 @@ def _iter_csv_rows(lines: Iterator[str], separator: str, line_offset: int) -> It
     while True:
         new_lines = list(islice(lines, PART_ROWS))
         chunk += new_lines
-        consumed = len(chunk)
+        consumed_lines = len(chunk)
         for row in TextTable(chunk, separator).rows():
             if new_lines and row.number > len(chunk) - CELL_LINES_MAX:
-                consumed = row.number - 1
+                consumed_lines = row.number - 1
                 break
             yield replace(row, number=line_offset + row.number)
         if not new_lines:
             return
-        chunk, line_offset = chunk[consumed:], line_offset + consumed
+        chunk = chunk[consumed_lines:]
+        line_offset += consumed_lines
 
 
 def _open_parquet_table(
     path: Path, known_headers: Headers, overrides: Mapping[str, str]
 ) -> ExportedTable:
+    """Open a Parquet file as a table of text cells. Only the recognized columns are read."""
     try:
         arrow = import_module("pyarrow")
         parquet = import_module("pyarrow.parquet")
@@ -220,21 +227,19 @@ def _open_parquet_table(
         return [_value_to_text(value) for value in column.to_pylist()]
 
     def read_rows() -> Iterator[Row]:
-        number = 0
+        row_number = 0
         try:
             with parquet.ParquetFile(path) as file:
-                for batch in file.iter_batches(
-                    PART_ROWS, columns=selected_names, use_threads=False
-                ):
-                    for values in zip(
-                        *(column_to_text(batch, name) for name in selected_names), strict=True
-                    ):
-                        number += 1
-                        by_name = dict(zip(selected_names, values, strict=True))
-                        yield Row(number, [by_name.get(name, "") for name in names])
+                batches = file.iter_batches(PART_ROWS, columns=selected_names, use_threads=False)
+                for batch in batches:
+                    text_columns = [column_to_text(batch, name) for name in selected_names]
+                    for values in zip(*text_columns, strict=True):
+                        row_number += 1
+                        cells = dict(zip(selected_names, values, strict=True))
+                        yield Row(row_number, [cells.get(name, "") for name in names])
         except (arrow.ArrowException, OSError, OverflowError) as error:
             raise OperationalError(
-                f"the Parquet file is damaged after row {number}: {error}"
+                f"the Parquet file is damaged after row {row_number}: {error}"
             ) from None
 
     return ExportedTable(names, columns, read_rows, "row", shows_points=True)

@@ -43,10 +43,12 @@ class TimeParser:
             time_ms = self._parse_numeric(text)
         else:
             self._was_local = False
-            time_ms = parse_timestamp_ms(self._to_iso(" ".join(text.split())), self._localize)
+            iso_text = self._to_iso(" ".join(text.split()))
+            time_ms = parse_timestamp_ms(iso_text, self._localize)
+            has_offset = not self._was_local  # `_localize` sets it for a time without an offset
             if self._has_offsets is None:
-                self._has_offsets = not self._was_local
-            if self.zone is None and self._has_offsets == self._was_local:
+                self._has_offsets = has_offset
+            if self.zone is None and has_offset != self._has_offsets:
                 raise ValueError(
                     f"only some times have a UTC offset ({text!r}): specify --time-zone"
                 )
@@ -60,25 +62,26 @@ class TimeParser:
 
     def _parse_numeric(self, text: str) -> int:
         """Read 20270331, 20270331160000, a spreadsheet serial date, or a Unix time."""
-        if text.isdigit() and len(text) in (8, 14):
-            return parse_timestamp_ms(
-                f"{text[:4]}-{text[4:6]}-{text[6:8]}T{text[8:] or '00'}", self._localize
-            )
+        if text.isdigit() and len(text) in (len("YYYYMMDD"), len("YYYYMMDDhhmmss")):
+            iso_text = f"{text[:4]}-{text[4:6]}-{text[6:8]}T{text[8:] or '00'}"
+            return parse_timestamp_ms(iso_text, self._localize)
         whole, _, fraction = text.replace(",", ".").partition(".")
         if int(whole) in _SERIAL_DAYS:
             seconds = round(float(f"{whole}.{fraction}0") * 86_400)
             local_time = self._localize(_SPREADSHEET_EPOCH + timedelta(seconds=seconds))
             return int(local_time.timestamp()) * 1_000
-        if len(whole) <= 10:
+        if len(whole) <= 10:  # Unix seconds
             return int(whole + fraction[:3].ljust(3, "0"))
-        return int(whole[:13] if len(whole) in (16, 19) else whole)
+        if len(whole) in (16, 19):  # microseconds or nanoseconds: keep the milliseconds
+            return int(whole[:13])
+        return int(whole)
 
     def _to_iso(self, text: str) -> str:
         """Rewrite a time in ISO 8601 format. Unknown formats are returned unchanged."""
         if match := _YEAR_FIRST.fullmatch(text):
-            year, month, day, rest = match.groups()
+            year, month, day, time_text = match.groups()
         elif match := _NUMERIC.fullmatch(text):
-            day, separator, month, year, rest = match.groups()
+            day, separator, month, year, time_text = match.groups()
             if not self.order and separator != "." and int(day) != int(month):
                 raise ValueError(
                     f"{text!r} may have the day or the month first: specify --date-order"
@@ -86,11 +89,13 @@ class TimeParser:
             if self.order == "mdy":
                 day, month = month, day
         elif match := _DAY_NAMED.fullmatch(text):
-            day, month, year, rest = match.groups()
+            day, month, year, time_text = match.groups()
         elif match := _NAMED_DAY.fullmatch(text):
-            month, day, year, rest = match.groups()
+            month, day, year, time_text = match.groups()
         else:
             return text
         month = str(MONTH_NUMBERS.get(month.casefold(), month))
-        date = f"{year if len(year) == 4 else '20' + year}-{month:0>2}-{day:0>2}"
-        return f"{date}T{rest}" if (rest := rest.lstrip(" ,Tt:")) else date
+        full_year = year if len(year) == 4 else "20" + year
+        date = f"{full_year}-{month:0>2}-{day:0>2}"
+        time_text = time_text.lstrip(" ,Tt:")
+        return f"{date}T{time_text}" if time_text else date

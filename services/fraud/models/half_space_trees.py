@@ -88,19 +88,22 @@ class OnlineTrees:
         """Update the trees with a payment, assuming that it is legitimate, as most are."""
         if not self.should_learn(time_ms):
             return
-        self._learned_this_second = (
-            self._learned_this_second + 1 if time_ms // 1_000 == self._current_second else 1
-        )
-        self._current_second = time_ms // 1_000
-        raw = self._compute_raw_score(features)
+        second = time_ms // 1_000
+        if second != self._current_second:
+            self._current_second = second
+            self._learned_this_second = 0
+        self._learned_this_second += 1
+        raw_score = self._compute_raw_score(features)
         self._trees.learn_one(_normalize_features(features))
-        if self._trees.counter == 0:
+        if self._trees.counter == 0:  # a new window has begun, so cached scores are stale
             self._raw_cache.clear()
-        if raw is None:
+        if raw_score is None:
             return
-        self._calibration_scores.append(raw)
-        if len(self._calibration_scores) == (SCALE_FIRST if self._scale is None else SCALE_MAX):
-            self._scale, self._calibration_scores = calibrate_scale(self._calibration_scores), []
+        self._calibration_scores.append(raw_score)
+        sample_size = SCALE_FIRST if self._scale is None else SCALE_MAX
+        if len(self._calibration_scores) == sample_size:
+            self._scale = calibrate_scale(self._calibration_scores)
+            self._calibration_scores = []
 
     def score(self, features: Features) -> int | None:
         """Return the payment's score in basis points, or None until the trees have seen enough
@@ -154,16 +157,16 @@ class OnlineTrees:
                 "settings than this release uses"
             )
         if state.masses:
-            model._trees.learn_one(
-                dict.fromkeys(INPUT_FEATURES, 0.0)
-            )  # builds the trees from the seed
-            for node, (left_mass, right_mass) in zip(
-                model._iter_nodes(), state.masses, strict=True
-            ):
-                node.l_mass, node.r_mass = left_mass, right_mass
-        model._trees.counter, model._trees._first_window = state.counter, state.is_first
-        model._calibration_scores, model._scale = state.seen, state.scale
-        model._current_second, model._learned_this_second = state.second, state.in_second
+            # Learning one sample builds the trees from the seed.
+            model._trees.learn_one(dict.fromkeys(INPUT_FEATURES, 0.0))
+            for node, masses in zip(model._iter_nodes(), state.masses, strict=True):
+                node.l_mass, node.r_mass = masses
+        model._trees.counter = state.counter
+        model._trees._first_window = state.is_first
+        model._calibration_scores = state.seen
+        model._scale = state.scale
+        model._current_second = state.second
+        model._learned_this_second = state.in_second
         return model
 
     def _compute_raw_score(self, features: Features) -> int | None:

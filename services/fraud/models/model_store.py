@@ -48,23 +48,23 @@ class ModelMetadata(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def save_model(
-    models_dir: Path, trained: TrainingResult, source: str, figures: bytes, card: str
+    models_dir: Path, training: TrainingResult, source: str, figures: bytes, card: str
 ) -> str:
     """Write a model's directory and return its name. Identical models get the same directory."""
     metadata = ModelMetadata(
-        trained.feature_version,
-        trained.scale,
-        trained.data,
+        training.feature_version,
+        training.scale,
+        training.data,
         source,
-        trained.examples,
-        trained.fraud,
-        trained.spread,
+        training.examples,
+        training.fraud,
+        training.spread,
     )
     files = {
         METADATA_FILE: msgspec.json.format(msgspec.json.encode(metadata)),
         CARD_FILE: card.encode(),
         FIGURES_FILE: figures,
-        TREES_FILE: trained.text.encode(),
+        TREES_FILE: training.text.encode(),
     }
     name = compute_model_name(files)
     folder = models_dir / name

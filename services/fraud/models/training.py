@@ -122,18 +122,17 @@ def train_model(examples: Sequence[Example], feature_version: int = VERSION) -> 
         raise OperationalError(
             "cannot train: the first three quarters of the payments contain no fraud"
         )
-    inputs, settings = INPUTS[feature_version], SETTINGS_BY_VERSION[feature_version]
-    model_text = lightgbm.train(
-        settings, _build_dataset(training_set, feature_version), ROUNDS
-    ).model_to_string()
+    inputs = INPUTS[feature_version]
+    settings = SETTINGS_BY_VERSION[feature_version]
+    dataset = _build_dataset(training_set, feature_version)
+    model_text = lightgbm.train(settings, dataset, ROUNDS).model_to_string()
     legitimate_features = [example.features for example in calibration_set if not example.is_fraud]
     if not legitimate_features:
         raise OperationalError(
             "cannot calibrate scores: the last quarter of the payments contains no legitimate ones"
         )
-    scale = calibrate_scale(
-        predict_raw_scores(lightgbm.Booster(model_str=model_text), legitimate_features, inputs)
-    )
+    booster = lightgbm.Booster(model_str=model_text)
+    scale = calibrate_scale(predict_raw_scores(booster, legitimate_features, inputs))
     return TrainingResult(
         model_text,
         scale,

@@ -78,7 +78,8 @@ class Backtest:
         on_finding: Callable[[Finding], None] | None = None,
     ) -> None:
         """Payments before `since_ms` only build up the accounts' history."""
-        self.draft, self.active = draft, active
+        self.draft = draft
+        self.active = active
         self.rules = {rule.name: RuleResult() for rule in draft.rules}
         self.total = Tally()
         self.flagged = Tally()
@@ -92,31 +93,32 @@ class Backtest:
         self.first_ms = self.last_ms = 0
         self.notes: list[str] = []
         """Limits of the input that the reader of the report should know."""
-        self._since_ms, self._on_finding = since_ms, on_finding
+        self._since_ms = since_ms
+        self._on_finding = on_finding
         self._history = PaymentHistory()
 
-    def add(self, labelled: LabelledPayment) -> None:
+    def add(self, record: LabelledPayment) -> None:
         """Evaluate one payment outcome, then add it to the history."""
-        payment = labelled.payment
-        observed = list(iter_observations(self.draft.bank, self._history, payment))
-        if observed and payment.time_ms >= self._since_ms:
-            self.first_ms, self.last_ms = self.first_ms or payment.time_ms, payment.time_ms
+        payment = record.payment
+        observations = list(iter_observations(self.draft.bank, self._history, payment))
+        if observations and payment.time_ms >= self._since_ms:
+            self.first_ms = self.first_ms or payment.time_ms
+            self.last_ms = payment.time_ms
             for rule in self.draft.rules:
-                self.rules[rule.name].in_scope += any(map(rule.scope.includes, observed))
-            draft_hits = [
-                hit for observation in observed for hit in self.draft.find_hits(observation)
-            ]
-            active_hits = [
-                hit
-                for observation in observed
-                if self.active
-                for hit in self.active.find_hits(observation)
-            ]
-            self._record_finding(Finding(labelled, draft_hits, active_hits))
+                if any(map(rule.scope.includes, observations)):
+                    self.rules[rule.name].in_scope += 1
+            draft_hits: list[Hit] = []
+            active_hits: list[Hit] = []
+            for observation in observations:
+                draft_hits.extend(self.draft.find_hits(observation))
+                if self.active:
+                    active_hits.extend(self.active.find_hits(observation))
+            self._record_finding(Finding(record, draft_hits, active_hits))
         self._history.record_payment(payment)
 
     def _record_finding(self, finding: Finding) -> None:
-        labelled = finding.payment
+        """Count a payment in the overall, per-rule and per-pattern tallies that apply to it."""
+        payment = finding.payment
         for tally, applies in (
             (self.total, True),
             (self.flagged, finding.draft),
@@ -126,16 +128,18 @@ class Backtest:
             (self.removed, finding.active and not finding.draft),
         ):
             if applies:
-                tally.add(labelled)
+                tally.add(payment)
         for hit in finding.draft:
-            self.rules[hit.rule.name].flagged.add(labelled)
+            self.rules[hit.rule.name].flagged.add(payment)
             self.rules[hit.rule.name].customers.add(hit.customer)
         for hit in finding.active:
             if hit.rule.name in self.rules:
                 self.rules[hit.rule.name].flagged_by_active += 1
-        if labelled.is_fraud:
-            self.patterns[labelled.pattern][0] += bool(finding.draft)
-            self.patterns[labelled.pattern][1] += 1
+        if payment.is_fraud:
+            flagged_count, total_count = self.patterns[payment.pattern]
+            if finding.draft:
+                flagged_count += 1
+            self.patterns[payment.pattern] = [flagged_count, total_count + 1]
         if finding.draft:
             self.examples.append(finding)
         if self._on_finding is not None and (finding.draft or finding.active):
@@ -149,17 +153,17 @@ class Backtest:
 async def replay_ledger(backtest: Backtest, books: Books, settings: FeatureSettings) -> None:
     """Add every payment in the books database, labelled with the bank's own dispositions."""
     labels = {
-        verdict.position: verdict.is_fraud
-        for verdict in await books.database.read(list_dispositions)
-        if verdict.house == backtest.draft.bank
+        disposition.position: disposition.is_fraud
+        for disposition in await books.database.read(list_dispositions)
+        if disposition.house == backtest.draft.bank
     }
     async for payments in iter_payment_batches(books, _BATCH_SIZE, settings):
         for payment in payments:
             label = labels.get(payment.position)
             payment_id = str(decode_position(payment.position))
-            backtest.add(
-                LabelledPayment(payment, "fraud" if label else "", label is not None, id=payment_id)
-            )
+            pattern = "fraud" if label else ""
+            is_labelled = label is not None
+            backtest.add(LabelledPayment(payment, pattern, is_labelled, id=payment_id))
     if labels:
         backtest.notes.append(
             "The labels are your officers' dispositions of model alerts. Fraud that nobody "
@@ -178,13 +182,19 @@ def replay_history(backtest: Backtest, payments: Iterable[LabelledPayment], own_
     """
     bank_mapping = dict.fromkeys((own_bank, UNSPECIFIED), backtest.draft.bank)
     has_own_bank = lacks_banks = False
-    for labelled in payments:
-        banks = labelled.payment.bank, labelled.payment.payee_bank
-        has_own_bank |= any(bank in bank_mapping for bank in banks)
-        lacks_banks |= banks == (UNSPECIFIED, UNSPECIFIED)
-        payer_bank, payee_bank = (bank_mapping.get(bank, OTHER_BANK) for bank in banks)
-        payment = replace(labelled.payment, bank=payer_bank, payee_bank=payee_bank)
-        backtest.add(replace(labelled, payment=payment))
+    for record in payments:
+        payer_bank = record.payment.bank
+        payee_bank = record.payment.payee_bank
+        if payer_bank in bank_mapping or payee_bank in bank_mapping:
+            has_own_bank = True
+        if payer_bank == payee_bank == UNSPECIFIED:
+            lacks_banks = True
+        payment = replace(
+            record.payment,
+            bank=bank_mapping.get(payer_bank, OTHER_BANK),
+            payee_bank=bank_mapping.get(payee_bank, OTHER_BANK),
+        )
+        backtest.add(replace(record, payment=payment))
     if not has_own_bank:
         raise OperationalError(
             "no payment in the file belongs to your bank; specify --own-bank with your bank's "

@@ -39,24 +39,20 @@ class FindingsCsv:
 
     def add(self, finding: Finding) -> None:
         """Append one row."""
-        labelled, payment = finding.payment, finding.payment.payment
+        record = finding.payment
+        payment = record.payment
+        hits = finding.draft or finding.active
         row = (
             _format_payment_name(finding),
             _ms_to_datetime(payment.time_ms).isoformat(timespec="seconds"),
-            *(
-                self._names.get(account) or account.hex()
-                for account in (payment.payer, payment.payee)
-            ),
+            self._names.get(payment.payer) or payment.payer.hex(),
+            self._names.get(payment.payee) or payment.payee.hex(),
             format_amount(payment.amount_minor, self._settings.exponent(payment.asset)),
             payment.asset,
-            labelled.pattern or ("legitimate" if labelled.is_labelled else ""),
-            *(
-                " | ".join(hit.rule.name for hit in hits)
-                for hits in (finding.draft, finding.active)
-            ),
-            " | ".join(
-                reason for hit in finding.draft or finding.active for reason in hit.reasons()
-            ),
+            record.pattern or ("legitimate" if record.is_labelled else ""),
+            " | ".join(hit.rule.name for hit in finding.draft),
+            " | ".join(hit.rule.name for hit in finding.active),
+            " | ".join(reason for hit in hits for reason in hit.reasons()),
         )
         self._writer.writerow(map(escape_formulas, row))
 
@@ -67,11 +63,7 @@ class FindingsCsv:
 
 def diff_rules(backtest: Backtest) -> dict[str, str]:
     """Map each rule's name to "new", "changed", "unchanged" or "removed"."""
-    active_rules = (
-        {active_rule.name: active_rule for active_rule in backtest.active.rules}
-        if backtest.active
-        else {}
-    )
+    active_rules = {rule.name: rule for rule in backtest.active.rules} if backtest.active else {}
 
     def classify_change(rule: Rule) -> str:
         if rule.name not in active_rules:
@@ -104,17 +96,23 @@ def build_json_report(backtest: Backtest) -> dict[str, object]:
         }
 
     rules = {
-        name: summarize_tally(result.flagged)
-        | {"in_scope": result.in_scope, "customers": len(result.customers)}
+        name: {
+            **summarize_tally(result.flagged),
+            "in_scope": result.in_scope,
+            "customers": len(result.customers),
+        }
         for name, result in backtest.rules.items()
     }
+    active_summary = None
+    if backtest.active:
+        active_summary = summarize_tally(backtest.flagged_by_active)
+        active_summary["version"] = backtest.active.version
     return {
         "bank": backtest.draft.bank,
         "payments": backtest.total.payments,
         "fraud": backtest.total.fraud,
         "draft": summarize_tally(backtest.flagged) | {"held": backtest.held.payments},
-        "active": backtest.active
-        and summarize_tally(backtest.flagged_by_active) | {"version": backtest.active.version},
+        "active": active_summary,
         "added": summarize_tally(backtest.added),
         "removed": summarize_tally(backtest.removed),
         "rules": rules,
@@ -130,18 +128,25 @@ def build_json_report(backtest: Backtest) -> dict[str, object]:
 def format_text_report(backtest: Backtest) -> list[str]:
     """Return the results for a terminal."""
     total = backtest.total
-    labelled = total.fraud + total.legitimate
+    labelled_count = total.fraud + total.legitimate
+    if labelled_count:
+        label_summary = f"{labelled_count:,} labelled, {total.fraud:,} as fraud."
+    else:
+        label_summary = "none labelled."
+    start = _ms_to_datetime(backtest.first_ms)
+    end = _ms_to_datetime(backtest.last_ms)
+    flagged_share = _format_percent(backtest.flagged.payments / total.payments, decimals=2)
     lines = [
-        f"Bank {backtest.draft.bank}: {total.payments:,} payments from {_ms_to_datetime(backtest.first_ms):%Y-%m-%d} "
-        f"to {_ms_to_datetime(backtest.last_ms):%Y-%m-%d}; "
-        + (f"{labelled:,} labelled, {total.fraud:,} as fraud." if labelled else "none labelled."),
+        (
+            f"Bank {backtest.draft.bank}: {total.payments:,} payments from {start:%Y-%m-%d} "
+            f"to {end:%Y-%m-%d}; {label_summary}"
+        ),
         "",
         *_format_rule_table(backtest),
         "",
         (
             f"The draft flags {backtest.flagged.payments:,} payments "
-            f"({_format_percent(backtest.flagged.payments / total.payments, 2)}) and would hold up to "
-            f"{backtest.held.payments:,}."
+            f"({flagged_share}) and would hold up to {backtest.held.payments:,}."
         ),
         *_format_comparison(backtest),
     ]
@@ -151,46 +156,44 @@ def format_text_report(backtest: Backtest) -> list[str]:
             for name, (flagged, payments) in sorted(backtest.patterns.items())
         ]
         lines += ["", *_align_columns([("Fraud pattern", "Flagged", "Payments"), *rows])]
-    lines += ["", "Latest matches:"] if backtest.examples else []
+    if backtest.examples:
+        lines += ["", "Latest matches:"]
     for finding in backtest.examples:
         for hit in finding.draft:
             lines.append(f"  {_format_payment_name(finding)}: {hit.rule.name}")
             lines += [f"    {reason}" for reason in hit.reasons()]
     warnings = [f"Note: {warning}" for warning in collect_warnings(backtest)]
-    return [_replace_unprintable(line) for line in (*lines, *[""] * bool(warnings), *warnings)]
+    if warnings:
+        lines += ["", *warnings]
+    return [_replace_unprintable(line) for line in lines]
 
 
 def _format_rule_table(backtest: Backtest) -> list[str]:
+    """Return a table with one row per rule and a row of totals."""
+
     def format_row(
-        name: str, in_scope: int, flagged: Tally, customers: int, active: int
+        name: str, in_scope: int, flagged: Tally, customers: int, flagged_by_active: int
     ) -> list[str]:
         counts = (f"{count:,}" for count in (in_scope, flagged.payments, customers))
         rates = _format_percent(flagged.precision), _format_percent(backtest.recall(flagged))
-        return [name, *counts, *rates, f"{active:,}" if backtest.active else "-"]
+        return [name, *counts, *rates, f"{flagged_by_active:,}" if backtest.active else "-"]
 
     customers = {account for result in backtest.rules.values() for account in result.customers}
-    return _align_columns(
-        [
-            ["Rule", "In scope", "Flagged", "Customers", "Precision", "Recall", "Active rules"],
-            *(
-                format_row(
-                    name,
-                    result.in_scope,
-                    result.flagged,
-                    len(result.customers),
-                    result.flagged_by_active,
-                )
-                for name, result in backtest.rules.items()
-            ),
-            format_row(
-                "All rules",
-                backtest.total.payments,
-                backtest.flagged,
-                len(customers),
-                backtest.flagged_by_active.payments,
-            ),
-        ]
+    header = ["Rule", "In scope", "Flagged", "Customers", "Precision", "Recall", "Active rules"]
+    rule_rows = [
+        format_row(
+            name, result.in_scope, result.flagged, len(result.customers), result.flagged_by_active
+        )
+        for name, result in backtest.rules.items()
+    ]
+    total_row = format_row(
+        "All rules",
+        backtest.total.payments,
+        backtest.flagged,
+        len(customers),
+        backtest.flagged_by_active.payments,
     )
+    return _align_columns([header, *rule_rows, total_row])
 
 
 def _format_comparison(backtest: Backtest) -> list[str]:
@@ -207,8 +210,9 @@ def _format_comparison(backtest: Backtest) -> list[str]:
     ]
     return [
         (
-            f"Compared with active version {backtest.active.version[:12]}: {format_count(backtest.added)} newly "
-            f"flagged, {format_count(backtest.removed)} no longer flagged."
+            f"Compared with active version {backtest.active.version[:12]}: "
+            f"{format_count(backtest.added)} newly flagged, "
+            f"{format_count(backtest.removed)} no longer flagged."
         ),
         f"Rules that differ: {', '.join(changes) or 'none'}.",
     ]

@@ -65,8 +65,8 @@ class RuleMonitor:
         for store in self._stores:
             try:
                 version = store.read_state().active
-                current = self.active.get(store.bank)
-                if version is not None and (current is None or current.version != version):
+                rule_set = self.active.get(store.bank)
+                if version is not None and (rule_set is None or rule_set.version != version):
                     self.active[store.bank] = store.load(version)
                     log.info("monitoring rules activated", bank=store.bank, version=version[:12])
                 self.errors.pop(store.bank, None)
@@ -84,14 +84,14 @@ class RuleMonitor:
         This replaces a call to `in_flight.features`. The payer's earlier in-flight payments count
         as settled, so simultaneous payments cannot evade a rule.
         """
-        rules = self.active.get(payment.bank)
-        hits = list[Hit]()
-        if rules is None or not any(rule.action == "hold" for rule in rules.rules):
+        rule_set = self.active.get(payment.bank)
+        hits: list[Hit] = []
+        if rule_set is None or not any(rule.action == "hold" for rule in rule_set.rules):
             return in_flight.compute_features(payment), False
 
         def collect_hold_hits(history: PaymentHistory, timed_payment: ObservedPayment) -> None:
             observation = Observation(history, timed_payment, "outgoing")
-            hits.extend(hit for hit in rules.find_hits(observation) if hit.rule.action == "hold")
+            hits.extend(hit for hit in rule_set.find_hits(observation) if hit.rule.action == "hold")
 
         features = in_flight.compute_features(payment, collect_hold_hits)
         if hits:
@@ -102,9 +102,11 @@ class RuleMonitor:
         """Queue the alerts for an ordered payment. `history` must not contain the payment yet."""
         hits: dict[tuple[int, str], Hit] = {}
         for bank in dict.fromkeys((payment.bank, payment.payee_bank)):
-            if (rules := self.active.get(bank)) is not None:
-                for observation in iter_observations(bank, history, payment):
-                    hits |= {(bank, hit.rule.name): hit for hit in rules.find_hits(observation)}
+            rule_set = self.active.get(bank)
+            if rule_set is None:
+                continue
+            for observation in iter_observations(bank, history, payment):
+                hits |= {(bank, hit.rule.name): hit for hit in rule_set.find_hits(observation)}
         if payment.went.is_new:
             # The reviewer needs the values that caused the hold, even if they have changed since.
             hold_hits = self._hold_hits.get((payment.payer, payment.digest_end)) or ()
@@ -151,11 +153,12 @@ def _build_alert(hit: Hit, payment: ObservedPayment) -> NewAlert:
         ("Rule action", rule.action),
         ("Rule version", hit.version[:12]),
     )
+    leg_suffix = f"/{payment.leg}" if payment.leg else ""
     return NewAlert(
         AlertSource.RULE,
         hit.bank,
         # The key omits the version, so rescoring under newer rules does not repeat an alert.
-        key=f"{payment.position}{f'/{payment.leg}' if payment.leg else ''} {rule.name}",
+        key=f"{payment.position}{leg_suffix} {rule.name}",
         title=rule.name,
         raised_ms=payment.time_ms,
         account=hit.customer,

@@ -55,23 +55,24 @@ def parse_quantity(text: str, unit: Unit, asset: Asset) -> int:
     """
     if unit is Unit.AMOUNT:
         try:
-            plain = normalize_amount(
-                text, asset.code, asset.decimals, infer_decimal_separator([(0, text)])
-            )
-            return parse_amount(plain, asset.decimals, minimum_minor=0)
+            separator = infer_decimal_separator([(0, text)])
+            decimal_text = normalize_amount(text, asset.code, asset.decimals, separator)
+            return parse_amount(decimal_text, asset.decimals, minimum_minor=0)
         except Refused as error:
             # Each threshold is read on its own, unlike the amounts of a payment file.
-            unrelated = ", and no other amount in the file shows which"
-            raise ValueError(error.detail.replace(unrelated, "")) from None
+            file_hint = ", and no other amount in the file shows which"
+            raise ValueError(error.detail.replace(file_hint, "")) from None
     if unit is Unit.DURATION:
         match = _DURATION.fullmatch(text.lower())
         if match and match[2] in _DURATION_UNITS:
-            return int(Decimal(match[1].replace(",", ".")) * _DURATION_UNITS[match[2]])
+            number, unit_name = match.group(1, 2)
+            return int(Decimal(number.replace(",", ".")) * _DURATION_UNITS[unit_name])
         raise ValueError(
             f"{text!r} is not a duration; write a number with minutes, hours, days or weeks, "
             f"such as {unit.value}"
         )
-    if match := (_PERCENT if unit is Unit.PERCENT else _COUNT).fullmatch(text.lower()):
+    pattern = _PERCENT if unit is Unit.PERCENT else _COUNT
+    if match := pattern.fullmatch(text.lower()):
         return int(match[1].replace(",", ""))
     expected = "a whole percentage" if unit is Unit.PERCENT else "a whole number"
     raise ValueError(f"{text!r} is not {expected}; write a value such as {unit.value}")
@@ -90,6 +91,10 @@ def format_quantity(value: int, unit: Unit, asset: Asset) -> str:
         (value % HOUR_MS // _MINUTE_MS, "minute"),
         (value % _MINUTE_MS // 1_000, "second"),
     ]
-    first = next((index for index, (count, _) in enumerate(parts) if count), 0)
-    largest_parts = [f"{n} {name}{'s' * (n != 1)}" for n, name in parts[first : first + 2] if n]
+    first_nonzero = next((index for index, (count, _) in enumerate(parts) if count), 0)
+    largest_parts = [
+        f"1 {name}" if count == 1 else f"{count} {name}s"
+        for count, name in parts[first_nonzero : first_nonzero + 2]
+        if count
+    ]
     return " ".join(largest_parts) or "0 seconds"

@@ -90,33 +90,34 @@ def parse_rules(content: bytes, source: str, decimals: Mapping[str, int]) -> Rul
     errors: list[tuple[int, str]] = []
     tables = list(iter_table_lines(text))
     lines = text.split("\n")
-    top_level_lines = {name: key_lines[""] for name, key_lines in reversed(tables)} | tables[0][1]
-    rows = _extract_rule_tables(document, top_level_lines, errors)
+    # Line numbers for error messages. The empty key stands for a table's header.
+    _, root_key_lines = tables[0]
+    first_header_lines = {name: key_lines[""] for name, key_lines in reversed(tables)}
+    top_level_lines = first_header_lines | root_key_lines
+    rule_tables = _extract_rule_tables(document, top_level_lines, errors)
     rule_key_lines = [key_lines for name, key_lines in tables if name == "rule"]
     rules = []
-    names = set[str]()
-    for index, row in enumerate(rows):
+    seen_names: set[str] = set()
+    for index, rule_table in enumerate(rule_tables):
         field_lines = (
             rule_key_lines[index]
             if index < len(rule_key_lines)
             else {"": top_level_lines.get("rule", 0)}
         )
-        reader = _RuleReader(row, field_lines, lines, errors)
+        reader = _RuleReader(rule_table, field_lines, lines, errors)
         rule = reader.parse_rule(decimals)
-        if rule.name and rule.name.casefold() in names:
+        if rule.name and rule.name.casefold() in seen_names:
             reader.record_error("name", f"another rule is already named {rule.name!r}; rename one")
-        names.add(rule.name.casefold())
-        if row.get("enabled", True):
+        seen_names.add(rule.name.casefold())
+        if rule_table.get("enabled", True):
             rules.append(rule)
     if errors:
         errors.sort(key=lambda error: error[0])
-        raise RuleFileError(
-            source,
-            [
-                f"line {line_number}: {message}" if line_number else message
-                for line_number, message in errors
-            ],
-        )
+        messages = [
+            f"line {line_number}: {message}" if line_number else message
+            for line_number, message in errors
+        ]
+        raise RuleFileError(source, messages)
     return RuleSet(int(document["bank"]), tuple(rules))
 
 
@@ -124,27 +125,28 @@ def _extract_rule_tables(
     document: Mapping[str, Any], top_level_lines: Mapping[str, int], errors: list[tuple[int, str]]
 ) -> list[dict[str, Any]]:
     """Check the top level of the file, and return its `[[rule]]` tables."""
+
+    def record_error(key: str, message: str) -> None:
+        errors.append((top_level_lines.get(key, 0), message))
+
     for name in document:
         if name in _FIELDS:
-            errors.append((top_level_lines.get(name, 0), f"{name} belongs below a [[rule]] header"))
+            record_error(name, f"{name} belongs below a [[rule]] header")
         elif name not in ("bank", "rule"):
             hint = _format_suggestion(name, ("bank", "rule"))
-            errors.append(
-                (top_level_lines.get(name, 0), f"unknown setting or table {name!r}{hint}")
-            )
+            record_error(name, f"unknown setting or table {name!r}{hint}")
     if not re.fullmatch(r"[0-9]{1,10}", str(document.get("bank"))):
-        message = "the file must start with your bank's number, such as bank = 2"
-        errors.append((top_level_lines.get("bank", 0), message))
-    rows = document.get("rule", [])
-    if not isinstance(rows, list) or not all(isinstance(row, dict) for row in rows):
-        errors.append(
-            (top_level_lines.get("rule", 0), "start each rule with [[rule]], in double brackets")
-        )
+        record_error("bank", "the file must start with your bank's number, such as bank = 2")
+    rule_tables = document.get("rule", [])
+    if not isinstance(rule_tables, list) or not all(
+        isinstance(table, dict) for table in rule_tables
+    ):
+        record_error("rule", "start each rule with [[rule]], in double brackets")
         return []
-    if len(rows) > RULES_MAX:
-        errors.append((0, f"the file has {len(rows)} rules, but the limit is {RULES_MAX}"))
+    if len(rule_tables) > RULES_MAX:
+        errors.append((0, f"the file has {len(rule_tables)} rules, but the limit is {RULES_MAX}"))
         return []
-    return rows
+    return rule_tables
 
 
 class _RuleReader:
@@ -202,7 +204,7 @@ class _RuleReader:
         if action == "hold" and scope.direction == "incoming":
             hint = 'only the payer\'s bank can hold a payment; use action = "alert"'
             self.record_error("action", f"an incoming payment cannot be held: {hint}")
-        code = min(scope.assets) if len(scope.assets) == 1 else ""
+        code = next(iter(scope.assets)) if len(scope.assets) == 1 else ""
         asset = Asset(code, decimals.get(code, asset_decimals(code)))
         conditions = self._parse_conditions(scope.direction, asset)
         return Rule(name, scope, conditions, action, " ".join(str(description).split()), asset)
@@ -214,10 +216,10 @@ class _RuleReader:
                 self.record_error(
                     "asset", f'{code!r} is not an asset code; write a code such as "USD"'
                 )
-        exempt = set()
+        exempt_accounts = set()
         for account in self._read_strings("exempt"):
             if match := _ACCOUNT.fullmatch(account.lower()):
-                exempt.add(bytes.fromhex(match[1]))
+                exempt_accounts.add(bytes.fromhex(match[1]))
             else:
                 self.record_error(
                     "exempt", f"{account!r} is not an account id of 40 hex digits", account
@@ -230,7 +232,7 @@ class _RuleReader:
                 _KINDS[kind] for kind in self._read_choices("counterparty", _KINDS)
             ),
             tiers=frozenset(map(int, self._read_choices("tier", ("0", "1", "2", "3")))),
-            exempt=frozenset(exempt),
+            exempt=frozenset(exempt_accounts),
         )
 
     def _read_strings(self, field: str) -> list[str]:
@@ -261,6 +263,7 @@ class _RuleReader:
         return values[0] if values else allowed[0]
 
     def _parse_conditions(self, direction: Direction, asset: Asset) -> tuple[Condition, ...]:
+        """Return the conditions in `when`, and record an error for each invalid one."""
         if "when" not in self._row:
             self.record_error(
                 "", 'the rule needs conditions, such as when = ["amount >= 2,500.00"]'
@@ -278,7 +281,8 @@ class _RuleReader:
                 self.record_error("when", str(error), text)
         variables = {condition.variable for condition in conditions}
         band_variables = sorted(name for name in variables if name.startswith("in_band_"))
-        if band_variables and "amount" not in variables and len(conditions) == len(texts):
+        are_all_parsed = len(conditions) == len(texts)
+        if band_variables and "amount" not in variables and are_all_parsed:
             reason = (
                 "counts payments that meet the rule's conditions on amount; add such a condition"
             )
@@ -296,43 +300,46 @@ def _parse_condition(text: str, direction: Direction, asset: Asset) -> Condition
     match = _CONDITION.fullmatch(" ".join(text.split()))
     if match is None:
         raise ValueError(
-            f'{text!r} is not a condition; write a variable, an operator and a value, such as "pair_age < 3 days"'
+            f"{text!r} is not a condition; write a variable, an operator and a value, "
+            'such as "pair_age < 3 days"'
         )
-    name = match[1].lower()
+    name_text, unknown_clause, operator_text, value_text = match.group(1, 2, 3, 4)
+    name = name_text.lower()
     if (variable := VARIABLES.get(name)) is None:
-        similar = " or ".join(get_close_matches(name, VARIABLES, 2))
+        suggestions = " or ".join(get_close_matches(name, VARIABLES, 2))
+        hint = f" (did you mean {suggestions}?)" if suggestions else ""
         raise ValueError(
-            f"unknown variable {name!r}{f' (did you mean {similar}?)' if similar else ''}; "
-            "`tallystick fraud rules variables` lists them all"
+            f"unknown variable {name!r}{hint}; `tallystick fraud rules variables` lists them all"
         )
     if variable.is_outgoing_only and direction == "incoming":
         raise ValueError(f'{name} is available only in rules with direction = "outgoing"')
-    if match[2]:
+    if unknown_clause:
         return Condition(name, IS_UNKNOWN)
-    if (operator := _SPELLINGS.get(match[3], match[3])) not in COMPARISONS:
+    operator = _SPELLINGS.get(operator_text, operator_text)
+    if operator not in COMPARISONS:
         raise ValueError(f"unknown operator {operator!r}; use one of {', '.join(COMPARISONS)}")
     if variable.unit is Unit.AMOUNT and not asset.code:
         raise ValueError(
             f'{name} is an amount, so the rule needs exactly one asset, such as asset = "USD"'
         )
-    return Condition(name, operator, parse_quantity(match[4], variable.unit, asset))
+    return Condition(name, operator, parse_quantity(value_text, variable.unit, asset))
 
 
 def _check_satisfiable(conditions: list[Condition], asset: Asset) -> None:
     """Raise `ValueError` if no value meets all conditions on the last condition's variable."""
     name = conditions[-1].variable
     variable = VARIABLES[name]
-    related = [condition for condition in conditions if condition.variable == name]
+    constraints = [condition for condition in conditions if condition.variable == name]
     # The conditions define an interval, so one of its end points meets them if any value does.
-    candidates = {condition.threshold + step for condition in related for step in (-1, 0, 1)}
-    possible = [
-        value for value in candidates if all(condition.matches(value) for condition in related)
+    candidates = {condition.threshold + step for condition in constraints for step in (-1, 0, 1)}
+    solutions = [
+        value for value in candidates if all(condition.matches(value) for condition in constraints)
     ]
-    if not possible:
+    if not solutions:
         raise ValueError(f"no value of {name} meets its conditions, so the rule can never match")
-    if variable.maximum is not None and min(possible) > variable.maximum:
-        largest = format_quantity(variable.maximum, variable.unit, asset)
-        raise ValueError(f"{name} is measured only up to {largest}; lower the threshold")
+    if variable.maximum is not None and min(solutions) > variable.maximum:
+        maximum_text = format_quantity(variable.maximum, variable.unit, asset)
+        raise ValueError(f"{name} is measured only up to {maximum_text}; lower the threshold")
 
 
 def _format_suggestion(value: str, allowed: Collection[str]) -> str:

@@ -109,13 +109,12 @@ class RuleStore:
         # The random value makes each proposal a new version with its own author. Otherwise one
         # officer could propose and activate a colleague's old draft. It also prevents guessing
         # thresholds from the hash.
-        stored = (
-            f"{read_toml(content)[1].rstrip()}\n\n# Proposal {secrets.token_hex(16)}\n".encode()
-        )
-        self._parse_for_bank(stored, source)
-        version = sha256(stored).hexdigest()
+        _, text = read_toml(content)
+        proposal = f"{text.rstrip()}\n\n# Proposal {secrets.token_hex(16)}\n".encode()
+        self._parse_for_bank(proposal, source)
+        version = sha256(proposal).hexdigest()
         self.folder.mkdir(mode=0o770, parents=True, exist_ok=True)
-        write_output(self.path(version), stored)
+        write_output(self.path(version), proposal)
         self._record_decision("made", version, signer_name, signer)
         return version
 

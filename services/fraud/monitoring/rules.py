@@ -116,11 +116,14 @@ class RuleSet:
     version: str = ""
     """The hash of the proposed file, or empty for a draft."""
 
-    def find_hits(self, seen: Observation) -> Iterator["Hit"]:
+    def find_hits(self, observation: Observation) -> Iterator["Hit"]:
         """Yield a hit for each rule that matches."""
         for rule in self.rules:
-            if rule.scope.includes(seen) and (values := rule.evaluate(seen)) is not None:
-                yield Hit(self.bank, self.version, rule, seen.customer, values)
+            if (
+                rule.scope.includes(observation)
+                and (values := rule.evaluate(observation)) is not None
+            ):
+                yield Hit(self.bank, self.version, rule, observation.customer, values)
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,8 +139,8 @@ class Hit:
     def reasons(self) -> tuple[str, ...]:
         """Return one sentence per variable, with its observed value and the rule's thresholds."""
         asset = self.rule.asset
-        observed = {}
-        required = dict[str, list[str]]()
+        observed_values = {}
+        requirements: dict[str, list[str]] = {}
         for condition, value in zip(self.rule.conditions, self.values, strict=True):
             variable = VARIABLES[condition.variable]
             if condition.operator == IS_UNKNOWN:
@@ -145,12 +148,13 @@ class Hit:
             else:
                 value_text = format_quantity(value, variable.unit, asset)
                 threshold = format_quantity(condition.threshold, variable.unit, asset)
-                requirement = f"{COMPARISONS[condition.operator][1]} {threshold}"
-            observed[variable.label] = value_text
-            required.setdefault(variable.label, []).append(requirement)
+                _, operator_text = COMPARISONS[condition.operator]
+                requirement = f"{operator_text} {threshold}"
+            observed_values[variable.label] = value_text
+            requirements.setdefault(variable.label, []).append(requirement)
         return tuple(
-            f"{label}: {value_text} (rule: {' and '.join(required[label])})"
-            for label, value_text in observed.items()
+            f"{label}: {value_text} (rule: {' and '.join(requirements[label])})"
+            for label, value_text in observed_values.items()
         )
 
 

@@ -135,11 +135,14 @@ def _get_counterparties(observation: Observation, direction: Direction) -> Count
 
 
 def _make_counterparty_reader(direction: Direction, days: int, *, only_new: bool) -> Reader:
+    """Return a reader that counts the active or the new counterparties of the last `days` days."""
+
     def read(observation: Observation, _: InBand) -> int:
         now_ms = observation.payment.time_ms
         counterparties = _get_counterparties(observation, direction)
         if direction == observation.direction:
-            first_ms = counterparties.get(observation.counterparty, (now_ms,))[0]
+            # Include the current payment, which is not in the history yet.
+            first_ms, _last_ms = counterparties.get(observation.counterparty, (now_ms, now_ms))
             counterparties = counterparties | {observation.counterparty: (first_ms, now_ms)}
         since_ms = now_ms - days * DAY_MS
         return sum(
@@ -172,6 +175,7 @@ def _elapsed_ms(observation: Observation, event_ms: int) -> int:
 
 
 def _read_dormancy(observation: Observation, _: InBand) -> int:
+    """Return how long the account was recently inactive, in milliseconds of whole days."""
     features = observation.features
     activity = observation.activity
     started_ms = observation.history.started_ms
@@ -227,6 +231,7 @@ _WINDOWS: Final = (("24h", 1, "24 hours"), ("7d", 7, "7 days"), ("30d", DAYS - 1
 
 
 def _build_window_variables(suffix: str, days: int, window_label: str) -> dict[str, Variable]:
+    """Return the rule variables that look back `days` days, by name."""
     variables = {
         f"sent_{suffix}": Variable(f"Sent in {window_label}", Unit.AMOUNT, _make_sent_reader(days)),
         f"received_{suffix}": Variable(
@@ -236,15 +241,15 @@ def _build_window_variables(suffix: str, days: int, window_label: str) -> dict[s
             f"Sent as a share of received in {window_label}",
             Unit.PERCENT,
             _make_passed_on_reader(days),
-            False,
-            PERCENT_MAX,
+            is_outgoing_only=False,
+            maximum=PERCENT_MAX,
         ),
         f"in_band_{suffix}": Variable(
             f"Payments in the rule's amount range in {window_label}",
             Unit.COUNT,
             _make_in_band_reader(days),
-            False,
-            RECENT_PAYMENTS_MAX + 1,
+            is_outgoing_only=False,
+            maximum=RECENT_PAYMENTS_MAX + 1,
         ),
     }
     sides: tuple[tuple[str, Direction], ...] = (("payees", "outgoing"), ("payers", "incoming"))
@@ -252,7 +257,11 @@ def _build_window_variables(suffix: str, days: int, window_label: str) -> dict[s
         for prefix, adjective in (("", "Distinct"), ("new_", "New")):
             read = _make_counterparty_reader(direction, days, only_new=bool(prefix))
             variables[f"{prefix}{noun}_{suffix}"] = Variable(
-                f"{adjective} {noun} in {window_label}", Unit.COUNT, read, False, COUNTERPARTIES_MAX
+                f"{adjective} {noun} in {window_label}",
+                Unit.COUNT,
+                read,
+                is_outgoing_only=False,
+                maximum=COUNTERPARTIES_MAX,
             )
     return variables
 

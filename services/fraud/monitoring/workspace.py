@@ -139,8 +139,8 @@ class Workspace:
         for rule in draft.rules:
             if unknown_assets := rule.scope.assets - known_assets:
                 raise OperationalError(
-                    f"rule {rule.name}: the network has no asset {min(unknown_assets)}; its assets are "
-                    f"{', '.join(sorted(known_assets))}"
+                    f"rule {rule.name}: the network has no asset {min(unknown_assets)}; "
+                    f"its assets are {', '.join(sorted(known_assets))}"
                 )
 
     def _run_query(self, query: Callable[[Books], Awaitable[T]]) -> T:

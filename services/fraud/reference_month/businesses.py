@@ -18,26 +18,26 @@ def add_payroll(town: SimulatedTown) -> dict[int, float]:
     rng = town.rng
     incomes = {person: rng.log_normal(3700, 0.55) for person in town.residents + town.newcomers}
     employers = town.employers + town.utilities + town.dealers + town.shops
-    staff: dict[int, list[int]] = {}
+    staff_by_employer: dict[int, list[int]] = {}
     for person in incomes:
         if rng.chance(0.92):
-            staff.setdefault(rng.choose_popular(employers), []).append(person)
-    for employer, employees in staff.items():
-        if rng.chance(0.65):
-            days = list(range(rng.choice((0, 7)), TOTAL_DAYS, 14))
-            share = 12 / 26
+            staff_by_employer.setdefault(rng.choose_popular(employers), []).append(person)
+    for employer, employees in staff_by_employer.items():
+        if rng.chance(0.65):  # paid every two weeks, 26 times a year
+            paydays = list(range(rng.choice((0, 7)), TOTAL_DAYS, 14))
+            income_share = 12 / 26
         else:
-            days = monthly_days(rng.choice((1, 15, 25, 28)))
-            share = 1.0
+            paydays = monthly_days(rng.choice((1, 15, 25, 28)))
+            income_share = 1.0
         hours = rng.choice((BATCH, OFFICE))
         spread = rng.choice((0.0, 0.0, 0.12))
-        for day in days:
-            time = random_time(rng, nearest_business_day(day), hours)
+        for day in paydays:
+            time_ms = random_time(rng, nearest_business_day(day), hours)
             for person in employees:
-                time += rng.integer(20, 2000)
+                time_ms += rng.integer(20, 2000)
                 bonus = rng.uniform(1.3, 3.0) if rng.chance(0.02) else 1.0
-                amount = int(rng.log_normal(incomes[person] * share * bonus, spread) * 100)
-                town.pay(time, employer, person, amount, "salary")
+                amount = int(rng.log_normal(incomes[person] * income_share * bonus, spread) * 100)
+                town.pay(time_ms, employer, person, amount, "salary")
     return incomes
 
 
@@ -52,11 +52,11 @@ def add_trade(town: SimulatedTown) -> None:
         _add_invoices(town, business)
     merchants = town.shops + town.online_merchants + town.new_merchants
     receipts = {merchant: [0] * TOTAL_DAYS for merchant in merchants}
-    for time, payer, payee, amount, _, _ in tuple(town.transfers):
+    for time_ms, payer, payee, amount, _, _ in tuple(town.transfers):
         if payee in receipts:
-            receipts[payee][day_index(time)] += amount
+            receipts[payee][day_index(time_ms)] += amount
             if rng.chance(0.012):
-                refund_ms = random_time(rng, day_index(time) + rng.integer(1, 12), OFFICE)
+                refund_ms = random_time(rng, day_index(time_ms) + rng.integer(1, 12), OFFICE)
                 town.pay(refund_ms, payee, payer, amount, "refund")
     for merchant, daily_minor in receipts.items():
         _forward_receipts(town, merchant, daily_minor)
@@ -79,37 +79,34 @@ def _add_agency_payments(town: SimulatedTown, agency: int) -> None:
     suppliers = rng.sample(town.suppliers, 5)
     commission = rng.uniform(0.02, 0.12)
     for day in rng.event_days(rng.log_normal(0.7, 0.4), 0, TOTAL_DAYS):
-        time = random_time(rng, day)
+        time_ms = random_time(rng, day)
         amount = rng.billed_amount(rng.log_normal(750, 1.0))
-        town.pay(time, rng.choice(town.residents), agency, amount, "agency")
+        town.pay(time_ms, rng.choice(town.residents), agency, amount, "agency")
         net_minor = int(amount * (1 - commission))
-        town.pay(
-            random_time_after(rng, time, 150),
-            agency,
-            rng.choose_popular(suppliers),
-            net_minor,
-            "agency",
-        )
+        forward_ms = random_time_after(rng, time_ms, 150)
+        supplier = rng.choose_popular(suppliers)
+        town.pay(forward_ms, agency, supplier, net_minor, "agency")
 
 
 def _add_invoices(town: SimulatedTown, business: int) -> None:
+    """Add a business's invoice payments, most of which go to its regular suppliers."""
     rng = town.rng
     regular_suppliers = rng.sample(town.suppliers, rng.integer(3, 8))
-    median = rng.log_normal(2600, 0.6)
-    for day in rng.event_days(rng.log_normal(0.5, 0.5), town.first_day(business), TOTAL_DAYS):
+    median_dollars = rng.log_normal(2600, 0.6)
+    invoices_per_day = rng.log_normal(0.5, 0.5)
+    for day in rng.event_days(invoices_per_day, town.first_day(business), TOTAL_DAYS):
         if rng.chance(0.86):
             payee = rng.choose_popular(regular_suppliers)
         else:  # a new supplier or a self-employed contractor
             payee = rng.choice(rng.choice((town.suppliers, town.dealers, town.residents)))
-        dollars = rng.log_normal(median, 1.1)
+        dollars = rng.log_normal(median_dollars, 1.1)
         if dollars > 10_000 and rng.chance(0.3):  # two instalments within an approval limit
             dollars = rng.uniform(8000, 9990)
-            time = random_time(rng, nearest_business_day(day + rng.integer(2, 14)), OFFICE)
-            town.pay(time, business, payee, rng.typed_amount(dollars), "invoice")
+            instalment_ms = random_time(rng, nearest_business_day(day + rng.integer(2, 14)), OFFICE)
+            town.pay(instalment_ms, business, payee, rng.typed_amount(dollars), "invoice")
         amount = rng.typed_amount(dollars) if rng.chance(0.45) else rng.billed_amount(dollars)
-        town.pay(
-            random_time(rng, nearest_business_day(day), OFFICE), business, payee, amount, "invoice"
-        )
+        time_ms = random_time(rng, nearest_business_day(day), OFFICE)
+        town.pay(time_ms, business, payee, amount, "invoice")
 
 
 def _forward_receipts(town: SimulatedTown, merchant: int, daily_minor: list[int]) -> None:

@@ -53,13 +53,9 @@ class _Case:
         if rng.chance(0.6):  # ordinary purchases make the account look established
             for cover_day in rng.event_days(0.1, town.first_day(account), TOTAL_DAYS):
                 amount = rng.billed_amount(rng.log_normal(28, 0.9))
-                town.pay(
-                    random_time(rng, cover_day),
-                    account,
-                    rng.choose_popular(town.shops),
-                    amount,
-                    "shop",
-                )
+                time_ms = random_time(rng, cover_day)
+                shop = rng.choose_popular(town.shops)
+                town.pay(time_ms, account, shop, amount, "shop")
         return account
 
     def cash_out(self, time_ms: int, account: int, amount_minor: int, probability: float) -> None:
@@ -73,18 +69,18 @@ class _Case:
     def drain_account(self, victim: int, median_dollars: float) -> None:
         """Empty an account within minutes or over days, sometimes after a small trial payment."""
         rng = self.rng
-        day = self.pick_start_day(2)
-        time = random_time(rng, day, LATE if rng.chance(0.35) else WAKING)
+        day = self.pick_start_day(days_needed=2)
+        time_ms = random_time(rng, day, LATE if rng.chance(0.35) else WAKING)
         payees = [self.pick_receiving_account(day) for _ in range(rng.choose_popular((1, 2, 3)))]
         pace_minutes = rng.choice((4, 12, 45, 900))
         if rng.chance(0.35):
-            self.pay(time, victim, payees[0], rng.typed_amount(rng.log_normal(4, 1.0)))
+            self.pay(time_ms, victim, payees[0], rng.typed_amount(rng.log_normal(4, 1.0)))
         for _ in range(rng.integer(1, 5)):
-            time = random_time_after(rng, time, pace_minutes)
+            time_ms = random_time_after(rng, time_ms, pace_minutes)
             payee = rng.choice(payees)
             amount = rng.typed_amount(rng.log_normal(median_dollars, 0.5))
-            self.pay(time, victim, payee, amount)
-            self.cash_out(time, payee, amount, 0.15)
+            self.pay(time_ms, victim, payee, amount)
+            self.cash_out(time_ms, payee, amount, probability=0.15)
 
 
 def _build_account_takeover(case: _Case) -> None:
@@ -107,102 +103,101 @@ def _build_dormant_takeover(case: _Case) -> None:
 def _build_purchase_scam(case: _Case) -> None:
     """Many buyers pay one new seller for goods that never arrive."""
     rng = case.rng
-    duration = rng.integer(2, 12)
-    start = case.pick_start_day(duration)
-    seller = case.pick_receiving_account(start, 0.35)
-    median = rng.log_normal(120, 0.8)
-    round_amount = (
-        rng.billed_amount if case.town.holders[seller].kind == "business" else rng.typed_amount
-    )
-    latest_ms = total = 0
+    duration_days = rng.integer(2, 12)
+    start_day = case.pick_start_day(duration_days)
+    seller = case.pick_receiving_account(start_day, business_share=0.35)
+    median_dollars = rng.log_normal(120, 0.8)
+    is_business = case.town.holders[seller].kind == "business"
+    round_amount = rng.billed_amount if is_business else rng.typed_amount
+    latest_ms = total_minor = 0
     for victim in rng.sample(case.town.residents, rng.integer(5, 18)):
-        time = random_time(rng, start + rng.integer(0, duration - 1))
-        amount = round_amount(rng.log_normal(median, 0.5))
-        case.pay(time, victim, seller, amount)
-        latest_ms = max(latest_ms, time)
-        total = total + amount
-    case.cash_out(latest_ms, seller, total, 0.6)
+        time_ms = random_time(rng, start_day + rng.integer(0, duration_days - 1))
+        amount = round_amount(rng.log_normal(median_dollars, 0.5))
+        case.pay(time_ms, victim, seller, amount)
+        latest_ms = max(latest_ms, time_ms)
+        total_minor += amount
+    case.cash_out(latest_ms, seller, total_minor, probability=0.6)
 
 
 def _build_romance_scam(case: _Case) -> None:
     """A victim sends growing sums to one payee over several weeks."""
     rng = case.rng
-    day = case.pick_start_day(21)
+    day = case.pick_start_day(days_needed=21)
     victim = rng.choice(case.town.residents)
-    payee = case.pick_receiving_account(day, 0.0)
+    payee = case.pick_receiving_account(day, business_share=0.0)
     dollars = rng.log_normal(90, 0.7)
     growth = rng.uniform(1.25, 1.8)
     for _ in range(rng.integer(4, 8)):
-        time = random_time(rng, day)
+        time_ms = random_time(rng, day)
         amount = rng.typed_amount(rng.log_normal(dollars, 0.25))
-        case.pay(time, victim, payee, amount)
-        case.cash_out(time, payee, amount, 0.1)
-        day = day + rng.integer(2, 6)
-        dollars = dollars * growth
+        case.pay(time_ms, victim, payee, amount)
+        case.cash_out(time_ms, payee, amount, probability=0.1)
+        day += rng.integer(2, 6)
+        dollars *= growth
 
 
 def _build_investment_scam(case: _Case) -> None:
     """Victims make a trial deposit, may receive a false return, and then deposit more."""
     rng = case.rng
-    start = case.pick_start_day(18)
-    platform = case.pick_receiving_account(start, 0.7)
+    start_day = case.pick_start_day(days_needed=18)
+    platform = case.pick_receiving_account(start_day, business_share=0.7)
     for victim in rng.sample(case.town.residents, rng.integer(1, 3)):
-        day = start + rng.integer(0, 7)
+        day = start_day + rng.integer(0, 7)
         dollars = rng.log_normal(350, 0.6)
         payee = platform
-        for deposit in range(rng.integer(2, 4)):
-            time = random_time(rng, day)
+        for deposit_index in range(rng.integer(2, 4)):
+            time_ms = random_time(rng, day)
             amount = rng.typed_amount(dollars)
-            case.pay(time, victim, payee, amount)
-            case.cash_out(time, payee, amount, 0.15)
-            if deposit == 0 and rng.chance(0.4):
+            case.pay(time_ms, victim, payee, amount)
+            case.cash_out(time_ms, payee, amount, probability=0.15)
+            if deposit_index == 0 and rng.chance(0.4):
                 profit = rng.typed_amount(dollars * rng.uniform(0.1, 0.4))
                 case.pay(random_time(rng, day + 1), payee, victim, profit)
-            day = day + rng.integer(2, 7)
-            dollars = dollars * rng.uniform(1.4, 3.6)
+            day += rng.integer(2, 7)
+            dollars *= rng.uniform(1.4, 3.6)
             if rng.chance(0.2):
-                payee = case.pick_receiving_account(day, 0.7)
+                payee = case.pick_receiving_account(day, business_share=0.7)
 
 
 def _build_impersonation(case: _Case) -> None:
     """A false invoice, or a caller posing as the bank, directs a large sum to a new payee."""
     town, rng = case.town, case.rng
-    day = case.pick_start_day(1)
+    day = case.pick_start_day(days_needed=1)
     if rng.chance(0.5):
         day = nearest_business_day(day)
         victim = rng.choice(town.employers + town.dealers)
-        payee = case.pick_receiving_account(day, 0.7)
-        time = random_time(rng, day, OFFICE)
+        payee = case.pick_receiving_account(day, business_share=0.7)
+        time_ms = random_time(rng, day, OFFICE)
         amount = rng.billed_amount(rng.log_normal(11_000, 0.8))
     else:
         victim = rng.choice(town.residents)
         payee = case.pick_receiving_account(day)
-        time = random_time(rng, day)
+        time_ms = random_time(rng, day)
         amount = rng.typed_amount(rng.log_normal(3500, 0.8))
-    case.pay(time, victim, payee, amount)
+    case.pay(time_ms, victim, payee, amount)
     if rng.chance(0.25):
         second_amount = rng.typed_amount(amount * rng.uniform(0.3, 1.1) / 100)
-        case.pay(random_time_after(rng, time, 60), victim, payee, second_amount)
-    case.cash_out(time, payee, amount, 0.35)
+        case.pay(random_time_after(rng, time_ms, 60), victim, payee, second_amount)
+    case.cash_out(time_ms, payee, amount, probability=0.35)
 
 
 def _build_mule_chain(case: _Case) -> None:
     """Stolen funds pass through one to three accounts, each of which keeps a commission."""
     town, rng = case.town, case.rng
-    day = case.pick_start_day(8)
+    day = case.pick_start_day(days_needed=8)
     chain = [case.pick_receiving_account(day) for _ in range(rng.choose_popular((1, 2, 3)))]
     chain.append(
         rng.choice(town.exchanges) if rng.chance(0.6) else case.pick_receiving_account(day)
     )
-    median = rng.log_normal(1100, 0.7)
+    median_dollars = rng.log_normal(1100, 0.7)
     pace_minutes = rng.choice((15, 60, 240, 900))
     for _ in range(rng.integer(2, 4)):
-        time = random_time(rng, day)
+        time_ms = random_time(rng, day)
         payer = rng.choice(town.residents)
-        dollars = rng.log_normal(median, 0.5)
+        dollars = rng.log_normal(median_dollars, 0.5)
         for payee in chain:
-            case.pay(time, payer, payee, rng.typed_amount(dollars))
-            time = random_time_after(rng, time, pace_minutes)
+            case.pay(time_ms, payer, payee, rng.typed_amount(dollars))
+            time_ms = random_time_after(rng, time_ms, pace_minutes)
             payer = payee
             dollars *= rng.uniform(0.88, 0.99)
         day += rng.integer(0, 4)
@@ -211,17 +206,22 @@ def _build_mule_chain(case: _Case) -> None:
 def _build_structuring(case: _Case) -> None:
     """A large sum moves in parts, each just below the reporting threshold."""
     town, rng = case.town, case.rng
-    day = case.pick_start_day(9)
+    day = case.pick_start_day(days_needed=9)
     payer = rng.choice(town.shops + town.dealers if rng.chance(0.4) else town.residents)
-    payees = [case.pick_receiving_account(day, 0.4) for _ in range(rng.choose_popular((1, 2, 3)))]
-    lowest = rng.choice((8000, 9000, 9500))
-    longest_gap = rng.integer(1, 4)
-    time = random_time(rng, day)
+    payee_count = rng.choose_popular((1, 2, 3))
+    payees = [case.pick_receiving_account(day, business_share=0.4) for _ in range(payee_count)]
+    min_dollars = rng.choice((8000, 9000, 9500))
+    max_gap_days = rng.integer(1, 4)
+    time_ms = random_time(rng, day)
     for _ in range(rng.integer(3, 7)):
-        amount = rng.typed_amount(rng.uniform(lowest, REPORTING_THRESHOLD_MINOR / 100 - 30))
-        case.pay(time, payer, rng.choice(payees), amount)
-        gap = rng.integer(0, longest_gap)
-        time = random_time(rng, day_index(time) + gap) if gap else random_time_after(rng, time, 90)
+        amount = rng.typed_amount(rng.uniform(min_dollars, REPORTING_THRESHOLD_MINOR / 100 - 30))
+        case.pay(time_ms, payer, rng.choice(payees), amount)
+        gap_days = rng.integer(0, max_gap_days)
+        time_ms = (
+            random_time(rng, day_index(time_ms) + gap_days)
+            if gap_days
+            else random_time_after(rng, time_ms, 90)
+        )
 
 
 class _Pattern(NamedTuple):
@@ -246,15 +246,16 @@ _PATTERNS = (
 def add_fraud(town: SimulatedTown) -> None:
     """Add cases until they make up 0.6 % of the test month's payments."""
     legitimate_count = sum(transfer.time_ms >= TEST_START_MS for transfer in town.transfers)
-    remaining = round(legitimate_count * FRAUD_PER_THOUSAND / (1000 - FRAUD_PER_THOUSAND))
+    remaining_count = round(legitimate_count * FRAUD_PER_THOUSAND / (1000 - FRAUD_PER_THOUSAND))
     counts = dict.fromkeys(_PATTERNS, 0)
     case_number = 0
-    while remaining:
-        candidates = [pattern for pattern in _PATTERNS if pattern.payments_min <= remaining]
+    while remaining_count:
+        candidates = [pattern for pattern in _PATTERNS if pattern.payments_min <= remaining_count]
+        # Take the pattern that is furthest below its target share.
         pattern = min(candidates, key=lambda candidate: counts[candidate] / candidate.percent)
         case = _Case(town)
         pattern.build(case)
-        transfers = sorted(case.transfers)[:remaining]
+        transfers = sorted(case.transfers)[:remaining_count]
         if len(transfers) < pattern.payments_min:
             continue
         case_number += 1
@@ -263,4 +264,4 @@ def add_fraud(town: SimulatedTown) -> None:
             for transfer in transfers
         )
         counts[pattern] += len(transfers)
-        remaining -= len(transfers)
+        remaining_count -= len(transfers)

@@ -52,19 +52,20 @@ def generate_month(*, seed: int = DEFAULT_SEED, scale: float = 1.0) -> Month:
 def _build_accounts(town: SimulatedTown) -> list[Account]:
     """Fund each account's deepest shortfall plus a reserve. Shuffled ids conceal the roles."""
     count = len(town.holders)
-    balances, lowest = [0] * count, [0] * count
-    for _, payer, payee, amount, _, _ in town.transfers:
-        balances[payer] -= amount
-        balances[payee] += amount
-        lowest[payer] = min(lowest[payer], balances[payer])
+    balances = [0] * count
+    lowest_balances = [0] * count
+    for transfer in town.transfers:
+        payer = transfer.payer
+        balances[payer] -= transfer.amount_minor
+        balances[transfer.payee] += transfer.amount_minor
+        lowest_balances[payer] = min(lowest_balances[payer], balances[payer])
     numbers = town.rng.sample(range(1, count + 1), count)
     accounts = []
-    for (bank, kind, name, opened_ms), number, lowest_minor in zip(
-        town.holders, numbers, lowest, strict=True
-    ):
-        reserve = int(town.rng.log_normal(150_000 if kind == "person" else 2_000_000, 1.0))
+    for holder, number, lowest_minor in zip(town.holders, numbers, lowest_balances, strict=True):
+        bank, kind, name, opened_ms = holder
+        reserve_minor = int(town.rng.log_normal(150_000 if kind == "person" else 2_000_000, 1.0))
         accounts.append(
-            Account(f"a{number:04}", bank, kind, name, opened_ms, reserve - lowest_minor)
+            Account(f"a{number:04}", bank, kind, name, opened_ms, reserve_minor - lowest_minor)
         )
     return accounts
 
@@ -72,22 +73,23 @@ def _build_accounts(town: SimulatedTown) -> list[Account]:
 def _build_payments(town: SimulatedTown, accounts: list[Account]) -> tuple[Payment, ...]:
     """Number the payments in time order, so that an id reveals nothing about the label."""
     payments = []
-    for number, (time_ms, source, target, amount, pattern, case) in enumerate(town.transfers, 1):
-        payer, payee = accounts[source], accounts[target]
+    for number, transfer in enumerate(town.transfers, start=1):
+        payer = accounts[transfer.payer]
+        payee = accounts[transfer.payee]
         payments.append(
             Payment(
-                time_ms,
-                f"p{number:06}",
-                payer.id,
-                payee.id,
-                payer.bank,
-                payee.bank,
-                payer.kind,
-                payee.kind,
-                amount,
-                bool(case),
-                pattern,
-                case,
+                time_ms=transfer.time_ms,
+                id=f"p{number:06}",
+                payer=payer.id,
+                payee=payee.id,
+                payer_bank=payer.bank,
+                payee_bank=payee.bank,
+                payer_kind=payer.kind,
+                payee_kind=payee.kind,
+                amount_minor=transfer.amount_minor,
+                is_fraud=bool(transfer.case),
+                pattern=transfer.pattern,
+                case=transfer.case,
             )
         )
     return tuple(payments)

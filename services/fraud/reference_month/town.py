@@ -59,9 +59,8 @@ class SimulatedTown:
         self.shops = self._open_accounts("business", 75)
         self.online_merchants = self._open_accounts("business", 35)
         self.new_merchants = self._open_accounts("business", 12, new=True)
-        self.suppliers = self._open_accounts("business", 45) + self._open_accounts(
-            "business", 6, new=True
-        )
+        self.suppliers = self._open_accounts("business", 45)
+        self.suppliers += self._open_accounts("business", 6, new=True)
         self.employers = self._open_accounts("business", 30)
         self.dealers = self._open_accounts("business", 14)  # vehicles, building work and travel
         self.agencies = self._open_accounts("business", 8)  # collect money on behalf of suppliers

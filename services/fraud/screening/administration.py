@@ -35,10 +35,10 @@ class BankStatus(NamedTuple):
         """Return why the directory is not known to be screened against the lists, or ""."""
         if not any(version.has_names for version in self.lists):
             return "No list is in force. Import one with `tallystick fraud screening import`."
-        if restored := [version.name for version in self.lists if version.needs_import]:
+        if stale_lists := [version.name for version in self.lists if version.needs_import]:
             return (
                 "The database was restored from a backup. No payment is attested as clear until "
-                f"you import these lists again: {', '.join(restored)}."
+                f"you import these lists again: {', '.join(stale_lists)}."
             )
         if self.progress is None or now_ms - self.progress.reported_ms > SILENT_MS:
             return "The fraud service is not screening. Start it with `tallystick fraud run`."
@@ -89,7 +89,8 @@ async def search_lists(
     """
     if not any(map(str.isalnum, text)):
         raise OperationalError("the name must contain a letter or a digit")
-    if not (versions := await books.database.read(list_versions, bank)):
+    versions = await books.database.read(list_versions, bank)
+    if not versions:
         raise OperationalError(f"bank {bank} has no sanctions list; import one first")
     lists = await load_lists(books.database, versions, threshold)
     party = ScreenedParty(

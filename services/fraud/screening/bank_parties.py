@@ -74,28 +74,30 @@ def read_payment_parties(
         account for payment in payments for account in (payment.payer, *payment.counterparties)
     }
     accounts -= {account for account, holder in holders.load(accounts).items() if holder.is_shared}
-    marks = {party.mark for group in request_parties.values() for party in group if party.mark}
-    marks.update(map(account_mark, accounts))
-    by_mark = _find_directory_parties(
-        snapshot, vault, bank, marks, holders, reuse or EntryReuse({})
+    identifiers = {
+        party.mark for group in request_parties.values() for party in group if party.mark
+    }
+    identifiers.update(map(account_mark, accounts))
+    parties_by_identifier = _find_directory_parties(
+        snapshot, vault, bank, identifiers, holders, reuse or EntryReuse({})
     )
     # Removing or renaming a directory entry must not lift a hit that nobody has cleared.
     for hit in list_uncleared_hits(connection, vault, bank, accounts):
-        by_mark[account_mark(hit.party.account or b"")].append(hit.party)
+        parties_by_identifier[account_mark(hit.party.account or b"")].append(hit.party)
     results = []
     for key, payment in zip(keys, payments, strict=True):
         message_parties = request_parties.get(key, ())
-        lookup_marks = (
+        payment_identifiers = (
             *map(account_mark, (payment.payer, *payment.counterparties)),
             *(party.mark for party in message_parties),
         )
-        results.append(
-            list(
-                dict.fromkeys(
-                    [*(party for mark in lookup_marks for party in by_mark[mark]), *message_parties]
-                )
-            )
-        )
+        directory_parties = [
+            party
+            for identifier in payment_identifiers
+            for party in parties_by_identifier[identifier]
+        ]
+        unique_parties = dict.fromkeys([*directory_parties, *message_parties])
+        results.append(list(unique_parties))
     return results
 
 
@@ -103,27 +105,36 @@ def _find_directory_parties(
     snapshot: ReadSnapshot,
     vault: Vault,
     bank: int,
-    marks: Collection[str],
+    identifiers: Collection[str],
     holders: AccountHolders,
     reuse: EntryReuse,
 ) -> defaultdict[str, list[ScreenedParty]]:
     """Return the parties of the current directory entries for each identifier, newest first."""
-    ids_by_mark = payee_directory.find_entry_ids(snapshot.connection, vault, bank, marks)
-    ids = {entry_id for group in ids_by_mark.values() for entry_id in group}
-    clear = {entry_id: account for entry_id in ids if (account := reuse.clear.get(entry_id))}
-    entries = payee_directory.fetch_entries(snapshot.connection, vault, list(ids - clear.keys()))
+    ids_by_identifier = payee_directory.find_entry_ids(
+        snapshot.connection, vault, bank, identifiers
+    )
+    entry_ids = {entry_id for group in ids_by_identifier.values() for entry_id in group}
+    # Entries that are already known to be clear need not be decrypted.
+    clear_accounts = {
+        entry_id: account for entry_id in entry_ids if (account := reuse.clear.get(entry_id))
+    }
+    entries = payee_directory.fetch_entries(
+        snapshot.connection, vault, list(entry_ids - clear_accounts.keys())
+    )
     parties = {}
     for entry, party in zip(entries, _build_parties(holders, bank, entries), strict=True):
         parties[entry.id] = party
         reuse.decrypted[entry.id] = entry.payee.account, party
-    accounts = holders.load(clear.values())
-    for entry_id, account in clear.items():
-        is_shared = account in accounts and accounts[account].is_shared
+    holder_by_account = holders.load(clear_accounts.values())
+    for entry_id, account in clear_accounts.items():
+        is_shared = account in holder_by_account and holder_by_account[account].is_shared
         parties[entry_id] = ScreenedParty("", KNOWN_CLEAR, account=None if is_shared else account)
-    by_mark = defaultdict(list)
-    for mark, group in ids_by_mark.items():
-        by_mark[mark] = [parties[id_] for id_ in sorted(group, reverse=True) if id_ in parties]
-    return by_mark
+    parties_by_identifier = defaultdict(list)
+    for identifier, group in ids_by_identifier.items():
+        parties_by_identifier[identifier] = [
+            parties[id_] for id_ in sorted(group, reverse=True) if id_ in parties
+        ]
+    return parties_by_identifier
 
 
 def read_directory_page(
@@ -154,15 +165,17 @@ def read_recent_entry_ids(
 
     Ids start with their writer's clock, so an entry can become visible after one with a higher id.
     """
-    ids = select(PAYEES.c.id).filter_by(owner=bank)
-    newest = connection.scalar(ids.order_by(PAYEES.c.id.desc()).limit(1))
-    if newest is None:
+    ids_query = select(PAYEES.c.id).filter_by(owner=bank)
+    newest_id = connection.scalar(ids_query.order_by(PAYEES.c.id.desc()).limit(1))
+    if newest_id is None:
         return None
-    recent = ids.where(PAYEES.c.id >= max(0, int.from_bytes(newest[:6]) - within_ms).to_bytes(6))
-    count = connection.scalar(select(func.count()).select_from(recent.subquery()))
-    return (
-        None if newest in known_ids and count == len(known_ids) else set(connection.scalars(recent))
-    )
+    # An entry id starts with its creation time in milliseconds, as six bytes.
+    since_ms = max(0, int.from_bytes(newest_id[:6]) - within_ms)
+    recent_query = ids_query.where(PAYEES.c.id >= since_ms.to_bytes(6))
+    count = connection.scalar(select(func.count()).select_from(recent_query.subquery()))
+    if newest_id in known_ids and count == len(known_ids):
+        return None
+    return set(connection.scalars(recent_query))
 
 
 def count_unnamed_accounts(
@@ -182,17 +195,21 @@ def count_unnamed_accounts(
 def _build_parties(
     holders: AccountHolders, bank: int, entries: Iterable[Entry]
 ) -> list[ScreenedParty]:
+    """Convert directory entries to parties. A shared account does not identify its party."""
     payees = [entry.payee for entry in entries]
-    accounts = holders.load(payee.account for payee in payees)
+    holder_by_account = holders.load(payee.account for payee in payees)
     parties = []
     for payee in payees:
-        holder, _, is_shared = accounts.get(payee.account, (None, "", False))
-        marks = (*payee.unique_identifiers, "" if is_shared else account_mark(payee.account))
+        holder = holder_by_account.get(payee.account)
+        is_shared = holder is not None and holder.is_shared
+        is_customer = holder is not None and holder.bank == bank
+        account_identifier = "" if is_shared else account_mark(payee.account)
+        primary_identifier = next(iter(payee.unique_identifiers), account_identifier)
         parties.append(
             ScreenedParty(
                 payee.name,
-                CUSTOMER if holder == bank else "payee",
-                marks[0],
+                CUSTOMER if is_customer else "payee",
+                primary_identifier,
                 tuple(filter(None, (payee.iban, payee.bic))),
                 payee.birth_date,
                 account=None if is_shared else bytes(payee.account),

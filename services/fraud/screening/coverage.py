@@ -62,20 +62,20 @@ def read_coverage(snapshot: ReadSnapshot, bank: int) -> Coverage:
         page = list_active_limit_sets(snapshot, viewer, ControlQuery(before=cursor))
         for limit_set in page.lines:
             rules[limit_set.asset.code, limit_set.tier] += filter(is_screening_rule, limit_set.rows)
-        if (cursor := page.next) is None:
+        cursor = page.next
+        if cursor is None:
             break
     without_rule, fail_open = [], []
     for asset in list_asset_codes(snapshot):
         screened_tiers = [tier for tier in TIERS if any(row.wait_ms for row in rules[asset, tier])]
-        without_rule += _label_tiers(asset, (tier for tier in TIERS if tier not in screened_tiers))
-        fail_open += _label_tiers(
-            asset,
-            (
-                tier
-                for tier in screened_tiers
-                if all(row.if_missing < HOLD for row in rules[asset, tier])
-            ),
-        )
+        unscreened_tiers = [tier for tier in TIERS if tier not in screened_tiers]
+        fail_open_tiers = [
+            tier
+            for tier in screened_tiers
+            if all(row.if_missing < HOLD for row in rules[asset, tier])
+        ]
+        without_rule += _label_tiers(asset, unscreened_tiers)
+        fail_open += _label_tiers(asset, fail_open_tiers)
     attester = get_bank_role_holders(snapshot, viewer, bank).get(ATTESTER)
     return Coverage(attester.account if attester else None, without_rule, fail_open)
 

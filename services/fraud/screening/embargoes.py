@@ -28,9 +28,9 @@ def parse_countries(countries: Iterable[str]) -> list[str]:
         OperationalError: A code is invalid, or there is none.
     """
     codes = sorted(set(re.findall(r"[^\s,;]+", " ".join(countries).upper())))
-    if invalid := [code for code in codes if find_country_error(code)]:
+    if invalid_codes := [code for code in codes if find_country_error(code)]:
         raise OperationalError(
-            f"not an ISO 3166 country code: {', '.join(invalid)}; use two letters, such as KP"
+            f"not an ISO 3166 country code: {', '.join(invalid_codes)}; use two letters, such as KP"
         )
     if not codes:
         raise OperationalError("no country was given; use two-letter codes, such as KP")

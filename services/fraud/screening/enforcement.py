@@ -75,8 +75,12 @@ class HitEnforcement:
         submit: Submit,
         clock_ms: Callable[[], int] = unix_ms,
     ) -> None:
-        self._screener, self._books, self._vault = screener, screener.books, screener.vault
-        self._account, self._submit, self._clock_ms = account, submit, clock_ms
+        self._screener = screener
+        self._books = screener.books
+        self._vault = screener.vault
+        self._account = account
+        self._submit = submit
+        self._clock_ms = clock_ms
         self._terms = Terms.of(screener.books.genesis)
         self._applied: dict[bytes, PauseAction] = {}
         """The latest action that is known to be on the ledger, by payment digest."""
@@ -118,7 +122,8 @@ class HitEnforcement:
         """Screen each pending payment once against the lists in force."""
         lists = self._screener.lists.get(bank)
         if lists is not self._lists:
-            self._lists, self._screened_position = lists, -1
+            self._lists = lists
+            self._screened_position = -1
         if lists is None:
             return False
         payments = await self._books.ask(
@@ -135,29 +140,37 @@ class HitEnforcement:
                     connection, outgoing_key(payment.payer, payment.id), payment.until_ms
                 )
 
-        database = self._books.database
-        await (database.write_durably if findings else database.write)(write_findings)
+        if findings:
+            await self._books.database.write_durably(write_findings)
+        else:
+            await self._books.database.write(write_findings)
         self._screened_position = payments[-1].position
         return len(payments) == BATCH_SIZE
 
     async def _match_payments(
         self, bank: int, lists: LoadedLists, payments: Sequence[BankPayment]
     ) -> list[Finding]:
-        to_screen = [_describe_payment(bank, payment) for payment in payments]
-        parties = await self._books.ask(read_payment_parties, self._vault, bank, to_screen)
+        """Return a finding for each party to these payments that matches a sanctions list."""
+        requests = [_describe_payment(bank, payment) for payment in payments]
+        parties = await self._books.ask(read_payment_parties, self._vault, bank, requests)
         findings = []
-        for payment, payment_parties in zip(to_screen, parties, strict=True):
-            amount = payment.asset, payment.amount_minor
-            blocked = BlockedPayment(
-                payment.digest, payment.payer, payment.id, *amount, self._clock_ms()
+        for payment, payment_parties in zip(requests, parties, strict=True):
+            blocked_payment = BlockedPayment(
+                payment.digest,
+                payment.payer,
+                payment.id,
+                payment.asset,
+                payment.amount_minor,
+                self._clock_ms(),
             )
             for party in lists.expand_text(payment_parties):
                 await lists.prefetch_matches(party)
                 if matches := lists.matches(party):
-                    findings.append(Finding(bank, party, matches, payment.payer, blocked))
+                    findings.append(Finding(bank, party, matches, payment.payer, blocked_payment))
         return findings
 
     async def _update_payments(self, bank: int) -> bool:
+        """Pause, resume or end a batch of payments with hits. Return whether more are due."""
         hits = await self._books.ask(find_pending_hits, bank)
         actions = {digest: _choose_action(states.values()) for digest, states in hits.items()}
         self._applied = {
@@ -165,24 +178,30 @@ class HitEnforcement:
             for digest, action in self._applied.items()
             if actions.get(digest) is action
         }
-        due = [digest for digest in actions if digest not in self._applied]
-        if not due:
+        due_digests = [digest for digest in actions if digest not in self._applied]
+        if not due_digests:
             return False
-        due.sort(key=lambda digest: actions[digest] is PauseAction.RESUME)
+        due_digests.sort(key=lambda digest: actions[digest] is PauseAction.RESUME)
         # Resuming can settle a payment, so it waits until the lists in force have been applied.
         payments = [
             payment
-            for payment in await self._books.ask(load_pending_payments, bank, due[:BATCH_SIZE])
+            for payment in await self._books.ask(
+                load_pending_payments, bank, due_digests[:BATCH_SIZE]
+            )
             if actions[payment.digest] is not PauseAction.RESUME or self._is_screened(payment)
         ]
         if not payments:
             return False
         # The amount is blocked first, so that it is never available to the payer.
-        ended = [payment for payment in payments if actions[payment.digest] is PauseAction.END]
-        if blocks := [block for payment in ended for block in self._build_blocks(payment)]:
+        ending_payments = [
+            payment for payment in payments if actions[payment.digest] is PauseAction.END
+        ]
+        if amount_blocks := [
+            block for payment in ending_payments for block in self._build_blocks(payment)
+        ]:
             _require_accepted(
-                await self._submit(blocks),
-                (RejectReason.NOT_PERMITTED, RejectReason.TOO_MANY_RESTRICTIONS),
+                await self._submit(amount_blocks),
+                harmless=(RejectReason.NOT_PERMITTED, RejectReason.TOO_MANY_RESTRICTIONS),
             )
         reasons = await self._submit(
             [self._build_pause(payment, actions[payment.digest]) for payment in payments]
@@ -190,32 +209,45 @@ class HitEnforcement:
         for payment, reason in zip(payments, reasons, strict=True):
             if reason in (None, RejectReason.NOT_PENDING):
                 self._applied[payment.digest] = actions[payment.digest]
-        _require_accepted(reasons, (RejectReason.NOT_PENDING,))
+        _require_accepted(reasons, harmless=(RejectReason.NOT_PENDING,))
         log.info("pending payments updated for hits", bank=bank, payments=len(payments))
-        return len(due) > BATCH_SIZE
+        return len(due_digests) > BATCH_SIZE
 
     def _is_screened(self, payment: BankPayment) -> bool:
         return self._lists is None or payment.position <= self._screened_position
 
     async def _update_freezes(self, bank: int) -> None:
+        """Submit the freezes that are due to be placed or lifted, and record those that succeed."""
         reasons: list[RejectReason | None] = []
         for hit, holders in await self._books.ask(self._read_due_freezes, bank):
             flags = int(freezes.FREEZE_FLAGS)
-            is_due = hit.freeze_state == "due"
-            change = (flags, 0) if is_due else (0, flags)
+            should_freeze = hit.freeze_state == "due"
+            set_flags = flags if should_freeze else 0
+            clear_flags = 0 if should_freeze else flags
             reference = freezes.freeze_reference(hit.id)
             # An account may have been linked to a customer since it was frozen alone.
-            targets = holders if is_due else {*holders, *((holder, False) for holder, _ in holders)}
-            results = await self._submit(
-                [
-                    Restrict(*self._build_envelope(), *target, False, reference, *change)
-                    for target in targets
-                ]
+            targets = (
+                holders
+                if should_freeze
+                else {*holders, *((holder, False) for holder, _ in holders)}
             )
+            drafts = [
+                Restrict(
+                    *self._build_envelope(),
+                    holder=holder,
+                    whole_customer=whole_customer,
+                    by_authority=False,
+                    reference=reference,
+                    add=set_flags,
+                    lift=clear_flags,
+                )
+                for holder, whole_customer in targets
+            ]
+            results = await self._submit(drafts)
             if set(results) <= {None, RejectReason.NO_RESTRICTION}:
                 await self._books.database.write_durably(freezes.complete_freeze, hit)
             reasons += results
-        _require_accepted(reasons, (RejectReason.NO_RESTRICTION,))
+        _require_accepted(reasons, harmless=(RejectReason.NO_RESTRICTION,))
 
     def _read_due_freezes(self, snapshot: ReadSnapshot, bank: int) -> list[_Freeze]:
         viewer = Viewer("screening", participant=bank)

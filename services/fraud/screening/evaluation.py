@@ -61,7 +61,8 @@ def read_pairs(path: Path) -> list[Pair]:
     malformed, or if there are too few pairs to cross-validate.
     """
     rows = iter_csv_rows(path)
-    header = [column.strip().lower() for column in next(rows, (1, list[str]()))[1]]
+    _, header_cells = next(rows, (1, list[str]()))
+    header = [column.strip().lower() for column in header_cells]
     if not set(header).issuperset(_COLUMNS):
         raise DamagedList(path, 1, f"the header must have the columns {', '.join(_COLUMNS)}")
     pairs = []
@@ -69,7 +70,8 @@ def read_pairs(path: Path) -> list[Pair]:
         if len(row) != len(header):
             raise DamagedList(path, line, f"expected {len(header)} columns, found {len(row)}")
         fields = dict(zip(header, row, strict=True))
-        if (label := _LABELS.get(fields["is_match"].strip().lower())) is None:
+        label = _LABELS.get(fields["is_match"].strip().lower())
+        if label is None:
             raise DamagedList(path, line, "is_match must be true or false")
         pairs.append(Pair(fields["name1"], fields["name2"], label, line, fields.get("quality", "")))
     if len(set(assign_folds(pairs))) < FOLDS:
@@ -92,10 +94,9 @@ def assign_folds(pairs: Sequence[Pair]) -> list[int]:
         return name
 
     for pair in pairs:
-        first, second = sorted(
-            (find_root(pair.screened.casefold()), find_root(pair.listed.casefold()))
-        )
-        parents[second] = first
+        screened_root = find_root(pair.screened.casefold())
+        listed_root = find_root(pair.listed.casefold())
+        parents[max(screened_root, listed_root)] = min(screened_root, listed_root)
     roots = [find_root(pair.screened.casefold()) for pair in pairs]
     folds = {name: number % FOLDS for number, name in enumerate(sorted(set(roots)))}
     return [folds[name] for name in roots]
@@ -105,30 +106,34 @@ def evaluate_matcher(
     pairs: Sequence[Pair], threshold: float, score: Callable[[str, str], float] = score_pair
 ) -> Evaluation:
     """Score all pairs, and return the results at `threshold` and under cross-validation."""
-    scored = [(score(pair.screened, pair.listed), pair.is_match) for pair in pairs]
+    samples = [(score(pair.screened, pair.listed), pair.is_match) for pair in pairs]
     folds = assign_folds(pairs)
 
     def cross_validate(choose_threshold: Callable[[_Scored], float]) -> Rates:
-        thresholds = {
-            fold: choose_threshold(
-                [item for item, pair_fold in zip(scored, folds, strict=True) if pair_fold != fold]
-            )
-            for fold in set(folds)
-        }
+        thresholds = {}
+        for fold in set(folds):
+            training_samples = [
+                sample
+                for sample, pair_fold in zip(samples, folds, strict=True)
+                if pair_fold != fold
+            ]
+            thresholds[fold] = choose_threshold(training_samples)
         margins = [
             (pair_score - thresholds[pair_fold], label)
-            for (pair_score, label), pair_fold in zip(scored, folds, strict=True)
+            for (pair_score, label), pair_fold in zip(samples, folds, strict=True)
         ]
-        return compute_rates(margins, 0)
+        return compute_rates(margins, threshold=0)
 
-    missed = tuple(
+    missed_pairs = tuple(
         (pair, pair_score)
-        for pair, (pair_score, _) in zip(pairs, scored, strict=True)
+        for pair, (pair_score, _) in zip(pairs, samples, strict=True)
         if pair.is_match and pair_score < threshold
     )
     best_f1_rates = cross_validate(_find_best_f1_threshold)
     high_recall_rates = cross_validate(find_recall_threshold)
-    return Evaluation(compute_rates(scored, threshold), best_f1_rates, high_recall_rates, missed)
+    return Evaluation(
+        compute_rates(samples, threshold), best_f1_rates, high_recall_rates, missed_pairs
+    )
 
 
 def compute_rates(scored: _Scored, threshold: float) -> Rates:

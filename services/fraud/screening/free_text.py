@@ -40,18 +40,21 @@ class PhraseFinder:
 
     def find_phrases(self, text: str) -> list[str]:
         """Return the longest phrases, and the listed identifiers, as the text spells them."""
-        words = [
-            (word, keys) for word in _WORD.finditer(text) if (keys := _significant_keys(word[0]))
-        ]
-        keys_by_word = [keys for _, keys in words]
-        phrases, covered_until = [], 0
-        for start, (word, _) in enumerate(words):
+        words = []
+        keys_by_word = []
+        for word in _WORD.finditer(text):
+            if keys := _significant_keys(word.group()):
+                words.append(word)
+                keys_by_word.append(keys)
+        phrases = []
+        covered_until = 0
+        for start, word in enumerate(words):
             end = start + self._measure_phrase(keys_by_word[start : start + PHRASE_WORDS_MAX])
             if end > max(start, covered_until):
-                phrases.append(text[word.start() : words[end - 1][0].end()])
+                phrases.append(text[word.start() : words[end - 1].end()])
                 covered_until = end
-            if self._is_listed_word(word[0].upper()):
-                phrases.append(word[0])
+            if self._is_listed_word(word.group().upper()):
+                phrases.append(word.group())
         return list(dict.fromkeys(phrases))
 
     def _is_listed_word(self, word: str) -> bool:
@@ -74,20 +77,23 @@ class PhraseFinder:
 
     def _measure_phrase(self, keys_by_word: Sequence[frozenset[str]]) -> int:
         """Return the length of the longest phrase that starts at the first word, or 0."""
-        names: set[int] = set()
-        seen: set[str] = set()
+        candidates: set[int] = set()
+        seen_keys: set[str] = set()
         length = 0
-        for count, keys in enumerate(keys_by_word, 1):
-            if keys <= seen:
+        for word_count, keys in enumerate(keys_by_word, 1):
+            if keys <= seen_keys:
                 continue
             for key in keys:
                 names_with_key = self._names_by_key.get(key, set())
-                names = names & names_with_key if seen else names_with_key
-                seen.add(key)
-            if not names:
+                candidates = candidates & names_with_key if seen_keys else names_with_key
+                seen_keys.add(key)
+            if not candidates:
                 break
-            if len(seen) > 1 and any(self._required_counts[name] <= len(seen) for name in names):
-                length = count
+            key_count = len(seen_keys)
+            if key_count > 1 and any(
+                self._required_counts[name] <= key_count for name in candidates
+            ):
+                length = word_count
         return length
 
 

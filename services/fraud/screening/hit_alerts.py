@@ -68,23 +68,26 @@ def record_findings(
     A new hit raises an alert, and so does each payment that involves an uncleared hit. Recording a
     finding again changes nothing.
     """
-    added = 0
+    new_hit_count = 0
     for finding in findings:
-        uncleared, unreviewed = _read_review_state(connection, vault, finding)
-        for hit in uncleared:
+        uncleared_hits, new_matches = _read_review_state(connection, vault, finding)
+        for hit in uncleared_hits:
             if hit.party.account is None and finding.party.account is not None:
                 link_account(connection, vault, hit, finding.party.account)
-        alerted = uncleared if finding.outgoing or finding.position is not None else []
-        if unreviewed:
-            alerted.append(
-                add_hit(connection, vault, finding.bank, finding.party, unreviewed, now_ms)
-            )
-            added += 1
+        # An existing hit raises another alert only for a payment.
+        is_payment = finding.outgoing is not None or finding.position is not None
+        hits_to_alert = uncleared_hits if is_payment else []
+        if new_matches:
+            new_hit = add_hit(connection, vault, finding.bank, finding.party, new_matches, now_ms)
+            hits_to_alert.append(new_hit)
+            new_hit_count += 1
         if finding.outgoing is not None:
-            for hit in alerted:
+            for hit in hits_to_alert:
                 add_blocked_payment(connection, hit.id, finding.outgoing)
-        raise_alerts(connection, [_build_alert(finding, hit, now_ms) for hit in alerted], vault)
-    return added
+        raise_alerts(
+            connection, [_build_alert(finding, hit, now_ms) for hit in hits_to_alert], vault
+        )
+    return new_hit_count
 
 
 def _read_review_state(
@@ -92,38 +95,47 @@ def _read_review_state(
 ) -> tuple[list[Hit], list[ListMatch]]:
     """Return the open or confirmed hits that cover the matches, and the matches without a hit."""
     person = vault.get_or_create_person(*finding.party.marks)
-    keys = {match.key for match in finding.matches}
+    match_keys = {match.key for match in finding.matches}
     earlier_hits = [
         hit
         for hit in load_hits_for_people(connection, vault, finding.bank, [person])
         if hit.party.identity == finding.party.identity
-        and not keys.isdisjoint(match.key for match in hit.matches)
+        and not match_keys.isdisjoint(match.key for match in hit.matches)
     ]
-    covered = {match.key for hit in earlier_hits for match in hit.matches}
-    uncleared = [hit for hit in earlier_hits if hit.state != "cleared"]
-    return uncleared, [match for match in finding.matches if match.key not in covered]
+    covered_keys = {match.key for hit in earlier_hits for match in hit.matches}
+    uncleared_hits = [hit for hit in earlier_hits if hit.state != "cleared"]
+    return uncleared_hits, [match for match in finding.matches if match.key not in covered_keys]
 
 
 def _build_alert(finding: Finding, hit: Hit, now_ms: int) -> NewAlert:
-    party, payment, position = finding.party, finding.outgoing, finding.position
-    described = hit.matches[:DESCRIBED_MAX]
+    party = finding.party
+    payment = finding.outgoing
+    position = finding.position
+    top_matches = hit.matches[:DESCRIBED_MAX]
     reasons = [
         f'{match.list_name} entry {match.entry_id}, "{match.listed_name}", scores {match.score}: '
         f"{'; '.join(match.reasons)}."
-        for match in described
+        for match in top_matches
     ]
-    if omitted_count := len(hit.matches) - len(described):
+    if omitted_count := len(hit.matches) - len(top_matches):
         reasons.append(f"{omitted_count} more entries match with lower scores.")
-    facts = [("Role", party.role), ("Identifiers", ", ".join(party.identifiers))]
-    facts.append(("Date of birth", party.birth_date))
-    for match in described:
+    facts = [
+        ("Role", party.role),
+        ("Identifiers", ", ".join(party.identifiers)),
+        ("Date of birth", party.birth_date),
+    ]
+    for match in top_matches:
         facts += [
             (f"{match.list_name} {match.entry_id}: {label}", text) for label, text in match.details
         ]
-    side = AlertSide.OUTGOING if payment else None if position is None else AlertSide.INCOMING
+    side = None
     if finding.unscreened_position is not None:
         side = AlertSide.OUTGOING
         reasons.insert(0, "The ledger accepted this payment without a screening result.")
+    elif payment:
+        side = AlertSide.OUTGOING
+    elif position is not None:
+        side = AlertSide.INCOMING
     return NewAlert(
         AlertSource.SANCTIONS,
         finding.bank,
@@ -136,7 +148,7 @@ def _build_alert(finding: Finding, hit: Hit, now_ms: int) -> NewAlert:
         digest=payment.digest if payment else None,
         details=AlertDetails(
             tuple(reasons),
-            tuple(fact for fact in facts if fact[1]),
+            tuple((label, text) for label, text in facts if text),
             party.name or party.identifiers[0],
             hit.id.hex(),
         ),

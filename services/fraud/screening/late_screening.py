@@ -51,31 +51,38 @@ async def screen_earlier_payments(screener: Screener, bank: int, account: bytes)
 
 
 async def _screen_positions(screener: Screener, bank: int, positions: Collection[int]) -> None:
-    if (lists := screener.lists.get(bank)) is None or not positions:
+    """Screen ordered payments, and record the findings for those that had no screening result."""
+    lists = screener.lists.get(bank)
+    if lists is None or not positions:
         return
-    books, findings = screener.books, []
+    books = screener.books
     legs = await books.ask(_read_legs, positions)
     payments = [_describe_payment(bank, payment_legs) for payment_legs in legs.values()]
     all_parties = await books.ask(
         read_named_parties,
         screener.vault,
         payments,
-        {},
+        certified_names={},
         require_payer_name=False,
         require_payee_name=False,
     )
-    for position, payment, named in zip(legs, payments, all_parties, strict=True):
-        for party in lists.expand_text(named.parties):
+    findings = []
+    for position, payment, payment_parties in zip(legs, payments, all_parties, strict=True):
+        for party in lists.expand_text(payment_parties.parties):
             await lists.prefetch_matches(party)
             if matches := lists.matches(party):
                 findings.append(
                     Finding(bank, party, matches, payment.payer, unscreened_position=position)
                 )
-    matched = {finding.unscreened_position for finding in findings}
-    if not (rows := [legs[position][0] for position in legs if position in matched]):
+    matched_positions = {finding.unscreened_position for finding in findings}
+    first_legs = [legs[position][0] for position in legs if position in matched_positions]
+    if not first_legs:
         return
-    unscreened = await books.ask(_select_unscreened, bank, rows)
-    if findings := [finding for finding in findings if finding.unscreened_position in unscreened]:
+    unscreened_positions = await books.ask(_select_unscreened, bank, first_legs)
+    findings = [
+        finding for finding in findings if finding.unscreened_position in unscreened_positions
+    ]
+    if findings:
         await books.database.write_durably(record_findings, screener.vault, findings, unix_ms())
 
 
@@ -87,8 +94,10 @@ def _describe_payment(bank: int, legs: Sequence[Row[Any]]) -> PaymentToScreen:
 
 def _read_legs(snapshot: ReadSnapshot, positions: Collection[int]) -> dict[int, list[Row[Any]]]:
     """Return the legs of the payments at these positions, in ledger order."""
-    payments, blocks = snapshot.tables.payments, snapshot.tables.blocks
-    payer, payee = (snapshot.tables.accounts.alias(name) for name in ("payers", "payees"))
+    payments = snapshot.tables.payments
+    blocks = snapshot.tables.blocks
+    payer = snapshot.tables.accounts.alias("payers")
+    payee = snapshot.tables.accounts.alias("payees")
     query = (
         select(payments.c.position, payments.c.id, payments.c.digest_end, blocks.c.time_ms)
         .add_columns(payer.c.account.label("payer"), payee.c.account.label("payee"))
@@ -114,9 +123,11 @@ def _select_unscreened(snapshot: ReadSnapshot, bank: int, rows: Sequence[Row[Any
 
 
 def _find_settled_positions(snapshot: ReadSnapshot, bank: int, account: bytes) -> list[int]:
-    tables = snapshot.tables
-    entries, payments = tables.entries, tables.payments
-    party, payer = (tables.accounts.alias(name) for name in ("parties", "payers"))
+    """Return the positions of the bank's latest settled payments from or to an account."""
+    entries = snapshot.tables.entries
+    payments = snapshot.tables.payments
+    party = snapshot.tables.accounts.alias("parties")
+    payer = snapshot.tables.accounts.alias("payers")
     query = (
         select(entries.c.position)
         .distinct()

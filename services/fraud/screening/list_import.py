@@ -79,18 +79,24 @@ def import_list(
         check_list_name(name)
     content, digest = encode_entries(sanctions_list.entries)
     sizes = len(sanctions_list.entries), sanctions_list.name_count
-    dated = sanctions_list.published or sanctions_list.file_date
-    new_version = ListVersion(bank, name, 0, digest, *sizes, dated, now_ms, now_ms)
-    current = next(
+    list_date = sanctions_list.published or sanctions_list.file_date
+    new_version = ListVersion(bank, name, 0, digest, *sizes, list_date, now_ms, now_ms)
+    current_version = next(
         (version for version in list_versions(connection, bank) if version.name == name), None
     )
-    if current is not None and not force and (problem := _find_regression(current, sanctions_list)):
-        raise OperationalError(f"{problem}. Download it again, or pass --force if this is intended")
-    stored = activate_list(connection, new_version, content)
-    is_new = current is None or current.digest != digest
+    if current_version is not None and not force:
+        problem = _find_regression(current_version, sanctions_list)
+        if problem:
+            raise OperationalError(
+                f"{problem}. Download it again, or pass --force if this is intended"
+            )
+    stored_version = activate_list(connection, new_version, content)
+    is_new = current_version is None or current_version.digest != digest
     if is_new:
-        _log_change(connection, bank, now_ms, f"{name}: version {stored.version} imported", digest)
-    return stored, is_new
+        _log_change(
+            connection, bank, now_ms, f"{name}: version {stored_version.version} imported", digest
+        )
+    return stored_version, is_new
 
 
 def remove_list(connection: Connection, bank: int, name: str, now_ms: int) -> None:

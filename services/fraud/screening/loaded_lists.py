@@ -45,7 +45,8 @@ class LoadedLists:
         self, lists: Mapping[str, Sequence[ListEntry]], digest: bytes, threshold: int
     ) -> None:
         """Index the lists, which takes seconds."""
-        self.digest, self._threshold = digest, threshold
+        self.digest = digest
+        self._threshold = threshold
         name_lists = {name: entries for name, entries in lists.items() if name != EMBARGO_LIST}
         self._index = NameIndex(name_lists)
         self._phrases = PhraseFinder(chain.from_iterable(name_lists.values()))
@@ -88,21 +89,23 @@ class LoadedLists:
     def matches(self, party: ScreenedParty) -> tuple[ListMatch, ...]:
         """Return the entries that match a party's identifiers, location or name, best first."""
         key = self._cache_key(party)
-        if (by_name := self._results.get(key)) is None:
-            by_name = self._search_name(party)
-        self._results.put(key, by_name, refresh=True)
-        if not (by_name or party.identifiers or party.locations):
+        if (name_matches := self._results.get(key)) is None:
+            name_matches = self._search_name(party)
+        self._results.put(key, name_matches, refresh=True)
+        if not (name_matches or party.identifiers or party.locations):
             return ()
-        by_identifier = [
+        identifier_matches = [
             _to_list_match(match)
             for identifier in party.identifiers
             for match in self._index.lookup_identifier(identifier)
         ]
-        by_location = [self._embargoes[code] for code in party.locations if code in self._embargoes]
-        unique: dict[tuple[str, bytes], ListMatch] = {}
-        for match in (*by_identifier, *by_location, *by_name):
-            unique.setdefault(match.key, match)
-        return tuple(unique.values())
+        location_matches = [
+            self._embargoes[code] for code in party.locations if code in self._embargoes
+        ]
+        matches_by_key: dict[tuple[str, bytes], ListMatch] = {}
+        for match in (*identifier_matches, *location_matches, *name_matches):
+            matches_by_key.setdefault(match.key, match)
+        return tuple(matches_by_key.values())
 
     async def prefetch_matches(self, *parties: ScreenedParty) -> None:
         """Cache the results for these parties' names without blocking the event loop."""

@@ -64,14 +64,16 @@ class NameIndex:
         name = normalize_name(text)
         if not name.words or not self._listed:
             return []
-        best: dict[tuple[str, str], Match] = {}
-        for number in self._filter.select(name, 100 - threshold + ROUNDING_MARGIN):
+        best_matches: dict[tuple[str, str], Match] = {}
+        penalty_budget = 100 - threshold + ROUNDING_MARGIN
+        for number in self._filter.select(name, penalty_budget):
             if match := _match_name(name, self._listed[number], threshold, details):
                 key = match.list_name, match.entry.id
-                if key not in best or match.score > best[key].score:
-                    best[key] = match
+                if key not in best_matches or match.score > best_matches[key].score:
+                    best_matches[key] = match
         return sorted(
-            best.values(), key=lambda result: (-result.score, result.list_name, result.entry.id)
+            best_matches.values(),
+            key=lambda result: (-result.score, result.list_name, result.entry.id),
         )
 
     def lookup_identifier(self, identifier: str) -> list[Match]:
@@ -92,33 +94,39 @@ class NameIndex:
     def _add_entry(
         self, list_name: str, entry: ListEntry, word_parser: Callable[[str], Word]
     ) -> None:
-        seen = set()
-        for is_weak, texts in ((False, (entry.name, *entry.aliases)), (True, entry.weak_aliases)):
+        """Index an entry's distinct names, identifiers and documents."""
+        seen_forms = set()
+        strong_names = (entry.name, *entry.aliases)
+        for is_weak, texts in ((False, strong_names), (True, entry.weak_aliases)):
+            min_words = 2 if is_weak else 1
             for text in texts:
                 name = normalize_name(text, word_parser)
-                if len(name.words) > is_weak and (name.words, name.unspaced) not in seen:
-                    seen.add((name.words, name.unspaced))
+                form = (name.words, name.unspaced)
+                if len(name.words) >= min_words and form not in seen_forms:
+                    seen_forms.add(form)
                     self._listed.append(_ListedName(list_name, entry, text, name, is_weak))
         for identifier in entry.identifiers:
             self._identifiers[identifier].append((list_name, entry))
-        for key in set[str]().union(*map(list_lookup_keys, entry.documents)):
+        document_keys = {key for document in entry.documents for key in list_lookup_keys(document)}
+        for key in document_keys:
             self._documents[key].append((list_name, entry))
 
 
 def _match_name(
-    name: Name, listed: _ListedName, threshold: int, details: PartyDetails
+    name: Name, candidate: _ListedName, threshold: int, details: PartyDetails
 ) -> Match | None:
-    score, differences = compare_names(name, listed.name)
-    if listed.is_weak:
+    """Return the match with a listed name, or None if it scores below `threshold`."""
+    score, differences = compare_names(name, candidate.name)
+    if candidate.is_weak:
         score -= WEAK_ALIAS_PENALTY
-        differences += (Difference("weak alias", "", listed.text, WEAK_ALIAS_PENALTY),)
+        differences += (Difference("weak alias", "", candidate.text, WEAK_ALIAS_PENALTY),)
     if score >= threshold and details != NO_DETAILS:
-        contradictions = tuple(compare_details(details, listed.entry))
+        contradictions = tuple(compare_details(details, candidate.entry))
         score -= round(sum(difference.points for difference in contradictions))
         differences += contradictions
     if score < threshold:
         return None
-    reasons = tuple(map(str, differences)) or (
-        "same words, ignoring order, case, accents, titles and legal forms",
-    )
-    return Match(listed.list_name, listed.entry, listed.text, score, reasons)
+    reasons = tuple(map(str, differences))
+    if not reasons:
+        reasons = ("same words, ignoring order, case, accents, titles and legal forms",)
+    return Match(candidate.list_name, candidate.entry, candidate.text, score, reasons)

@@ -59,11 +59,13 @@ def compare_details(details: PartyDetails, entry: ListEntry) -> Iterator[Differe
         yield Difference("type", party_type, entry.kind, points)
     birth_years = [_parse_possible_years(text) for text in entry.birth_dates]
     if details.birth_date and birth_years and all(birth_years):
-        if any(int(details.birth_date[:4]) in years for years in birth_years):
+        birth_year = int(details.birth_date[:4])
+        if any(birth_year in years for years in birth_years):
             return  # the same name and age outweigh another country
         listed_dates = "; ".join(entry.birth_dates)
         yield Difference("date of birth", details.birth_date, listed_dates, BIRTH_YEAR_COST)
-    if details.country and (countries := (*entry.countries, *entry.nationalities)):
+    countries = (*entry.countries, *entry.nationalities)
+    if details.country and countries:
         codes = set(map(find_country_code, countries))
         if None not in codes and details.country not in codes:
             listed_codes = ", ".join(sorted(filter(None, codes)))

@@ -82,24 +82,30 @@ def normalize_name(text: str, word_parser: Callable[[str], Word] = parse_word) -
 
     `word_parser` lets a caller with many names cache `parse_word`.
     """
-    cleaned = _clean_text(text[:CHARACTERS_MAX])
-    tokens = _convert_number_words(_LEGAL_PHRASE.sub(f" {_BREAK} ", cleaned).split())
+    clean_text = _clean_text(text[:CHARACTERS_MAX])
+    tokens = _convert_number_words(_LEGAL_PHRASE.sub(f" {_BREAK} ", clean_text).split())
     words: list[str] = []
-    breaks, commas = [], []
+    break_positions, comma_positions = [], []
     for token in tokens:
         if token == _COMMA:
-            commas.append(len(words))
+            comma_positions.append(len(words))
         elif token == _BREAK or token in vocabulary.LEGAL_FORMS:
-            breaks.append(len(words))
+            break_positions.append(len(words))
         elif token not in vocabulary.TITLES:
             words.append(token)
-    written = cleaned.replace(_BREAK, " ")
-    words = words or written.replace(_COMMA, " ").split()
-    commas = [position for position in commas if 0 < position < len(words)]
-    family_words = commas[0] if len(commas) == 1 else 0
-    unspaced = _list_unspaced_forms(written, words, family_words) if words else ()
+    full_text = clean_text.replace(_BREAK, " ")
+    if not words:  # the name consists only of titles and legal forms
+        words = full_text.replace(_COMMA, " ").split()
+    comma_positions = [position for position in comma_positions if 0 < position < len(words)]
+    # A single comma follows the family name, as in "Smith, John".
+    family_words = comma_positions[0] if len(comma_positions) == 1 else 0
+    unspaced_forms = _list_unspaced_forms(full_text, words, family_words) if words else ()
     return Name(
-        tuple(map(word_parser, words)), family_words, tuple(breaks), unspaced, len(text.strip())
+        tuple(map(word_parser, words)),
+        family_words,
+        tuple(break_positions),
+        unspaced_forms,
+        len(text.strip()),
     )
 
 

@@ -77,11 +77,13 @@ def read_ofac(folder: Path, names: OfacFiles) -> SanctionsList:
         DamagedList: A row is malformed, or the entries or aliases are missing.
     """
     files = {path.name.lower(): path for path in folder.iterdir()}
-    for required in (names.entries, names.aliases):
-        if required not in files:
-            raise DamagedList(folder / required, None, "the file is missing; download it too")
-    primary = _read_primary_rows(files[names.entries])
-    aliases = _group_rows_by_entry(files[names.aliases], 5, primary, required_column=3)
+    for required_name in (names.entries, names.aliases):
+        if required_name not in files:
+            raise DamagedList(folder / required_name, None, "the file is missing; download it too")
+    primary_rows = _read_primary_rows(files[names.entries])
+    aliases = _group_rows_by_entry(
+        files[names.aliases], columns=5, entries=primary_rows, required_column=3
+    )
     if not aliases:
         raise DamagedList(files[names.aliases], None, "the file is empty; download it again")
     warnings = [
@@ -89,16 +91,18 @@ def read_ofac(folder: Path, names: OfacFiles) -> SanctionsList:
         for name, content in ((names.addresses, "addresses"), (names.comments, "long remarks"))
         if name not in files
     ]
-    addresses = (
-        _group_rows_by_entry(files[names.addresses], 6, primary) if names.addresses in files else {}
-    )
+    addresses: _Rows = {}
+    if names.addresses in files:
+        addresses = _group_rows_by_entry(files[names.addresses], columns=6, entries=primary_rows)
     comments: Mapping[str, str] = {}
     if names.comments in files:
-        comments, problems = _read_comments(files[names.comments], primary)
+        comments, problems = _read_comments(files[names.comments], primary_rows)
         warnings += [f"{names.comments}, {problem}" for problem in problems]
     entries = (
-        _build_entry(row, aliases.get(id_, ()), addresses.get(id_, ()), comments.get(id_, ""))
-        for id_, row in primary.items()
+        _build_entry(
+            row, aliases.get(entry_id, ()), addresses.get(entry_id, ()), comments.get(entry_id, "")
+        )
+        for entry_id, row in primary_rows.items()
     )
     file_date = min(read_file_date(files[name]) for name in (names.entries, names.aliases))
     return SanctionsList(tuple(entries), warnings=tuple(warnings), file_date=file_date)
@@ -112,15 +116,17 @@ def _read_comments(path: Path, entries: Collection[str]) -> tuple[dict[str, str]
     comments: dict[str, str] = defaultdict(str)
     problems = []
     try:
-        rows = [(line, id_, text) for line, (id_, text) in _iter_ofac_rows(path, 2)]
+        rows = [
+            (line, entry_id, text) for line, (entry_id, text) in _iter_ofac_rows(path, columns=2)
+        ]
     except DamagedList as error:
         rows = _salvage_comment_rows(path)
         outcome = "the file was read line by line" if rows else "entries lack long remarks"
         problems.append(f"line {error.line or 1}: {error.problem}; {outcome}")
-    for line, id_, text in rows:
-        comments[id_] += text
-        if id_ not in entries:
-            problems.append(f"line {line}: entry {id_} is not on the list")
+    for line, entry_id, text in rows:
+        comments[entry_id] += text
+        if entry_id not in entries:
+            problems.append(f"line {line}: entry {entry_id} is not on the list")
     return comments, problems
 
 
@@ -163,45 +169,52 @@ def _group_rows_by_entry(
     path: Path, columns: int, entries: Collection[str], required_column: int = 0
 ) -> _Rows:
     """Group a file's rows by entry. The column at `required_column` must not be empty."""
-    grouped: _Rows = defaultdict(list)
+    rows_by_entry: _Rows = defaultdict(list)
     for line, row in _iter_ofac_rows(path, columns):
-        if row[0] not in entries:
+        entry_id = row[0]
+        if entry_id not in entries:
             problem = (
-                f"entry {row[0]} is not on the list, so the files are incomplete or from "
+                f"entry {entry_id} is not on the list, so the files are incomplete or from "
                 "different dates; download all of them again"
             )
             raise DamagedList(path, line, problem)
         if not row[required_column].strip():
             raise DamagedList(path, line, f"column {required_column + 1} is empty")
-        grouped[row[0]].append(row)
-    return grouped
+        rows_by_entry[entry_id].append(row)
+    return rows_by_entry
 
 
 def _build_entry(
     row: list[str], aliases: Sequence[list[str]], addresses: Sequence[list[str]], comment: str
 ) -> ListEntry:
-    name = " ".join(row[1].split())
-    remarks = (row[11] + comment).strip()
-    strong_aliases = sorted_unique((alias[3] for alias in aliases), exclude=[name])
+    """Build a list entry from its primary row, its alias and address rows, and its comment."""
+    entry_id, raw_name, kind, programs, _, raw_call_sign, _, _, _, vessel_flag, _, remarks = row
+    name = " ".join(raw_name.split())
+    remarks = (remarks + comment).strip()
+    typed_aliases = [(alias_type.strip(), alias) for _, _, alias_type, alias, _ in aliases]
+    locations = [(street, city, country) for _, _, street, city, country, _ in addresses]
+    strong_aliases = sorted_unique((alias for _, alias in typed_aliases), exclude=[name])
     statements = [part.removeprefix("alt. ") for part in remarks.removesuffix(".").split("; ")]
     documents = {*_find_documents(statements), *find_imo_numbers(remarks)}
-    if call_sign := row[5].strip():
+    if call_sign := raw_call_sign.strip():
         documents.add(Document("Call sign", call_sign))
     return ListEntry(
-        id=row[0],
-        kind=_KINDS.get(row[2].strip().lower(), "other"),
+        id=entry_id,
+        kind=_KINDS.get(kind.strip().lower(), "other"),
         name=name,
         aliases=strong_aliases,
         weak_aliases=sorted_unique(_WEAK_ALIAS.findall(remarks), exclude=[name, *strong_aliases]),
         identifiers=sorted_unique(find_payment_identifiers(remarks)),
         birth_dates=sorted_unique(_BIRTH_DATE.findall(remarks)),
-        countries=sorted_unique(address[4] for address in addresses),
-        addresses=sorted_unique(", ".join(filter(None, address[2:5])) for address in addresses),
-        programs=sorted_unique(row[3].split("] [")),
+        countries=sorted_unique(country for _, _, country in locations),
+        addresses=sorted_unique(", ".join(filter(None, location)) for location in locations),
+        programs=sorted_unique(programs.split("] [")),
         remarks=remarks,
         documents=tuple(sorted(documents)),
-        nationalities=sorted_unique([*_find_nationalities(statements), row[9]]),
-        former_names=sorted_unique(alias[3] for alias in aliases if alias[2].strip() == "fka"),
+        nationalities=sorted_unique([*_find_nationalities(statements), vessel_flag]),
+        former_names=sorted_unique(
+            alias for alias_type, alias in typed_aliases if alias_type == "fka"
+        ),
     )
 
 

@@ -49,14 +49,14 @@ def read_opensanctions(path: Path) -> SanctionsList:
     rows = iter_csv_rows(path)
     line, header = next(rows, (1, list[str]()))
     header = ["_".join(column.lower().split()) for column in header]
-    if missing := [column for column in REQUIRED_COLUMNS if column not in header]:
+    if missing_columns := [column for column in REQUIRED_COLUMNS if column not in header]:
         problem = (
-            f"the header lacks the columns {', '.join(missing)}; expected the comma-separated "
-            "file targets.simple.csv"
+            f"the header lacks the columns {', '.join(missing_columns)}; "
+            "expected the comma-separated file targets.simple.csv"
         )
         raise DamagedList(path, line, problem)
     entries: dict[str, ListEntry] = {}
-    published = ""
+    publication_date = ""
     for line, row in rows:
         if len(row) != len(header):
             raise DamagedList(path, line, f"expected {len(header)} columns, found {len(row)}")
@@ -67,10 +67,10 @@ def read_opensanctions(path: Path) -> SanctionsList:
         if entries.setdefault(entry.id, entry) is not entry:
             raise DamagedList(path, line, "the entry's id appears twice")
         last_seen = parse_publication_date(path, line, "last_seen", fields.get("last_seen", ""))
-        published = max(published, last_seen)
+        publication_date = max(publication_date, last_seen)
     if not entries:
         raise DamagedList(path, None, "the list has no entries; download it again")
-    return SanctionsList(tuple(entries.values()), published, file_date=read_file_date(path))
+    return SanctionsList(tuple(entries.values()), publication_date, file_date=read_file_date(path))
 
 
 def _build_entry(fields: Mapping[str, str]) -> ListEntry:

@@ -62,47 +62,43 @@ def read_named_parties(
     A credential counts only for a party of its payment, and only if that party's bank signed it.
     The directory entries that `reuse` knows to be clear count as names, and are not returned.
     """
-    bank, results = payments[0].bank, []
+    bank = payments[0].bank
     holders = AccountHolders(snapshot)
-    accounts = holders.load(
+    holder_by_account = holders.load(
         account for payment in payments for account in (payment.payer, *payment.counterparties)
     )
-    known_parties = read_payment_parties(snapshot, vault, bank, payments, holders, reuse)
-    for payment, known in zip(payments, known_parties, strict=True):
+    parties_by_payment = read_payment_parties(snapshot, vault, bank, payments, holders, reuse)
+    results = []
+    for payment, stored_parties in zip(payments, parties_by_payment, strict=True):
         # A message names the customers behind the banks' accounts, and the banks themselves.
-        has_message = any(party.account is None for party in known)
-        named = {party.account for party in known}
-        parties = [party for party in known if party.role != KNOWN_CLEAR]
+        has_message = any(party.account is None for party in stored_parties)
+        named_accounts = {party.account for party in stored_parties}
+        parties = [party for party in stored_parties if party.role != KNOWN_CLEAR]
         request = None
-        certified = certified_names.get(payment.digest)
-        holder = accounts.get(certified.account) if certified else None
+        certified_name = certified_names.get(payment.digest)
+        holder = holder_by_account.get(certified_name.account) if certified_name else None
         if (
-            certified
+            certified_name
             and holder
-            and holder.bank == certified.bank
-            and certified.account in payment.counterparties
+            and holder.bank == certified_name.bank
+            and certified_name.account in payment.counterparties
         ):
-            party = _build_certified_party(certified, holder)
-            named.add(party.account)
+            party = _build_certified_party(certified_name, holder)
+            named_accounts.add(party.account)
             if party not in parties:
                 parties.append(party)
-                request = _build_request(payment, party, certified.keep_until_ms)
-        unnamed_ids = [
-            account
-            for account in (*payment.counterparties, payment.payer)
-            if account not in named and not has_message
-        ]
-        unnamed = [accounts.get(account) for account in unnamed_ids]
-        parties += [
-            ScreenedParty(account.bank_name, BANK_ROLE)
-            for account in unnamed
-            if account and account.is_shared and account.bank != bank
-        ]
-        is_complete = all(
-            account and account.is_shared
-            for account_id, account in zip(unnamed_ids, unnamed, strict=True)
-            if (require_payer_name if account_id == payment.payer else require_payee_name)
-        )
+                request = _build_request(payment, party, certified_name.keep_until_ms)
+        is_complete = True
+        for account in (*payment.counterparties, payment.payer):
+            if has_message or account in named_accounts:
+                continue
+            holder = holder_by_account.get(account)
+            requires_name = require_payer_name if account == payment.payer else require_payee_name
+            if holder and holder.is_shared:
+                if holder.bank != bank:
+                    parties.append(ScreenedParty(holder.bank_name, BANK_ROLE))
+            elif requires_name:
+                is_complete = False
         results.append(PaymentParties(parties, is_complete, request))
     return results
 
@@ -112,17 +108,19 @@ def keep_certified_names(
 ) -> None:
     """Store these requests as screened. Names that are already stored for their payments stay."""
     keys = [request.key for request in requests]
-    by_key = {
+    requests_by_key = {
         request.key: request
         for request in screening_requests.load_requests(connection, vault, keys)
     }
     for request in requests:
-        earlier = by_key.get(request.key, request)
-        parties = tuple(dict.fromkeys((*earlier.parties, *request.parties)))
+        stored_request = requests_by_key.get(request.key, request)
+        parties = tuple(dict.fromkeys((*stored_request.parties, *request.parties)))
         people = tuple(dict.fromkeys(vault.get_or_create_person(*party.marks) for party in parties))
-        until_ms = max(earlier.until_ms, request.until_ms)
-        by_key[request.key] = request._replace(parties=parties, people=people, until_ms=until_ms)
-    screening_requests.add_requests(connection, vault, list(by_key.values()))
+        until_ms = max(stored_request.until_ms, request.until_ms)
+        requests_by_key[request.key] = request._replace(
+            parties=parties, people=people, until_ms=until_ms
+        )
+    screening_requests.add_requests(connection, vault, list(requests_by_key.values()))
     screening_requests.mark_screened(connection, keys)
 
 

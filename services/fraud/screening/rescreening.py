@@ -90,40 +90,45 @@ class BackgroundScreening:
 
     async def screen_requests(self) -> bool:
         """Screen some of the gateway's requests, and return whether more are waiting."""
-        if not (lists := dict(self._screener.lists)):
+        lists = dict(self._screener.lists)
+        if not lists:
             return False
-        database, findings = self._books.database, []
+        database = self._books.database
 
         def read_pending_requests(
             connection: Connection,
         ) -> list[screening_requests.ScreeningRequest]:
             # An incoming payment is screened only here, so it must wait for the current lists.
             versions = list_versions(connection)
-            current = [
+            up_to_date_banks = [
                 bank
-                for bank, loaded in lists.items()
-                if loaded.is_current([version for version in versions if version.bank == bank])
+                for bank, bank_lists in lists.items()
+                if bank_lists.is_current([version for version in versions if version.bank == bank])
             ]
             return screening_requests.list_unscreened_requests(
-                connection, self._vault, list(lists), current, PAGE_SIZE
+                connection, self._vault, list(lists), up_to_date_banks, PAGE_SIZE
             )
 
-        pending = await database.read(read_pending_requests)
-        for request in pending:
+        requests = await database.read(read_pending_requests)
+        findings = []
+        for request in requests:
+            party_findings = await _match_parties(
+                request.bank, lists[request.bank], request.parties
+            )
             findings += [
                 finding._replace(account=request.account, incoming_position=request.position)
-                for finding in await _match_parties(
-                    request.bank, lists[request.bank], request.parties
-                )
+                for finding in party_findings
             ]
 
         def write_findings(connection: Connection) -> None:
             record_findings(connection, self._vault, findings, self._clock_ms())
-            screening_requests.mark_screened(connection, [request.key for request in pending])
+            screening_requests.mark_screened(connection, [request.key for request in requests])
 
-        if pending:
-            await (database.write_durably if findings else database.write)(write_findings)
-        return len(pending) == PAGE_SIZE
+        if findings:
+            await database.write_durably(write_findings)
+        elif requests:
+            await database.write(write_findings)
+        return len(requests) == PAGE_SIZE
 
     async def screen_directories(self) -> bool:
         """Screen one page of each bank's directory, and return whether more are waiting."""
@@ -132,42 +137,49 @@ class BackgroundScreening:
         self._scans = {
             bank: scan for bank, scan in self._scans.items() if scan.lists is lists.get(bank)
         }
-        for bank, loaded in lists.items():
-            await self._advance_scan(bank, loaded)
+        for bank, bank_lists in lists.items():
+            await self._advance_scan(bank, bank_lists)
         scans = self._scans.values()
         self._screener.status.rescreening = sum(scan.completed_ms is None for scan in scans)
-        if has_more := any(scan.added or scan.cursor is not None for scan in scans):
-            await asyncio.sleep(time.monotonic() - started_s)  # leaves half of a core to the others
+        has_more = any(scan.added or scan.cursor is not None for scan in scans)
+        if has_more:
+            # Rest for as long as the work took, which leaves half of a core to other tasks.
+            await asyncio.sleep(time.monotonic() - started_s)
         return has_more
 
     async def _advance_scan(self, bank: int, lists: LoadedLists) -> None:
-        state = self._scans.get(bank)
-        read = self._books.database.read
-        known_ids = set() if state is None else state.recent
-        recent = await read(bank_parties.read_recent_entry_ids, bank, LATE_ENTRY_MS, known_ids)
-        if state is None:
-            state = self._scans[bank] = _DirectoryScan(lists, recent or set())
-        elif recent is not None:
-            state.added += sorted(recent - known_ids)
-            state.recent = recent
-        if ids := state.added[:PAGE_SIZE]:
+        """Screen one page of a bank's new directory entries, and one page of its full scan."""
+        scan = self._scans.get(bank)
+        known_ids = set() if scan is None else scan.recent
+        recent_ids = await self._books.database.read(
+            bank_parties.read_recent_entry_ids, bank, LATE_ENTRY_MS, known_ids
+        )
+        if scan is None:
+            scan = self._scans[bank] = _DirectoryScan(lists, recent_ids or set())
+        elif recent_ids is not None:
+            scan.added += sorted(recent_ids - known_ids)
+            scan.recent = recent_ids
+        if new_ids := scan.added[:PAGE_SIZE]:
             parties = await self._books.ask(
-                bank_parties.read_directory_parties, self._vault, bank, ids
+                bank_parties.read_directory_parties, self._vault, bank, new_ids
             )
             await self._screen_parties(bank, lists, parties)
-            del state.added[:PAGE_SIZE]
-        if state.cursor is None and self._clock_ms() - (state.completed_ms or 0) >= RESCREEN_MS:
-            state.cursor, state.screened = b"", 0
-        if state.cursor is not None:
+            del scan.added[:PAGE_SIZE]
+        if scan.cursor is None and self._clock_ms() - (scan.completed_ms or 0) >= RESCREEN_MS:
+            scan.cursor = b""  # start the full scan again
+            scan.screened = 0
+        if scan.cursor is not None:
             parties, cursor = await self._books.ask(
-                bank_parties.read_directory_page, self._vault, bank, state.cursor, PAGE_SIZE
+                bank_parties.read_directory_page, self._vault, bank, scan.cursor, PAGE_SIZE
             )
             await self._screen_parties(bank, lists, parties)
-            state.cursor, state.screened = cursor, state.screened + len(parties)
+            scan.cursor = cursor
+            scan.screened += len(parties)
             if cursor is None:
-                state.completed_ms, state.reported_ms = self._clock_ms(), 0
-                log.info("directory screened", bank=bank, entries=state.screened)
-        await self._report_progress(bank, state)
+                scan.completed_ms = self._clock_ms()
+                scan.reported_ms = 0  # report the completion immediately
+                log.info("directory screened", bank=bank, entries=scan.screened)
+        await self._report_progress(bank, scan)
 
     async def _screen_parties(
         self, bank: int, lists: LoadedLists, parties: list[ScreenedParty]
@@ -180,7 +192,9 @@ class BackgroundScreening:
             await screen_earlier_payments(self._screener, bank, account)
 
     async def _report_progress(self, bank: int, state: _DirectoryScan) -> None:
-        if abs((now_ms := self._clock_ms()) - state.reported_ms) < REPORT_INTERVAL_MS:
+        """Store a scan's progress and delete expired requests, at most once per interval."""
+        now_ms = self._clock_ms()
+        if abs(now_ms - state.reported_ms) < REPORT_INTERVAL_MS:
             return
 
         def write_progress(connection: Connection) -> None:

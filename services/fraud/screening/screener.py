@@ -68,7 +68,8 @@ class Screener:
         require_payer_name: bool = False,
         require_payee_name: bool = True,
     ) -> None:
-        self.books, self.vault = books, vault
+        self.books = books
+        self.vault = vault
         self.lists: dict[int, LoadedLists] = {}
         self.status = ScreeningStatus()
         self._threshold = threshold
@@ -118,35 +119,40 @@ class Screener:
         with suppress(OperationalError):
             await self.load_changed_lists()
 
-    async def _load_lists(self, in_force: Sequence[ListVersion]) -> None:
-        self.status.lists = in_force
-        by_bank: dict[int, list[ListVersion]] = defaultdict(list)
+    async def _load_lists(self, active_versions: Sequence[ListVersion]) -> None:
+        """Load each bank's lists if they changed. Banks with identical lists share one index."""
+        self.status.lists = active_versions
+        versions_by_bank: dict[int, list[ListVersion]] = defaultdict(list)
         for version in self.status.lists:
-            by_bank[version.bank].append(version)
+            versions_by_bank[version.bank].append(version)
         self.lists = {
-            bank: bank_lists for bank, bank_lists in self.lists.items() if bank in by_bank
+            bank: bank_lists for bank, bank_lists in self.lists.items() if bank in versions_by_bank
         }
         errors = []
-        for bank, versions in by_bank.items():
-            if restored := [version.name for version in versions if version.needs_import]:
-                errors.append(f"bank {bank}: import {', '.join(restored)} again after the restore")
+        for bank, versions in versions_by_bank.items():
+            if stale_lists := [version.name for version in versions if version.needs_import]:
+                errors.append(
+                    f"bank {bank}: import {', '.join(stale_lists)} again after the restore"
+                )
             digest = list_set_digest(versions)
             if bank in self.lists and self.lists[bank].digest == digest:
                 continue
-            shared = next(
+            identical_lists = next(
                 (bank_lists for bank_lists in self.lists.values() if bank_lists.digest == digest),
                 None,
             )
             try:
-                loaded = shared or await load_lists(self.books.database, versions, self._threshold)
+                new_lists = identical_lists or await load_lists(
+                    self.books.database, versions, self._threshold
+                )
             except OperationalError as error:
                 errors.append(f"bank {bank}: {error}")
                 continue
-            self.lists[bank] = loaded
+            self.lists[bank] = new_lists
             log.info(
                 "sanctions lists loaded", bank=bank, lists=[version.name for version in versions]
             )
-        self.attempted_versions = in_force
+        self.attempted_versions = active_versions
         self.set_error("loading lists", "; ".join(errors))
 
     async def screen(
@@ -184,9 +190,8 @@ class Screener:
             task = asyncio.create_task(self.flush_findings_or_log())
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
-            await asyncio.wait(
-                [task], timeout=min(RECORDING_WAIT_S, max(0, deadline_s - time.monotonic()))
-            )
+            remaining_s = max(0, deadline_s - time.monotonic())
+            await asyncio.wait([task], timeout=min(RECORDING_WAIT_S, remaining_s))
         return results
 
     async def record(self) -> None:
@@ -225,7 +230,9 @@ class Screener:
         deadline_s: float,
         certified_names: Mapping[bytes, CertifiedName],
     ) -> dict[bytes, ScreeningResult]:
-        if (lists := self.lists.get(bank)) is None:
+        """Screen one bank's payments until the deadline, and return the results by digest."""
+        lists = self.lists.get(bank)
+        if lists is None:
             return {}
         reuse = EntryReuse(lists.clear_entries)
 
@@ -237,23 +244,33 @@ class Screener:
             )
             return parties, list_versions(snapshot.connection, bank)
 
-        parties, in_force = await self.books.ask(read_parties_and_lists)
-        if requests := [named.request for named in parties if named.request]:
+        parties, active_versions = await self.books.ask(read_parties_and_lists)
+        requests = [
+            payment_parties.request for payment_parties in parties if payment_parties.request
+        ]
+        if requests:
             await self.books.database.write_durably(keep_certified_names, self.vault, requests)
         findings: list[Finding] = []
         results: dict[bytes, ScreeningResult] = {}
-        is_current = lists.is_current(in_force)
-        for payment, named in zip(payments, parties, strict=True):
-            amount = payment.asset, payment.amount_minor
-            blocked = BlockedPayment(payment.digest, payment.payer, payment.id, *amount, now_ms)
+        is_current = lists.is_current(active_versions)
+        for payment, payment_parties in zip(payments, parties, strict=True):
+            blocked_payment = BlockedPayment(
+                payment.digest,
+                payment.payer,
+                payment.id,
+                payment.asset,
+                payment.amount_minor,
+                now_ms,
+            )
             findings += [
-                Finding(bank, party, matches, payment.payer, blocked)
-                for party in lists.expand_text(named.parties)
+                Finding(bank, party, matches, payment.payer, blocked_payment)
+                for party in lists.expand_text(payment_parties.parties)
                 if (matches := lists.matches(party))
             ]
-            self.status.unnamed_payments += not named.is_complete
-            if is_current and named.is_complete:
-                results[payment.digest] = ScreeningResult(False, lists.digest)
+            if not payment_parties.is_complete:
+                self.status.unnamed_payments += 1
+            elif is_current:
+                results[payment.digest] = ScreeningResult(is_hit=False, lists=lists.digest)
             if time.monotonic() > deadline_s:
                 break
         else:  # Every entry has been matched, so this only reads the cache.
@@ -281,12 +298,15 @@ class Screener:
         for finding, state in zip(findings, states, strict=True):
             if state == "cleared" or finding.outgoing is None:
                 continue
-            earlier = results.pop(finding.outgoing.digest, None)
+            old_result = results.pop(finding.outgoing.digest, None)
             if can_record:
-                is_confirmed = state == "confirmed" or bool(
-                    earlier and earlier.is_hit and not earlier.is_possible_match
+                was_confirmed = (
+                    old_result is not None
+                    and old_result.is_hit
+                    and not old_result.is_possible_match
                 )
+                is_confirmed = state == "confirmed" or was_confirmed
                 results[finding.outgoing.digest] = ScreeningResult(
-                    True, lists.digest, not is_confirmed
+                    is_hit=True, lists=lists.digest, is_possible_match=not is_confirmed
                 )
                 self._unrecorded.append((finding, now_ms))

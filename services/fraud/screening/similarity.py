@@ -82,18 +82,20 @@ def compare_names(screened: Name, listed: Name) -> Similarity:
     """Score a screened name against a listed one."""
     if not screened.words or not listed.words:
         return Similarity(0, ())
-    readings = [
+    # Each way of aligning the names yields a list of differences. The cheapest one counts.
+    alignments = [
         _explain_pairs(screened, listed, pairs)
         for pairs in list_pairings(screened, listed)
         if not all(_is_particle_pair(screened, pair) for pair in pairs)
     ]
-    readings += ([difference] for difference in _compare_without_spaces(screened, listed))
-    if not readings:
+    alignments += ([difference] for difference in _compare_without_spaces(screened, listed))
+    if not alignments:
         return Similarity(0, ())
-    best = min(readings, key=_sum_points)
-    if best and screened.is_chinese and _is_other_chinese_name(listed, best):
-        best.append(Difference("other Chinese name", "", "", OTHER_SYLLABLES_COST))
-    return Similarity(max(0, round(100 - _sum_points(best))), tuple(best))
+    differences = min(alignments, key=_sum_points)
+    if differences and screened.is_chinese and _is_other_chinese_name(listed, differences):
+        differences.append(Difference("other Chinese name", "", "", OTHER_SYLLABLES_COST))
+    score = max(0, round(100 - _sum_points(differences)))
+    return Similarity(score, tuple(differences))
 
 
 def is_distinctive(word: Word) -> bool:
@@ -139,15 +141,16 @@ def _compare_without_spaces(screened: Name, listed: Name) -> Iterator[Difference
     if not edits or (is_spaced_differently and letter_count >= INEXACT_JOIN_LETTERS_MIN):
         points = SPACING_COST + edits * unspaced_edit_cost(letter_count)
         yield Difference("spacing and spelling" if edits else "spacing", text, listed_text, points)
-    written = screened.unspaced[0]
-    if screened.length < SHORT_FIELD_LENGTH or 2 * len(written) < screened.length:
+    screened_text = screened.unspaced[0]
+    if screened.length < SHORT_FIELD_LENGTH or 2 * len(screened_text) < screened.length:
         return
     for listed_text in listed.unspaced:
-        if listed_text.startswith(written):
-            is_short_field = screened.length < FULL_FIELD_LENGTH
-            share_cut = 1 - len(written) / len(listed_text)
-            points = TRUNCATION_COST + is_short_field * PER_SHARE_CUT * share_cut
-            yield Difference("cut short", written, listed_text, points)
+        if listed_text.startswith(screened_text):
+            points = TRUNCATION_COST
+            if screened.length < FULL_FIELD_LENGTH:
+                share_cut = 1 - len(screened_text) / len(listed_text)
+                points += PER_SHARE_CUT * share_cut
+            yield Difference("cut short", screened_text, listed_text, points)
 
 
 def _is_other_chinese_name(listed: Name, differences: list[Difference]) -> bool:
@@ -185,29 +188,36 @@ def _explain_pairs(screened: Name, listed: Name, pairs: list[WordPair]) -> list[
         for pair in pairs
         if pair.points
     ]
-    shared = [
+    shared_words = [
         listed.words[position]
         for pair in pairs
         if pair.kind not in ("other word", "initial")
         for position in pair.listed
         if is_distinctive(listed.words[position])
     ]
-    missing = sorted(set(range(len(listed.words))).difference(*(pair.listed for pair in pairs)))
-    added = sorted(set(range(len(screened.words))).difference(*(pair.screened for pair in pairs)))
-    extra = _explain_missing_words(listed, missing, len(shared))
-    is_complete = all(listed.words[position].text in PARTICLES for position in missing)
-    surrounding = _explain_added_words(screened, added, shared, listed if is_complete else None)
-    is_same = is_complete and all(pair.kind in _SAME_WORD_KINDS for pair in pairs)
-    if is_complete and _sum_points(surrounding) > (BRANCH_COST if shared else 0):
-        branch = _find_branch(screened, pairs, added, has_distinctive_word=bool(shared))
-        surrounding = [branch] if branch else surrounding
+    paired_listed = {position for pair in pairs for position in pair.listed}
+    paired_screened = {position for pair in pairs for position in pair.screened}
+    missing_positions = sorted(set(range(len(listed.words))) - paired_listed)
+    added_positions = sorted(set(range(len(screened.words))) - paired_screened)
+    omissions = _explain_missing_words(listed, missing_positions, len(shared_words))
+    is_complete = all(listed.words[position].text in PARTICLES for position in missing_positions)
+    additions = _explain_added_words(
+        screened, added_positions, shared_words, listed if is_complete else None
+    )
+    has_same_words = is_complete and all(pair.kind in _SAME_WORD_KINDS for pair in pairs)
+    if is_complete and _sum_points(additions) > (BRANCH_COST if shared_words else 0):
+        branch = _find_branch(
+            screened, pairs, added_positions, has_distinctive_word=bool(shared_words)
+        )
+        if branch:
+            additions = [branch]
     has_added_word = any(
         difference.kind != "branch or address" and difference.screened not in PARTICLES
-        for difference in surrounding
+        for difference in additions
     )
-    if not shared and (has_added_word or not is_same):
+    if not shared_words and (has_added_word or not has_same_words):
         differences.append(Difference("no distinctive word in common", "", "", WEAK_OVERLAP_COST))
-    return differences + extra + surrounding + _explain_only_word(screened, listed, pairs)
+    return differences + omissions + additions + _explain_only_word(screened, listed, pairs)
 
 
 def _explain_only_word(screened: Name, listed: Name, pairs: list[WordPair]) -> list[Difference]:
@@ -218,42 +228,47 @@ def _explain_only_word(screened: Name, listed: Name, pairs: list[WordPair]) -> l
     return []
 
 
-def _explain_missing_words(listed: Name, missing: list[int], shared_count: int) -> list[Difference]:
+def _explain_missing_words(
+    listed: Name, missing_positions: list[int], shared_count: int
+) -> list[Difference]:
     """Return the differences for the listed words that the screened name lacks."""
-    if not missing:
+    if not missing_positions:
         return []
-    names = [position for position, word in enumerate(listed.words) if word.text not in PARTICLES]
-    family = [position for position in names if position < listed.family_words]
-    given_names = names[len(family) :]
-    ends = {family[0], given_names[0]} if family and given_names else {*names[:1], *names[-1:]}
-    has_both_ends = shared_count > 1 and ends.isdisjoint(missing)
-    costs = _unpaired_word_costs(
-        listed, missing, shared_count, MIDDLE_NAMES_MAX if has_both_ends else None
-    )
+    name_positions = [
+        position for position, word in enumerate(listed.words) if word.text not in PARTICLES
+    ]
+    family_positions = [position for position in name_positions if position < listed.family_words]
+    given_positions = name_positions[len(family_positions) :]
+    if family_positions and given_positions:
+        end_positions = {family_positions[0], given_positions[0]}
+    else:
+        end_positions = {*name_positions[:1], *name_positions[-1:]}
+    lacks_only_middle_names = shared_count > 1 and end_positions.isdisjoint(missing_positions)
+    cost_limit = MIDDLE_NAMES_MAX if lacks_only_middle_names else None
+    costs = _unpaired_word_costs(listed, missing_positions, shared_count, cost_limit)
     differences = [Difference("only in the listed name", "", word, cost) for word, cost in costs]
-    if family and set(family).issubset(missing):
+    if family_positions and set(family_positions).issubset(missing_positions):
         differences.append(Difference("no family name", "", "", NO_FAMILY_NAME_COST))
-    elif family and given_names and given_names[0] in missing:
+    elif family_positions and given_positions and given_positions[0] in missing_positions:
         differences.append(Difference("no first name", "", "", NO_FIRST_NAME_COST))
     return differences
 
 
 def _explain_added_words(
-    screened: Name, added: list[int], shared: list[Word], complete: Name | None
+    screened: Name, added_positions: list[int], shared_words: list[Word], complete_name: Name | None
 ) -> list[Difference]:
     """Return the differences for the screened words that the listed name lacks.
 
-    `complete` is the listed name if the screened name contains all of it.
+    `complete_name` is the listed name if the screened name contains all of it.
     """
-    is_identified = len(shared) > 1 or (
-        complete is not None
-        and any(len(word.text) >= RARE_WORD_LETTERS_MIN for word in shared)
-        and any(word.text in BUSINESS_WORDS for word in complete.words)
-        and complete.unspaced[0] in screened.unspaced[0]
+    is_identified = len(shared_words) > 1 or (
+        complete_name is not None
+        and any(len(word.text) >= RARE_WORD_LETTERS_MIN for word in shared_words)
+        and any(word.text in BUSINESS_WORDS for word in complete_name.words)
+        and complete_name.unspaced[0] in screened.unspaced[0]
     )
-    costs = _unpaired_word_costs(
-        screened, added, len(shared), SURROUNDING_MAX if is_identified else None
-    )
+    cost_limit = SURROUNDING_MAX if is_identified else None
+    costs = _unpaired_word_costs(screened, added_positions, len(shared_words), cost_limit)
     return [Difference("not in the listed name", word, "", cost) for word, cost in costs]
 
 
@@ -273,21 +288,26 @@ def _unpaired_word_costs(
 
 
 def _find_branch(
-    screened: Name, pairs: list[WordPair], added: list[int], *, has_distinctive_word: bool
+    screened: Name, pairs: list[WordPair], added_positions: list[int], *, has_distinctive_word: bool
 ) -> Difference | None:
     """Return the added words as one difference if they follow the listed name like a branch.
 
     A listed name of one word, or of common words only, needs evidence that it ends there.
     """
     paired_words = [pair for pair in pairs if not _is_particle_pair(screened, pair)]
-    end = max((max(pair.screened) + 1 for pair in paired_words), default=len(screened.words))
-    if any(position < end and screened.words[position].text not in PARTICLES for position in added):
-        return None
-    is_marked = end in screened.breaks or any(
-        word.text in BRANCH_WORDS for word in screened.words[end:]
-    )
-    if end < len(screened.words) and (
-        is_marked or (has_distinctive_word and len(paired_words) > 1)
+    name_end = max((max(pair.screened) + 1 for pair in paired_words), default=len(screened.words))
+    if any(
+        position < name_end and screened.words[position].text not in PARTICLES
+        for position in added_positions
     ):
-        return Difference("branch or address", _join_words(screened, added), "", BRANCH_COST)
+        return None
+    trailing_words = screened.words[name_end:]
+    is_marked = name_end in screened.breaks or any(
+        word.text in BRANCH_WORDS for word in trailing_words
+    )
+    is_identified = has_distinctive_word and len(paired_words) > 1
+    if trailing_words and (is_marked or is_identified):
+        return Difference(
+            "branch or address", _join_words(screened, added_positions), "", BRANCH_COST
+        )
     return None

@@ -36,13 +36,14 @@ class StringSearch:
         """Return the indexes of the strings that at most `edits_max` insertions, deletions,
         substitutions or transpositions turn into the query, and their distances.
         """
+        # Filter cheaply by length and by unshared letters before computing any distance.
         start, end = self._lengths.searchsorted(
             (len(query) - edits_max, len(query) + edits_max + 1)
         )
         masks = self._masks[start:end]
         mask = np.uint64(_letter_mask(query))
-        unshared = np.maximum(np.bitwise_count(masks & ~mask), np.bitwise_count(~masks & mask))
-        candidates = np.flatnonzero(unshared <= edits_max) + start
+        min_edits = np.maximum(np.bitwise_count(masks & ~mask), np.bitwise_count(~masks & mask))
+        candidates = np.flatnonzero(min_edits <= edits_max) + start
         if not len(candidates):
             return candidates, candidates
         choices = self._strings[candidates].tolist()

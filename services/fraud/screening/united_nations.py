@@ -46,16 +46,16 @@ def read_united_nations(path: Path) -> SanctionsList:
         entry = _build_entry(element)
         line = int(element.attrib[_LINE])
         if not entry.id or not entry.name:
-            missing = "name" if entry.id else "REFERENCE_NUMBER"
-            raise DamagedList(path, line, f"the {element.tag} has no {missing}")
+            missing_field = "name" if entry.id else "REFERENCE_NUMBER"
+            raise DamagedList(path, line, f"the {element.tag} has no {missing_field}")
         if entries.setdefault(entry.id, entry) is not entry:
             raise DamagedList(path, line, f"entry {entry.id} appears twice")
     if not entries:
         raise DamagedList(path, None, "the list has no entries; download it again")
     line = int(root.attrib[_LINE])
-    generated = root.get("dateGenerated", "")
-    published = parse_publication_date(path, line, "dateGenerated", generated)
-    return SanctionsList(tuple(entries.values()), published, file_date=read_file_date(path))
+    date_text = root.get("dateGenerated", "")
+    publication_date = parse_publication_date(path, line, "dateGenerated", date_text)
+    return SanctionsList(tuple(entries.values()), publication_date, file_date=read_file_date(path))
 
 
 def _parse_xml(path: Path) -> Element:
@@ -71,8 +71,10 @@ def _parse_xml(path: Path) -> Element:
         raise DamagedList(path, parser.CurrentLineNumber, problem)
 
     parser.buffer_text = True
-    parser.StartElementHandler, parser.EndElementHandler = on_start_element, builder.end
-    parser.CharacterDataHandler, parser.StartDoctypeDeclHandler = builder.data, refuse_doctype
+    parser.StartElementHandler = on_start_element
+    parser.EndElementHandler = builder.end
+    parser.CharacterDataHandler = builder.data
+    parser.StartDoctypeDeclHandler = refuse_doctype
     try:
         parser.Parse(read_list_file(path), True)
     except expat.ExpatError as error:
@@ -84,23 +86,26 @@ def _parse_xml(path: Path) -> Element:
 def _build_entry(element: Element) -> ListEntry:
     tag = element.tag
     name = _join_child_texts(element, _NAME_PARTS, " ")
-    strong = list(_find_all_texts(element, "NAME_ORIGINAL_SCRIPT"))
-    weak = list[str]()
-    former: list[str] = []
+    strong_aliases = list(_find_all_texts(element, "NAME_ORIGINAL_SCRIPT"))
+    weak_aliases: list[str] = []
+    former_names: list[str] = []
     for alias in element.iterfind(f"{tag}_ALIAS"):
         quality = _find_text(alias, "QUALITY").lower()
-        names = _find_text(alias, "ALIAS_NAME")
-        (weak if quality == "low" else strong).extend(names.split(";"))
+        names = _find_text(alias, "ALIAS_NAME").split(";")
+        if quality == "low":
+            weak_aliases += names
+        else:
+            strong_aliases += names
         if quality == "f.k.a.":
-            former += names.split(";")
+            former_names += names
     notes = " ".join([*_find_all_texts(element, "COMMENTS1"), *_find_all_texts(element, ".//NOTE")])
-    aliases = sorted_unique(strong, exclude=[name])
+    aliases = sorted_unique(strong_aliases, exclude=[name])
     return ListEntry(
         id=_find_text(element, "REFERENCE_NUMBER"),
         kind="person" if tag == "INDIVIDUAL" else "organization",
         name=name,
         aliases=aliases,
-        weak_aliases=sorted_unique(weak, exclude=[name, *aliases]),
+        weak_aliases=sorted_unique(weak_aliases, exclude=[name, *aliases]),
         identifiers=sorted_unique(find_payment_identifiers(" ".join(notes.split()))),
         birth_dates=sorted_unique(_find_birth_dates(element)),
         countries=sorted_unique(
@@ -119,7 +124,7 @@ def _build_entry(element: Element) -> ListEntry:
         nationalities=sorted_unique(
             country for path in _NATIONALITY_PATHS for country in _find_all_texts(element, path)
         ),
-        former_names=sorted_unique(former),
+        former_names=sorted_unique(former_names),
     )
 
 

@@ -34,6 +34,7 @@ class WordIndex:
     """An immutable index of the words of many names."""
 
     def __init__(self, names: Sequence[Name]) -> None:
+        """Index every word of every name by its slot: its position among all their words."""
         slots_by_word = defaultdict[Word, list[int]](list)
         joins = defaultdict[str, list[int]](list)
         lengths: list[int] = []
@@ -43,9 +44,10 @@ class WordIndex:
             for word in name.words:
                 slots_by_word[word].append(len(lengths))
                 lengths.append(len(word.text))
-        texts, sounds, consonants, full_forms = (
-            defaultdict[str, list[int]](list) for _ in range(4)
-        )
+        texts = defaultdict[str, list[int]](list)
+        sounds = defaultdict[str, list[int]](list)
+        consonants = defaultdict[str, list[int]](list)
+        full_forms = defaultdict[str, list[int]](list)
         for word, slots in slots_by_word.items():
             if word.text not in PARTICLES:
                 texts[word.text] += slots
@@ -54,9 +56,11 @@ class WordIndex:
                 for full_form in word.full_forms:
                     full_forms[full_form] += slots
         consonants.pop("", None)
-        self._texts, self._sounds, self._consonants, self._full_forms, self._joins = map(
-            Postings, (texts, sounds, consonants, full_forms, joins)
-        )
+        self._texts = Postings(texts)
+        self._sounds = Postings(sounds)
+        self._consonants = Postings(consonants)
+        self._full_forms = Postings(full_forms)
+        self._joins = Postings(joins)
         self._lengths = np.array(lengths, np.intp)
 
     def find_partners(self, name: Name, budget: float) -> Iterator[Partners]:
@@ -68,14 +72,15 @@ class WordIndex:
                 continue
             yield Partners(position, *self._find_spellings(word, name.letter_count, budget))
             yield from self._find_short_forms(word, position)
-            edits_max = int(len(word.sound) >= word_pairs.INEXACT_JOIN_LETTERS_MIN)
+            edits_max = 1 if len(word.sound) >= word_pairs.INEXACT_JOIN_LETTERS_MIN else 0
             slots, edits = self._joins.find_within(word.sound, edits_max)
             yield Partners(position, slots, _joined_word_cost(edits))
         if name.length >= word_pairs.FULL_FIELD_LENGTH and len(name.words[-1].text) > 1:
+            # The name fills its field, so its last word may have been cut short.
             slots = self._texts.find_by_prefix(name.words[-1].text)
             yield Partners(len(name.words) - 1, slots, word_pairs.CUT_WORD_COST)
         for sound, positions in word_pairs.list_joinable_words(name):
-            edits_max = int(len(sound) + 1 >= word_pairs.INEXACT_JOIN_LETTERS_MIN)
+            edits_max = 1 if len(sound) + 1 >= word_pairs.INEXACT_JOIN_LETTERS_MIN else 0
             slots, edits = self._sounds.find_within(sound, edits_max)
             costs = _joined_word_cost(edits)
             yield from (Partners(position, slots, costs) for position in positions)
@@ -90,13 +95,13 @@ class WordIndex:
             edits * word_pairs.compute_edit_cost(length + edits, letter_count) <= budget
             for edits in range(1, length // 2 + 1)
         )
-        by_text, text_edits = self._texts.find_within(word.text, edits_max)
-        by_sound, distances = self._sounds.find_within(
+        text_slots, text_edits = self._texts.find_within(word.text, edits_max)
+        sound_slots, distances = self._sounds.find_within(
             word.sound, word_pairs.max_phonetic_distance(word)
         )
-        by_consonants = self._consonants.find_equal(word_pairs.strip_vowels(word.sound))
-        slots = np.concatenate((by_text, by_sound, by_consonants))
-        vowel_edits = np.full(len(by_consonants), word_pairs.TWO_VOWELS_EDITS)
+        consonant_slots = self._consonants.find_equal(word_pairs.strip_vowels(word.sound))
+        slots = np.concatenate((text_slots, sound_slots, consonant_slots))
+        vowel_edits = np.full(len(consonant_slots), word_pairs.TWO_VOWELS_EDITS)
         edits = np.concatenate((text_edits, _SOUND_EDITS[distances], vowel_edits))
         lengths = self._lengths[slots]
         costs = edits * (

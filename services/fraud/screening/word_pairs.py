@@ -61,17 +61,20 @@ def list_pairings(screened: Name, listed: Name) -> Iterator[list[WordPair]]:
     """
     letter_count = min(screened.letter_count, listed.letter_count)
     cut_position = len(screened.words) - 1 if screened.length >= FULL_FIELD_LENGTH else -1
-    pairs = sorted(
-        WordPair(*_compare_words(word, other, letter_count, is_cut=i == cut_position), (i,), (j,))
-        for i, word in enumerate(screened.words)
-        for j, other in enumerate(listed.words)
-        if (word.text in PARTICLES) == (other.text in PARTICLES)
-    )
+    pairs = []
+    for i, word in enumerate(screened.words):
+        is_cut = i == cut_position
+        for j, listed_word in enumerate(listed.words):
+            if (word.text in PARTICLES) == (listed_word.text in PARTICLES):
+                points, kind = _compare_words(word, listed_word, letter_count, is_cut=is_cut)
+                pairs.append(WordPair(points, kind, (i,), (j,)))
+    pairs.sort()
     yield _select_disjoint(pairs)
     joins = [
         WordPair(points, "spacing", positions, (position,))
         for points, positions, position in _find_joins(screened, listed, letter_count)
-    ] + [
+    ]
+    joins += [
         WordPair(points, "spacing", (position,), positions)
         for points, positions, position in _find_joins(listed, screened, letter_count)
     ]
@@ -123,15 +126,17 @@ def _select_disjoint(pairs: list[WordPair]) -> list[WordPair]:
 
 
 def _find_joins(
-    name: Name, other: Name, letter_count: int
+    name: Name, other_name: Name, letter_count: int
 ) -> Iterator[tuple[float, tuple[int, ...], int]]:
     """Yield the cost and the positions of words that the other name writes as one word."""
     targets = [
         (position, word.sound)
-        for position, word in enumerate(other.words)
+        for position, word in enumerate(other_name.words)
         if word not in name.words and word.text not in PARTICLES
     ]
-    for sound, positions in list_joinable_words(name) if targets else ():
+    if not targets:
+        return
+    for sound, positions in list_joinable_words(name):
         for position, target in targets:
             edits = OSA.distance(sound, target, score_cutoff=1)
             if not edits:
@@ -141,36 +146,34 @@ def _find_joins(
                 and len(target) >= INEXACT_JOIN_LETTERS_MIN
                 and all(len(name.words[part].sound) > 1 for part in positions)
             ):
-                yield (
-                    SPACING_COST + compute_edit_cost(len(target), letter_count),
-                    positions,
-                    position,
-                )
+                cost = SPACING_COST + compute_edit_cost(len(target), letter_count)
+                yield cost, positions, position
 
 
 def _compare_words(
-    word: Word, other: Word, letter_count: int, *, is_cut: bool
+    word: Word, listed_word: Word, letter_count: int, *, is_cut: bool
 ) -> tuple[float, str]:
     """Return the cost and the kind of the difference between a screened and a listed word."""
-    text, other_text = word.text, other.text
-    if text == other_text:
+    text, listed_text = word.text, listed_word.text
+    if text == listed_text:
         return 0.0, ""
     if text in PARTICLES:
         return PARTICLE_COST, "particle"
-    if text[0] == other_text[0]:
-        if other_text in word.full_forms or text in other.full_forms:
+    if text[0] == listed_text[0]:
+        if listed_text in word.full_forms or text in listed_word.full_forms:
             return ABBREVIATION_COST, "abbreviation"
-        if (len(text) == 1 or len(other_text) == 1) and text[0].isalpha():
+        if (len(text) == 1 or len(listed_text) == 1) and text[0].isalpha():
             return INITIAL_COST, "initial"
-        if is_cut and len(text) > 1 and other_text.startswith(text):
+        if is_cut and len(text) > 1 and listed_text.startswith(text):
             return CUT_WORD_COST, "cut short"
-    if word.sound == other.sound and _fold_umlauts(text) == _fold_umlauts(other_text):
+    if word.sound == listed_word.sound and _fold_umlauts(text) == _fold_umlauts(listed_text):
         return UMLAUT_COST, "umlaut"
-    edits = _count_edits(word, other)
-    lengths = (len(text), len(other_text))
+    edits = _count_edits(word, listed_word)
+    lengths = (len(text), len(listed_text))
     points = edits * compute_edit_cost(max(lengths), letter_count)
     if 2 * edits > min(lengths) or points >= UNRELATED_WORD_COST:
-        return UNRELATED_WORD_COST + (edits > DISTANT_WORD_EDITS) * DISTANT_WORD_COST, "other word"
+        distance_penalty = DISTANT_WORD_COST if edits > DISTANT_WORD_EDITS else 0
+        return UNRELATED_WORD_COST + distance_penalty, "other word"
     return points, "spelling"
 
 

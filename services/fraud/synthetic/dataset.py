@@ -66,14 +66,14 @@ def simulate_days(
         attempts += (
             (attempt, "") for attempt in generate_legitimate_day(rng, population, day, midnight_ms)
         )
-        for _ in range(int(cases_per_day + rng.random()) if patterns else 0):
+        case_count = int(cases_per_day + rng.random()) if patterns else 0
+        for _ in range(case_count):
             name = rng.choice(list(patterns))
             begin_ms = midnight_ms + rng.randrange(DAY_MS)
             attempts += ((attempt, name) for attempt in patterns[name](rng, population, begin_ms))
     end_ms = BEGIN_MS + days * DAY_MS
-    return build_ledger_payments(
-        rng, population, (pair for pair in attempts if pair[0].time_ms < end_ms)
-    )
+    attempts = [(attempt, pattern) for attempt, pattern in attempts if attempt.time_ms < end_ms]
+    return build_ledger_payments(rng, population, attempts)
 
 
 def build_ledger_payments(
@@ -83,16 +83,21 @@ def build_ledger_payments(
     ledger position and an outcome.
     """
     valid_attempts = (
-        pair for pair in attempts if pair[0].payer != pair[0].payee and pair[0].time_ms >= BEGIN_MS
+        (attempt, pattern)
+        for attempt, pattern in attempts
+        if attempt.payer != attempt.payee and attempt.time_ms >= BEGIN_MS
     )
     payments: list[LabelledPayment] = []
     for attempt, pattern in sorted(valid_attempts, key=lambda pair: pair[0].time_ms):
         limit = population.limit(attempt.payer)
         is_refused = attempt.amount_minor > limit or rng.random() < INSUFFICIENT_FUNDS_RATE
         time_ms = attempt.time_ms // BLOCK_MS * BLOCK_MS
-        first_position = first_position_in((time_ms - BEGIN_MS) // BLOCK_MS + 1)
+        height = (time_ms - BEGIN_MS) // BLOCK_MS + 1
+        position = first_position_in(height)
+        if payments:
+            position = max(position, payments[-1].payment.position + 1)
         payment = ObservedPayment(
-            max(first_position, payments[-1].payment.position + 1) if payments else first_position,
+            position,
             time_ms,
             attempt.payer,
             attempt.payee,

@@ -38,14 +38,14 @@ def generate_mule_ring(
     for number in range(rng.randint(2, 4)):
         mule = _pick_fraudster_account(rng, population, f"{case_id}/{number}")
         time_ms = begin_ms + rng.randrange(2 * HOUR_MS)
-        received = 0
+        received_minor = 0
         for _ in range(rng.randint(3, 9)):
             amount = rng.randint(300_00, 2_500_00) // divisor
             yield PaymentAttempt(time_ms, _random_resident(rng, population, mule), mule, amount)
-            time_ms = time_ms + rng.randrange(20 * MINUTE_MS)
-            received = received + amount
-        fee = received * rng.randint(3, 10) // 100
-        for part in _split_within_limit(received - fee):
+            time_ms += rng.randrange(20 * MINUTE_MS)
+            received_minor += amount
+        fee = received_minor * rng.randint(3, 10) // 100
+        for part in _split_within_limit(received_minor - fee):
             time_ms += rng.randint(2 * MINUTE_MS, 30 * MINUTE_MS)
             yield PaymentAttempt(time_ms, mule, boss, part)
 
@@ -62,9 +62,8 @@ def generate_account_takeover(
     divisor = _random_amount_divisor(rng)
     for number in range(rng.randint(4, 14)):
         amount = rng.randint(400_00, PERSON_LIMIT_MINOR) // divisor
-        yield PaymentAttempt(
-            time_ms, victim, _pick_fraudster_account(rng, population, f"{case_id}/{number}"), amount
-        )
+        payee = _pick_fraudster_account(rng, population, f"{case_id}/{number}")
+        yield PaymentAttempt(time_ms, victim, payee, amount)
         time_ms += rng.randint(5_000, 4 * MINUTE_MS)
 
 
@@ -80,12 +79,11 @@ def generate_structuring(
     receiver = _pick_fraudster_account(rng, population, f"receiver {rng.getrandbits(48)}")
     if rng.random() < 0.5:  # a long-standing payee, or one made familiar by a small earlier payment
         receiver = rng.choice((receiver, person.shops[0], person.landlord))
-        yield PaymentAttempt(
-            time_ms - rng.randint(HOUR_MS, 20 * DAY_MS), payer, receiver, rng.randint(1_00, 40_00)
-        )
-    share = PERSON_LIMIT_MINOR - rng.choice((0, 0, 1_00, 50_00, 100_00, 250_00))
+        earlier_ms = time_ms - rng.randint(HOUR_MS, 20 * DAY_MS)
+        yield PaymentAttempt(earlier_ms, payer, receiver, rng.randint(1_00, 40_00))
+    part_minor = PERSON_LIMIT_MINOR - rng.choice((0, 0, 1_00, 50_00, 100_00, 250_00))
     for _ in range(rng.randint(4, 10)):
-        yield PaymentAttempt(time_ms, payer, receiver, share)
+        yield PaymentAttempt(time_ms, payer, receiver, part_minor)
         time_ms += rng.choice((3_000, 5 * MINUTE_MS, HOUR_MS))
 
 
@@ -98,23 +96,19 @@ def generate_phone_scam(
     case_id = rng.getrandbits(48)
     scammer = _pick_fraudster_account(rng, population, f"caller {case_id}")
     time_ms = begin_ms
-    received = 0
+    received_minor = 0
     divisor = _random_amount_divisor(rng)
     for number in range(rng.randint(3, 8)):
         amount = rng.randint(1_500_00, PERSON_LIMIT_MINOR) // divisor
         yield PaymentAttempt(time_ms, _random_resident(rng, population, scammer), scammer, amount)
-        time_ms = time_ms + rng.randint(10 * MINUTE_MS, 5 * HOUR_MS)
-        received = received + amount
-        if number % 2:
-            for part in _split_within_limit(received):
-                yield PaymentAttempt(
-                    time_ms,
-                    scammer,
-                    _pick_fraudster_account(rng, population, f"abroad {case_id}"),
-                    part,
-                )
+        time_ms += rng.randint(10 * MINUTE_MS, 5 * HOUR_MS)
+        received_minor += amount
+        if number % 2:  # empty the account after every second victim
+            for part in _split_within_limit(received_minor):
+                payee = _pick_fraudster_account(rng, population, f"abroad {case_id}")
+                yield PaymentAttempt(time_ms, scammer, payee, part)
                 time_ms += MINUTE_MS
-            received = 0
+            received_minor = 0
 
 
 def generate_dormant_account_case(
@@ -131,13 +125,10 @@ def generate_dormant_account_case(
     for amount in amounts:
         yield PaymentAttempt(time_ms, _random_resident(rng, population), account, amount)
         time_ms += 7 * MINUTE_MS
-    for number in range(6):
-        yield PaymentAttempt(
-            time_ms,
-            account,
-            _pick_fraudster_account(rng, population, f"{case_id}/{number}"),
-            sum(amounts) // 6,
-        )
+    payee_count = 6
+    for number in range(payee_count):
+        payee = _pick_fraudster_account(rng, population, f"{case_id}/{number}")
+        yield PaymentAttempt(time_ms, account, payee, sum(amounts) // payee_count)
         time_ms += 2 * MINUTE_MS
 
 
@@ -155,7 +146,7 @@ def generate_round_trip(
         for payer, payee in zip(chain, [*chain[1:], chain[0]], strict=True):
             yield PaymentAttempt(time_ms, payer, payee, amount)
             amount = amount * 98 // 100
-            time_ms = time_ms + rng.randint(MINUTE_MS, 40 * MINUTE_MS)
+            time_ms += rng.randint(MINUTE_MS, 40 * MINUTE_MS)
 
 
 TRAINING_PATTERNS: Final[dict[str, Pattern]] = {

@@ -24,6 +24,7 @@ def generate_layered_mules(
     """Generate layering: victims pay mules, who keep a fee and forward the rest through further
     mules to a cash-out account.
     """
+    # The first five residents are possible victims. The other six form layers of two mules.
     residents = _sample_residents(rng, population, 11)
     victims = residents[: rng.randint(2, 5)]
     mules = [_pick_mule_account(rng, population, resident) for resident in residents[5:]]
@@ -50,9 +51,8 @@ def generate_safe_account_scam(
     in several payments, to accounts that are then emptied.
     """
     victim, *residents = _sample_residents(rng, population, 3)
-    mules = [
-        _pick_mule_account(rng, population, resident) for resident in residents[: rng.randint(1, 2)]
-    ]
+    mule_count = rng.randint(1, 2)
+    mules = [_pick_mule_account(rng, population, resident) for resident in residents[:mule_count]]
     exits = [_random_new_account(rng, population), rng.choice(population.shops)]
     time_ms = _shift_to_daytime(rng, begin_ms)
     typical_amount = _random_amount(rng, 1_100_00, 200_00, 4_000_00)
@@ -81,15 +81,13 @@ def generate_purchase_scam(
     sales = []
     for buyer in buyers:
         time_ms = _shift_to_daytime(rng, begin_ms + rng.randrange(duration_ms))
-        amount = _round_randomly(
-            rng, price * rng.choice((1, 1, 1, 2)) * rng.randint(75, 110) // 100
-        )
+        quantity = rng.choice((1, 1, 1, 2))
+        amount = _round_randomly(rng, price * quantity * rng.randint(75, 110) // 100)
         sales.append(PaymentAttempt(time_ms, buyer, seller, amount))
         if rng.random() < 0.2:  # delivery, or insurance
             time_ms = _add_random_delay(rng, time_ms, 20 * MINUTE_MS, 8 * HOUR_MS)
-            sales.append(
-                PaymentAttempt(time_ms, buyer, seller, _random_amount(rng, 25_00, 5_00, 120_00))
-            )
+            fee = _random_amount(rng, median=25_00, minimum=5_00, maximum=120_00)
+            sales.append(PaymentAttempt(time_ms, buyer, seller, fee))
     sales.sort(key=lambda attempt: attempt.time_ms)
     balance = 0
     for number, sale in enumerate(sales, 1):
@@ -108,10 +106,10 @@ def generate_invoice_redirection(
     """Generate invoice redirection: businesses pay a supplier's invoices to an account given in a
     forged letter, and the money is then dispersed.
     """
-    resident, *others = _sample_residents(rng, population, 4)
+    resident, *accomplices = _sample_residents(rng, population, 4)
     impostor = _pick_mule_account(rng, population, resident)
     exits = [
-        *(_pick_mule_account(rng, population, other) for other in others),
+        *(_pick_mule_account(rng, population, accomplice) for accomplice in accomplices),
         rng.choice(population.employers),
     ]
     firms = rng.sample(population.shops, rng.randint(1, 3))
@@ -120,12 +118,11 @@ def generate_invoice_redirection(
         time_ms = day_ms + rng.randint(8 * HOUR_MS, 18 * HOUR_MS)
         invoice = _random_amount(rng, 1_800_00, 300_00, 12_000_00)
         yield PaymentAttempt(time_ms, rng.choice(firms), impostor, invoice)
-        count = max(rng.randint(1, 3), invoice // 2_500_00 + 1)
-        for part in _split_unevenly(rng, _deduct_fee(rng, invoice), count):
+        part_count = max(rng.randint(1, 3), invoice // 2_500_00 + 1)
+        for part in _split_unevenly(rng, _deduct_fee(rng, invoice), part_count):
             sent_ms = _add_random_delay(rng, time_ms, 15 * MINUTE_MS, 12 * HOUR_MS)
-            yield PaymentAttempt(
-                sent_ms, impostor, rng.choice(exits), min(part, population.limit(impostor))
-            )
+            amount = min(part, population.limit(impostor))
+            yield PaymentAttempt(sent_ms, impostor, rng.choice(exits), amount)
 
 
 def generate_front_business(
@@ -145,13 +142,12 @@ def generate_front_business(
         runner = rng.choice(runners)
         amount = _random_amount(rng, 140_00, 15_00, 1_500_00)
         yield PaymentAttempt(time_ms, runner, shop, amount)
-        takings = takings + amount
+        takings += amount
         last_ms = max(last_ms, time_ms)
     payees = (owner, _random_new_account(rng, population), rng.choice(population.employers))
     for part in _split_unevenly(rng, _deduct_fee(rng, takings), rng.randint(1, 3)):
-        yield PaymentAttempt(
-            _add_random_delay(rng, last_ms, HOUR_MS, DAY_MS), shop, rng.choice(payees), part
-        )
+        payout_ms = _add_random_delay(rng, last_ms, HOUR_MS, DAY_MS)
+        yield PaymentAttempt(payout_ms, shop, rng.choice(payees), part)
 
 
 def _generate_cash_out(

@@ -62,20 +62,18 @@ class EvaluationPopulation:
         received until the incident ended, in ledger order.
         """
         accounts = {
-            account
-            for labelled in case
-            for account in (labelled.payment.payer, labelled.payment.payee)
+            account for record in case for account in (record.payment.payer, record.payment.payee)
         }
         indexes = sorted(
             {index for account in accounts for index in self._indexes_by_account.get(account, ())}
         )
         end_ms = case[-1].payment.time_ms
-        legitimate = [
+        history = [
             self.legitimate_payments[index]
             for index in indexes
             if self.legitimate_payments[index].payment.time_ms <= end_ms
         ]
-        return merge_payments(legitimate, case)
+        return merge_payments(history, case)
 
 
 def merge_payments(

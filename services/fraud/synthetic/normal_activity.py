@@ -33,7 +33,8 @@ def generate_legitimate_day(
     for person in residents:
         yield from _generate_everyday_payments(rng, population, person, midnight_ms)
         if day % MONTH_DAYS == RENT_DAY:
-            rent = person.wage_minor * 3 // 10 // 100 * 100
+            rent = person.wage_minor * 3 // 10
+            rent -= rent % 100  # whole dollars
             yield PaymentAttempt(midnight_ms + 8 * HOUR_MS, person.account, person.landlord, rent)
         if day % MONTH_DAYS == PAYDAY:
             time_ms = midnight_ms + 6 * HOUR_MS + rng.randrange(20 * MINUTE_MS)
@@ -62,6 +63,7 @@ def _generate_everyday_payments(
         elif rng.random() < 0.08:
             shop = rng.choice(population.shops)
         else:
+            # Squaring favours the first shops in the list.
             shop = person.shops[int(len(person.shops) * rng.random() ** 2)]
         amount = int(rng.lognormvariate(7.8, 0.9)) + 50
         yield PaymentAttempt(_random_daytime_ms(rng, midnight_ms), person.account, shop, amount)
@@ -74,9 +76,8 @@ def _generate_everyday_payments(
         yield PaymentAttempt(_random_daytime_ms(rng, midnight_ms), person.account, payee, amount)
     if rng.random() < 0.06:
         amount = rng.choice((5_00, 10_00, 20_00, 50_00, 100_00))
-        yield PaymentAttempt(
-            _random_daytime_ms(rng, midnight_ms), person.account, rng.choice(person.friends), amount
-        )
+        time_ms = _random_daytime_ms(rng, midnight_ms)
+        yield PaymentAttempt(time_ms, person.account, rng.choice(person.friends), amount)
 
 
 def _generate_shared_bill(
@@ -106,9 +107,8 @@ def _generate_club_fees(
         time_ms = _random_daytime_ms(rng, midnight_ms) + rng.randrange(3) * DAY_MS
         yield PaymentAttempt(time_ms, member.account, treasurer.account, fee)
     time_ms = _random_daytime_ms(rng, midnight_ms) + 5 * DAY_MS
-    yield PaymentAttempt(
-        time_ms, treasurer.account, rng.choice(population.shops), fee * len(members) // 2
-    )
+    bill_minor = fee * len(members) // 2
+    yield PaymentAttempt(time_ms, treasurer.account, rng.choice(population.shops), bill_minor)
 
 
 def _generate_house_move(

@@ -76,17 +76,15 @@ def generate_population(rng: Random, name: str, people: int, days: int) -> Popul
     """Generate a simulated population of residents, shops and employers. Some residents arrive
     partway through the simulated period.
     """
-    shops = tuple(
-        derive_account_id(name, f"shop {number}") for number in range(max(6, people // 12))
-    )
-    employers = tuple(
-        derive_account_id(name, f"firm {number}") for number in range(max(3, people // 40))
-    )
+    shop_count = max(6, people // 12)
+    employer_count = max(3, people // 40)
+    shops = tuple(derive_account_id(name, f"shop {number}") for number in range(shop_count))
+    employers = tuple(derive_account_id(name, f"firm {number}") for number in range(employer_count))
     accounts = [derive_account_id(name, f"person {number}") for number in range(people)]
     landlords = [*accounts[: max(2, people // 30)], *employers[:2]]
     residents = []
     for account in accounts:
-        others = [other for other in rng.sample(accounts, 6) if other != account]
+        acquaintances = [peer for peer in rng.sample(accounts, 6) if peer != account]
         residents.append(
             Person(
                 account,
@@ -96,7 +94,7 @@ def generate_population(rng: Random, name: str, people: int, days: int) -> Popul
                     candidate for candidate in rng.sample(landlords, 2) if candidate != account
                 ),
                 shops=tuple(rng.sample(shops, rng.randint(3, 6))),
-                friends=tuple(others[: rng.randint(1, 5)]),
+                friends=tuple(acquaintances[: rng.randint(1, 5)]),
                 purchases_per_day=min(rng.lognormvariate(-0.3, 0.6), 5.0),
                 opened_day=rng.randrange(days) if rng.random() < 0.12 else 0,
             )

@@ -59,48 +59,47 @@ def generate_recurring_payments(
     ) -> Payments:
         for day in range(rng.randrange(period_days), days, period_days):
             time_ms = begin_ms + day * DAY_MS + rng.randint(6 * HOUR_MS, 21 * HOUR_MS)
-            yield PaymentAttempt(
-                time_ms, payer, payee, random_amount_near(rng, median, spread) if spread else median
-            )
+            amount = random_amount_near(rng, median, spread) if spread else median
+            yield PaymentAttempt(time_ms, payer, payee, amount)
 
     billers = [random_external_account(rng, population, "business") for _ in range(6)]
-    for person in (resident for resident in population.people if not resident.opened_day):
+    for person in population.people:
+        if person.opened_day:
+            continue
         account = person.account
         for biller in rng.sample(billers, rng.randint(0, 3)):
-            yield from repeat_every(
-                30, account, biller, random_amount_near(rng, 90_00), rng.choice((0, 0.2))
-            )
+            median = random_amount_near(rng, 90_00)
+            yield from repeat_every(30, account, biller, median, spread=rng.choice((0, 0.2)))
         if rng.random() < 0.4:
-            wage = random_amount_near(rng, 1_500_00, 0.5)
-            yield from repeat_every(
-                rng.choice((7, 14, 14)), random_business(rng, population), account, wage, 0.05
-            )
+            wage = random_amount_near(rng, 1_500_00, spread=0.5)
+            interval_days = rng.choice((7, 14, 14))
+            employer = random_business(rng, population)
+            yield from repeat_every(interval_days, employer, account, wage, spread=0.05)
         if rng.random() < 0.2:
             savings = random_external_account(rng, population, "person")
-            yield from repeat_every(
-                rng.choice((14, 30)), account, savings, random_amount_near(rng, 400_00), 0.4
-            )
-            yield from repeat_every(90, savings, account, random_amount_near(rng, 1_500_00), 0.6)
+            interval_days = rng.choice((14, 30))
+            deposit = random_amount_near(rng, 400_00)
+            yield from repeat_every(interval_days, account, savings, deposit, spread=0.4)
+            withdrawal = random_amount_near(rng, 1_500_00)
+            yield from repeat_every(90, savings, account, withdrawal, spread=0.6)
         if rng.random() < 0.15:
-            median, spread = random_amount_near(rng, 200_00), rng.choice((0, 0.5))
-            yield from repeat_every(
-                rng.choice((7, 14, 30)), account, random_resident(rng, population), median, spread
-            )
+            median = random_amount_near(rng, 200_00)
+            spread = rng.choice((0, 0.5))
+            interval_days = rng.choice((7, 14, 30))
+            relative = random_resident(rng, population)
+            yield from repeat_every(interval_days, account, relative, median, spread)
     for business in (*population.shops, *population.employers):
         for _ in range(rng.randint(1, 4)):
-            supplier = rng.choice(
-                (
-                    random_business(rng, population),
-                    random_external_account(rng, population, "business"),
-                )
-            )
-            median = random_amount_near(rng, 3_500_00, 1.0)
-            yield from repeat_every(rng.choice((7, 14, 30)), business, supplier, median, 0.4)
+            local_supplier = random_business(rng, population)
+            external_supplier = random_external_account(rng, population, "business")
+            supplier = rng.choice((local_supplier, external_supplier))
+            median = random_amount_near(rng, 3_500_00, spread=1.0)
+            yield from repeat_every(rng.choice((7, 14, 30)), business, supplier, median, spread=0.4)
         if rng.random() < 0.5:
             median = random_amount_near(rng, 3_000_00)
-            yield from repeat_every(
-                rng.choice((14, 30)), business, random_resident(rng, population), median, 0.3
-            )
+            interval_days = rng.choice((14, 30))
+            owner = random_resident(rng, population)
+            yield from repeat_every(interval_days, business, owner, median, spread=0.3)
 
 
 def _generate_private_sale(rng: Random, population: Population, time_ms: int) -> Payments:
@@ -203,19 +202,16 @@ def _generate_refund_or_fee(rng: Random, population: Population, time_ms: int) -
 
 
 def _generate_new_business(rng: Random, population: Population, time_ms: int) -> Payments:
+    """Yield a new business's first sales, and its occasional payments to suppliers."""
     business = random_external_account(rng, population, "business")
     median = random_amount_near(rng, 80_00, 1.0)
     for _ in range(rng.randint(5, 30)):
-        yield PaymentAttempt(
-            time_ms, random_resident(rng, population), business, random_amount_near(rng, median)
-        )
+        customer = random_resident(rng, population)
+        yield PaymentAttempt(time_ms, customer, business, random_amount_near(rng, median))
         if rng.random() < 0.15:
-            yield PaymentAttempt(
-                time_ms + DAY_MS,
-                business,
-                random_business(rng, population),
-                random_amount_near(rng, 4 * median),
-            )
+            supplier = random_business(rng, population)
+            amount = random_amount_near(rng, 4 * median)
+            yield PaymentAttempt(time_ms + DAY_MS, business, supplier, amount)
         time_ms += random_delay_ms(rng, 20 * MINUTE_MS, 3 * DAY_MS)
 
 

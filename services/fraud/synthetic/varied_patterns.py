@@ -80,15 +80,16 @@ def generate_slow_mule(rng: Random, town: Population, time_ms: int) -> Payments:
     """Generate a mule that collects from strangers over days and forwards the money in batches."""
     mule = _pick_mule(rng, town)
     exit_accounts = _pick_exit_accounts(rng, town)
-    collected = 0
+    collected_minor = 0
     typical_amount = random_amount_near(rng, 500_00, 1.0)
     gap_ms = rng.choice((3 * HOUR_MS, DAY_MS, 2 * DAY_MS))
-    for remaining in reversed(range(rng.randint(3, 12))):
-        collected += (amount := random_amount_near(rng, typical_amount, 0.5))
+    for payments_left in reversed(range(rng.randint(3, 12))):
+        amount = random_amount_near(rng, typical_amount, spread=0.5)
+        collected_minor += amount
         yield PaymentAttempt(time_ms, random_resident(rng, town), mule, amount)
-        if not remaining or rng.random() < 0.3:
-            yield from _forward_proceeds(rng, time_ms, mule, exit_accounts, collected)
-            collected = 0
+        if not payments_left or rng.random() < 0.3:
+            yield from _forward_proceeds(rng, time_ms, mule, exit_accounts, collected_minor)
+            collected_minor = 0
         time_ms += random_delay_ms(rng, gap_ms // 10, gap_ms)
 
 
@@ -112,7 +113,7 @@ def generate_drained_account(rng: Random, town: Population, time_ms: int) -> Pay
     mules = [_pick_mule(rng, town) for _ in range(rng.randint(1, 2))]
     exit_accounts = _pick_exit_accounts(rng, town)
     typical_amount = random_amount_near(rng, 2_000_00)
-    if rng.random() < 0.3:
+    if rng.random() < 0.3:  # a small trial payment
         yield PaymentAttempt(time_ms, victim, mules[0], random_amount_near(rng, 3_00))
     for _ in range(rng.randint(1, 4)):
         time_ms += random_delay_ms(rng, 2 * MINUTE_MS, 5 * HOUR_MS)
@@ -151,9 +152,8 @@ def generate_reactivated_account(rng: Random, town: Population, time_ms: int) ->
         amount = random_amount_near(rng, 3_000_00)
         if is_mule:
             yield PaymentAttempt(time_ms, random_resident(rng, town), account, amount)
-        yield from _forward_proceeds(
-            rng, time_ms, account, exit_accounts or [_pick_exit_account(rng, town)], amount
-        )
+        payees = exit_accounts or [_pick_exit_account(rng, town)]
+        yield from _forward_proceeds(rng, time_ms, account, payees, amount)
         time_ms += random_delay_ms(rng, HOUR_MS, 2 * DAY_MS)
 
 

@@ -58,9 +58,8 @@ def generate_varied_payments(
     """Simulate a varied town, and return its labelled payments in ledger order."""
     rng = Random(f"varied {seed}")
     base_town = generate_population(rng, f"varied {seed}", people, days)
-    limits = {
-        person.account: rng.choice(_PERSON_LIMITS) for person in base_town.people
-    } | base_town.limits
+    limits = {person.account: rng.choice(_PERSON_LIMITS) for person in base_town.people}
+    limits.update(base_town.limits)
     town = _VariedTown(
         base_town.name,
         base_town.people,
@@ -77,22 +76,24 @@ def generate_varied_payments(
         )
     for source in (generate_recurring_payments, generate_occasional_payments):
         attempts += ((attempt, "") for attempt in source(rng, town, BEGIN_MS, days))
-    names = list(patterns)
-    for number in range(round(days * cases_a_day) if names else 0):
-        name = names[number % len(names)]
+    pattern_names = list(patterns)
+    case_count = round(days * cases_a_day) if pattern_names else 0
+    for number in range(case_count):
+        name = pattern_names[number % len(pattern_names)]
         begin_ms = BEGIN_MS + rng.randrange(days * DAY_MS)
-        attempts += (  # what precedes a case only prepares an account's history
+        # Payments before the case begins only prepare an account's history, so they are not fraud.
+        attempts += (
             (attempt, name if attempt.time_ms >= begin_ms else "")
             for attempt in patterns[name](rng, town, begin_ms)
         )
-    within_limits = (
+    capped_attempts = (
         (_cap_to_limit(rng, town, attempt), name)
         for attempt, name in attempts
         if attempt.time_ms < BEGIN_MS + days * DAY_MS
     )
     return [
-        _drop_random_fields(rng, labelled)
-        for labelled in build_ledger_payments(rng, town, within_limits)
+        _drop_random_fields(rng, payment)
+        for payment in build_ledger_payments(rng, town, capped_attempts)
     ]
 
 
