@@ -23,14 +23,14 @@ def connection_options(config: RelayConfig) -> dict[str, Any]:
     """Return the connection options shared by all aiokafka clients. Raise `OperationalError` if a
     certificate, key or password file is unusable.
     """
+    transport = "SSL" if config.uses_tls else "PLAINTEXT"
     options: dict[str, Any] = {
         "bootstrap_servers": [
             broker if _has_port(broker) else f"{broker}:9092" for broker in config.brokers
         ],
         "client_id": "tallystick-relay",
         "request_timeout_ms": REQUEST_TIMEOUT_MS,
-        "security_protocol": ("SASL_" if config.sasl else "")
-        + ("SSL" if config.uses_tls else "PLAINTEXT"),
+        "security_protocol": f"SASL_{transport}" if config.sasl else transport,
     }
     if config.uses_tls:
         options["ssl_context"] = _build_ssl_context(config)

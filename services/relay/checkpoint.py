@@ -83,16 +83,16 @@ class RelayIdentity:
             RelayMisconfigured: The topic belongs to another network or other accounts, or either
                 the events or the position are missing and `height` is None.
         """
-        last = state.position
-        if last is not None:
-            self._check_matches(last)
-        if last is not None and (last.events == 0 or not state.is_empty):
-            return self.build_checkpoint(last.place, last.events)
-        if height is None and last is not None:
+        checkpoint = state.position
+        if checkpoint is not None:
+            self._check_matches(checkpoint)
+            if checkpoint.events == 0 or not state.is_empty:
+                return self.build_checkpoint(checkpoint.place, checkpoint.events)
+        if height is None and checkpoint is not None:
             raise RelayMisconfigured(
-                f"topic {self.topic} is empty, but {last.events} events were published to it, "
-                f"up to block {last.height}; it must have been deleted. To republish, run the "
-                "relay once with --from 0, or with the height that its consumers need"
+                f"topic {self.topic} is empty, but {checkpoint.events} events were published to "
+                f"it, up to block {checkpoint.height}; it must have been deleted. To republish, "
+                "run the relay once with --from 0, or with the height that its consumers need"
             )
         if height is None and not state.is_empty:
             raise RelayMisconfigured(
@@ -101,7 +101,7 @@ class RelayIdentity:
                 "them. Run the relay once with --from HEIGHT, using the block of the last "
                 "event. Consumers can discard duplicates by event id"
             )
-        return self.build_checkpoint(position_before_block(height or 0), 0)
+        return self.build_checkpoint(position_before_block(height or 0), events=0)
 
     def _check_matches(self, position: Position) -> None:
         if position.network != self.network:

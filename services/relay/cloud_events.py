@@ -58,19 +58,19 @@ def _define_entry() -> Any:
     """Return a struct with the `ENTRY_FIELDS` of the books API's history entry."""
     fields = {field.name: field for field in msgspec.structs.fields(Line)}
     first_optional = ENTRY_FIELDS.index("findings")
+    required_fields = [(name, fields[name].type) for name in ENTRY_FIELDS[:first_optional]]
+    optional_fields = [
+        (name, fields[name].type, fields[name].default) for name in ENTRY_FIELDS[first_optional:]
+    ]
+    docstring = (
+        "A payment from the perspective of one of its accounts. "
+        "Amounts are strings, in minor units."
+    )
     return msgspec.defstruct(
         "Entry",
-        [
-            *((name, fields[name].type) for name in ENTRY_FIELDS[:first_optional]),
-            *(
-                (name, fields[name].type, fields[name].default)
-                for name in ENTRY_FIELDS[first_optional:]
-            ),
-        ],
+        [*required_fields, *optional_fields],
         module=__name__,
-        namespace={
-            "__doc__": "A payment from the perspective of one of its accounts. Amounts are strings, in minor units."
-        },
+        namespace={"__doc__": docstring},
         frozen=True,
     )
 

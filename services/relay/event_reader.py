@@ -115,40 +115,40 @@ def read_events_after(
     """Return the events of up to `payments_max` payments after position `after`."""
     check_service_bank(snapshot, event_filter.participant)
     payments = snapshot.tables.payments.c
-    newest = last_position_in(snapshot.as_of.height)
-    if newest <= after.position:
-        return EventBatch((), decode_position(newest), snapshot.as_of.time_ms, snapshot.as_of)
-    end = snapshot.connection.execute(
+    newest_position = last_position_in(snapshot.as_of.height)
+    if newest_position <= after.position:
+        return EventBatch(
+            (), decode_position(newest_position), snapshot.as_of.time_ms, snapshot.as_of
+        )
+    limit_position = snapshot.connection.execute(
         select(payments.position)
-        .where(payments.position > after.position, payments.position <= newest)
+        .where(payments.position > after.position, payments.position <= newest_position)
         .order_by(payments.position)
         .offset(payments_max - 1)
         .limit(1)
     ).scalar()
-    until = newest if end is None else end
+    end_position = newest_position if limit_position is None else limit_position
     rows: list[Any] = []
-    for leg in (PAYER, PAYEE) if PAYMENT in event_filter.kinds else ():
+    legs = (PAYER, PAYEE) if PAYMENT in event_filter.kinds else ()
+    for leg in legs:
         conditions = [] if leg == PAYER else [settled_condition(snapshot)]
         if event_filter.participant is not None:
             account = payments.payer if leg == PAYER else payments.payee
             conditions.append(bank_condition(snapshot, account, event_filter.participant))
-        in_range = payments.position.between(after.position + 1, until)
-        query = side_range(snapshot, leg, (in_range,), conditions).statement.order_by(
-            payments.position
-        )
-        rows += snapshot.connection.execute(query).columns(*_COLUMNS)
-    rows.sort(key=itemgetter(0, 1))
+        in_range = payments.position.between(after.position + 1, end_position)
+        query = side_range(snapshot, leg, (in_range,), conditions).statement
+        rows += snapshot.connection.execute(query.order_by(payments.position)).columns(*_COLUMNS)
+    rows.sort(key=itemgetter(0, 1))  # by position, then leg
     time_ms = (
         snapshot.as_of.time_ms
-        if end is None
-        else _read_block_time_ms(snapshot, decode_position(end).height)
+        if limit_position is None
+        else _read_block_time_ms(snapshot, decode_position(limit_position).height)
     )
     events: list[Event | PendingEvent] = [*_build_events(snapshot, event_filter, rows)]
-    if pending := _read_pending_events(
-        snapshot, event_filter, PositionSpan(after.position + 1, until), payments_max
-    ):
-        events = sorted([*events, *pending], key=_event_cursor)
-    return EventBatch(events, decode_position(until), time_ms, snapshot.as_of)
+    span = PositionSpan(after.position + 1, end_position)
+    if pending_events := _read_pending_events(snapshot, event_filter, span, payments_max):
+        events = sorted([*events, *pending_events], key=_event_cursor)
+    return EventBatch(events, decode_position(end_position), time_ms, snapshot.as_of)
 
 
 def _read_pending_events(
@@ -199,65 +199,82 @@ _COLUMNS: Final = (
 """The row's columns in the order in which `_build_events` unpacks them. Access by name would double
 the processing time.
 """
+_ACCOUNT: Final = _COLUMNS.index("account")
+_COUNTERPARTY: Final = _COLUMNS.index("other")
+_ASSET: Final = _COLUMNS.index("asset")
 _REQUEST: Final = _COLUMNS.index("request")
 
 
 def _build_events(
     snapshot: ReadSnapshot, event_filter: EventFilter, rows: Sequence[Any]
 ) -> list[Event]:
-    numbers = {row[2] for row in rows} | {row[3] for row in rows}
-    people = {
+    """Convert rows of `_COLUMNS` to events, without the details that consumers may not see."""
+    account_numbers = {row[_ACCOUNT] for row in rows} | {row[_COUNTERPARTY] for row in rows}
+    parties = {
         number: Party(party.account.hex(), party.participant, party.bank)
-        for number, party in parties_by_number(snapshot, numbers).items()
+        for number, party in parties_by_number(snapshot, account_numbers).items()
     }
-    codes = assets_by_number(snapshot, {row[4] for row in rows})
+    assets = assets_by_number(snapshot, {row[_ASSET] for row in rows})
     events = []
     refunds = find_refund_originals(snapshot, [row for row in rows if row[_REQUEST] is not None])
     for row in rows:
-        position, leg, account_number, other, code, moved, balance, amount, *outcome = row
-        status_number, reason_number, id_, encoded_findings, time_ms, kind, cause, request, *_ = (
-            outcome
-        )
-        visible = event_filter.visible_details(leg)
-        asset = codes[code]
+        (
+            position,
+            leg,
+            account_number,
+            counterparty,
+            asset_id,
+            moved_minor,
+            balance,
+            amount,
+            status_number,
+            reason_number,
+            id_,
+            encoded_findings,
+            time_ms,
+            kind,
+            cause,
+            request,
+            *_,
+        ) = row
+        visible_details = event_filter.visible_details(leg)
+        asset = assets[asset_id]
         status = resolve_entry_status(kind, status_number, cause)
-        if status_number == Status.HELD and PaymentDetail.WAITS not in visible:
+        if status_number == Status.HELD and PaymentDetail.WAITS not in visible_details:
             continue
         is_unknown = status is UnknownStatus.UNKNOWN
         if is_unknown and balance is None:  # the account has no entry for this payment
             continue
+        shows_findings = encoded_findings and PaymentDetail.FINDINGS in visible_details
         entry = Entry(
-            account=people[account_number].account,
-            other=people.get(other),
+            account=parties[account_number].account,
+            other=parties.get(counterparty),
             asset=asset.code,
             exponent=asset.exponent,
-            moved_minor="0" if is_unknown else str(moved),
+            moved_minor="0" if is_unknown else str(moved_minor),
             balance_minor=str(balance),
             amount_minor=str(amount or 0),
             place=_format_position(position),
             time_ms=time_ms,
             status=STATUS_NAMES[status],
-            reason=_visible_reason_code(reason_number, visible) if reason_number else None,
+            reason=_visible_reason_code(reason_number, visible_details) if reason_number else None,
             id=id_.hex(),
-            findings=_decode_findings(encoded_findings)
-            if encoded_findings and PaymentDetail.FINDINGS in visible
-            else (),
+            findings=_decode_findings(encoded_findings) if shows_findings else (),
         )
         if request is not None:
             request_hash = get_request_hash(row)
-            refunded = refunds.get((position, leg // 2))
+            refunded_position = refunds.get((position, leg // 2))
             entry = replace(
                 entry,
                 request=request_hash.hex() if request_hash else None,
-                refunds=str(refunded) if refunded else None,
+                refunds=str(refunded_position) if refunded_position else None,
             )
             if is_marker_row(kind, row.payer, row.payee, request):
                 entry = replace(entry, is_marker=True)
         if kind in DETAILED_KINDS and not is_unknown:
             detail = view_models.LegDetail(kind, leg // 2, leg % 2 == PAYER)
-            entry = replace(
-                entry, **detail.fields(moved, -amount * (status_number == Status.SETTLED))
-            )
+            paid_minor = -amount if status_number == Status.SETTLED else 0
+            entry = replace(entry, **detail.fields(moved_minor, paid_minor))
         events.append(Event(entry, leg))
     return events
 

@@ -127,6 +127,7 @@ class KafkaTopic:
         await close_kafka_client(producer.client.close)
 
     async def _commit_transaction(self, messages: Sequence[Message], position: Position) -> None:
+        """Send the messages and the checkpoint, and commit once all are acknowledged."""
         producer = self._producer
         await producer.begin_transaction()
         now_ms = unix_ms()
@@ -155,19 +156,19 @@ class KafkaTopic:
         would delete old events immediately.
         """
         create_batch = self._producer.create_batch
-        by_partition: dict[int, list[Any]] = defaultdict(lambda: [create_batch()])
+        batches_by_partition: dict[int, list[Any]] = defaultdict(lambda: [create_batch()])
         for message in messages:
-            batches = by_partition[partition_for_key(message.key, self._partitions)]
-            content = {
+            batches = batches_by_partition[partition_for_key(message.key, self._partitions)]
+            record = {
                 "timestamp": now_ms,
                 "key": message.key,
                 "value": message.value,
                 "headers": message.headers,
             }
-            if batches[-1].append(**content) is None:
+            if batches[-1].append(**record) is None:  # the batch is full
                 batches.append(create_batch())
-                batches[-1].append(**content)
-        return by_partition
+                batches[-1].append(**record)
+        return batches_by_partition
 
     async def _read_topic_state(self) -> TopicState:
         """Return the latest committed position and whether the topic has ever contained events."""
@@ -186,24 +187,25 @@ class KafkaTopic:
             consumer.assign([self._position_partition])
             value = await self._read_latest_record(consumer, end_offsets[self._position_partition])
             position = None if value is None else decode_position(value)
-            return TopicState(
-                position, is_empty=not any(end_offsets[partition] for partition in event_partitions)
-            )
+            has_events = any(end_offsets[partition] for partition in event_partitions)
+            return TopicState(position, is_empty=not has_events)
         finally:
             await close_kafka_client(consumer.stop)
 
-    async def _read_latest_record(self, consumer: Any, end: int) -> bytes | None:
+    async def _read_latest_record(self, consumer: Any, end_offset: int) -> bytes | None:
         """Return the latest committed record in the position topic, which may be followed by many
         aborted records.
         """
-        lookback, value = LOOKBACK_RECORDS, None
+        lookback = LOOKBACK_RECORDS
+        value = None
         while value is None:
-            start = max(0, end - lookback)
-            consumer.seek(self._position_partition, start)
-            while await consumer.position(self._position_partition) < end:
-                for records in (await consumer.getmany(timeout_ms=200)).values():
+            start_offset = max(0, end_offset - lookback)
+            consumer.seek(self._position_partition, start_offset)
+            while await consumer.position(self._position_partition) < end_offset:
+                records_by_partition = await consumer.getmany(timeout_ms=200)
+                for records in records_by_partition.values():
                     value = records[-1].value
-            if start == 0:
+            if start_offset == 0:
                 break
             lookback *= 16
         return value
@@ -220,10 +222,11 @@ class KafkaTopic:
             await asyncio.sleep(FENCED_POLL_S)
             with self._translate_errors():
                 async with asyncio.timeout(OPEN_TIMEOUT_S):
-                    last = (await self._read_topic_state()).position
-            if last is not None and last.relay != self._relay_name:
+                    checkpoint = (await self._read_topic_state()).position
+            if checkpoint is not None and checkpoint.relay != self._relay_name:
                 raise RelayReplaced(
-                    f"another relay ({last.relay}) has taken over topic {self._topic}; exiting"
+                    f"another relay ({checkpoint.relay}) has taken over topic {self._topic}; "
+                    "exiting"
                 )
 
     def _halve_batch_size(self) -> None:

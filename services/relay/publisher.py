@@ -118,7 +118,8 @@ class Relay:
         """
         while not self.ending.is_set():
             try:
-                position = self.owner.find_start_position(await self.topic.open(), self.begin)
+                topic_state = await self.topic.open()
+                position = self.owner.find_start_position(topic_state, self.begin)
                 await self._commit_batch((), position)  # announce our name to any fenced relay
                 log.info("goes on", topic=self.owner.topic, after=str(position.place))
                 self.begin = None
@@ -136,21 +137,21 @@ class Relay:
         being sent.
         """
         headers = common_headers(self.name)
-        goal = START
+        stop_position = START
         read_task = asyncio.create_task(self._read_batch(position.place))
         try:
             while (batch := await read_task) is not None:
-                goal = goal if goal != START else batch.newest
-                is_last = once and batch.until >= goal
+                if (
+                    stop_position == START
+                ):  # with `once`, stop where the ledger ended at the first read
+                    stop_position = batch.newest
+                is_last = once and batch.until >= stop_position
                 if not batch.is_caught_up:
                     read_task = asyncio.create_task(self._read_batch(batch.until))
                 messages = [encode_event(event, headers) for event in batch.events]
                 position = self.owner.build_checkpoint(batch.until, position.events + len(messages))
-                if (
-                    messages
-                    or is_last
-                    or time.monotonic() - self._last_commit_s > IDLE_CHECKPOINT_S
-                ):
+                idle_s = time.monotonic() - self._last_commit_s
+                if messages or is_last or idle_s > IDLE_CHECKPOINT_S:
                     await self._commit_batch(messages, position)
                 self._record_progress(batch)
                 if is_last:
@@ -161,16 +162,16 @@ class Relay:
         finally:
             read_task.cancel()
 
-    async def _read_batch(self, place: Place) -> EventBatch | None:
+    async def _read_batch(self, position: Place) -> EventBatch | None:
         """Return the next batch, retrying until the books database can provide it. Return None if
         the relay is stopping.
         """
 
         async def attempt() -> EventBatch:
-            batch = await self.source.read_events_after(place, self.payments_max)
-            if batch.as_of.height < place.height:
+            batch = await self.source.read_events_after(position, self.payments_max)
+            if batch.as_of.height < position.height:
                 raise OperationalError(
-                    f"the topic has events up to block {place.height}, but the books database "
+                    f"the topic has events up to block {position.height}, but the books database "
                     f"is only at block {batch.as_of.height}: it was rolled back or follows "
                     "lagging nodes. Publishing resumes when it catches up"
                 )

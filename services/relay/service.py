@@ -58,17 +58,20 @@ def run_relay(
 async def _serve(
     config: RelayConfig, start_height: int | None, once: bool, on_ready: Callable[[str], None]
 ) -> int:
-    books = load_books(config.books)
-    reader = open_reader(books, config.books)
-    database, genesis = reader.database, reader.genesis
+    """Run the relay and its status server, and return the exit code."""
+    books_config = load_books(config.books)
+    reader = open_reader(books_config, config.books)
+    database = reader.database
+    genesis = reader.genesis
     if config.participant is not None and not await reader.find_bank(config.participant):
         known_banks = ", ".join(f"{bank.id} ({bank.name})" for bank in await reader.load_banks())
         await database.close()
         raise OperationalError(
-            f"participant: there is no bank {config.participant}; the network's banks are {known_banks}"
+            f"participant: there is no bank {config.participant}; "
+            f"the network's banks are {known_banks}"
         )
     event_filter = EventFilter(
-        config.participant, config.readers == "bank", frozenset(config.events)
+        config.participant, for_bank=config.readers == "bank", kinds=frozenset(config.events)
     )
     identity = RelayIdentity(
         config.topic,
@@ -77,7 +80,7 @@ async def _serve(
         config.readers,
         _make_process_name(),
     )
-    event_source = format_event_source(chain_of(genesis_hash(genesis)), books.name)
+    event_source = format_event_source(chain_of(genesis_hash(genesis)), books_config.name)
     source = BooksSource(database, genesis, event_filter)
     topic = KafkaTopic(config, identity.relay)
     progress = RelayStatus()
@@ -86,10 +89,11 @@ async def _serve(
     async def publish(stop_event: asyncio.Event) -> None:
         tune_garbage_collector()
         on_ready(server.address)
+        relay = Relay(
+            source, topic, identity, event_source, start_height, progress, ending=stop_event
+        )
         try:
-            await Relay(
-                source, topic, identity, event_source, start_height, progress, ending=stop_event
-            ).run(once)
+            await relay.run(once)
         except asyncio.CancelledError:
             log.warning("ends within a transaction, which the next relay undoes")
             raise

@@ -1,5 +1,6 @@
 """Creates the relay's two Kafka topics, for events and for the position, if they are missing."""
 
+from collections.abc import Mapping
 from typing import Any, Final
 
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
@@ -39,29 +40,28 @@ async def ensure_topics(config: RelayConfig, options: dict[str, Any]) -> None:
     admin = AIOKafkaAdminClient(**options)
     await admin.start()
     try:
-        existing = set(await admin.list_topics())
-        missing = [topic for topic in _required_topics(config) if topic.name not in existing]
-        if missing and not config.create_topics:
+        existing_names = set(await admin.list_topics())
+        missing_topics = [
+            topic for topic in _required_topics(config) if topic.name not in existing_names
+        ]
+        if missing_topics and not config.create_topics:
+            commands = "\n".join(format_create_commands(config))
             raise RelayMisconfigured(
-                "\n".join(
-                    (
-                        "the relay's topics are missing; create them with:",
-                        *format_create_commands(config),
-                    )
-                )
+                f"the relay's topics are missing; create them with:\n{commands}"
             )
-        if missing:
-            response = await admin.create_topics(missing)
-            for name, code, *_ in response.topic_errors:
-                if code and for_code(code) is not TopicAlreadyExistsError:
-                    raise for_code(code)(name)
+        if missing_topics:
+            response = await admin.create_topics(missing_topics)
+            for name, error_code, *_ in response.topic_errors:
+                if error_code and for_code(error_code) is not TopicAlreadyExistsError:
+                    raise for_code(error_code)(name)
     finally:
         await close_kafka_client(admin.close)
 
 
 def _required_topics(config: RelayConfig) -> list[NewTopic]:
-    assignments: dict[int, list[int]] = {}  # aiokafka needs this to use the default replication
-    replica_assignments = assignments if config.replicas == -1 else None
+    """Describe the event topic and the single-partition topic that stores the relay's position."""
+    # aiokafka needs empty assignments to use the broker's default replication.
+    replica_assignments: dict[int, list[int]] | None = {} if config.replicas == -1 else None
     return [
         NewTopic(
             config.topic,
@@ -76,16 +76,18 @@ def _required_topics(config: RelayConfig) -> list[NewTopic]:
     ]
 
 
+def _format_config_flags(settings: Mapping[str, object]) -> str:
+    return "".join(f" --config {key}={value}" for key, value in settings.items())
+
+
 def format_create_commands(config: RelayConfig) -> list[str]:
     """Return the `kafka-topics.sh` commands that create both topics."""
     prefix = (
         f"kafka-topics.sh --bootstrap-server {config.brokers[0]} --create --if-not-exists --topic"
     )
     replication = "" if config.replicas == -1 else f" --replication-factor {config.replicas}"
-    event_options, position_options = (
-        "".join(f" --config {key}={value}" for key, value in settings.items())
-        for settings in (event_topic_settings(config), POSITION_SETTINGS)
-    )
+    event_options = _format_config_flags(event_topic_settings(config))
+    position_options = _format_config_flags(POSITION_SETTINGS)
     return [
         f"  {prefix} {config.topic} --partitions {config.partitions}{replication}{event_options}",
         f"  {prefix} {position_topic(config.topic)} --partitions 1{replication}{position_options}",
