@@ -157,7 +157,8 @@ def free_base_port(count: int) -> int:
     ports = _worker_ports()
     for _ in range(len(ports)):
         candidates = [ports[next(_PORT_COUNTER) % len(ports)] for _ in range(count)]
-        if candidates[-1] - candidates[0] == count - 1 and all(map(_is_port_free, candidates)):
+        is_consecutive = candidates[-1] - candidates[0] == count - 1  # the counter can wrap around
+        if is_consecutive and all(map(_is_port_free, candidates)):
             return candidates[0]
     raise OSError(
         f"could not find {count} consecutive free ports between {ports.start} and {ports.stop}"

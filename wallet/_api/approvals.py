@@ -72,9 +72,8 @@ class ApprovalsMixin(WalletBase):
             Unreachable: The books service could not be reached.
         """
         until_ms = self._approval_deadline_ms(transaction, self._reference_time_ms())
-        signed = await self._sign_and_notify(
-            structs.replace(transaction, valid_until_ms=until_ms, witnesses=()), None
-        )
+        draft = structs.replace(transaction, valid_until_ms=until_ms, witnesses=())
+        signed = await self._sign_and_notify(draft, on_signed=None)
         try:
             approval = await self._approvals.prepare(signed.raw, get_attached_credential())
         except DecisionUnknown as error:
@@ -139,7 +138,7 @@ class ApprovalsMixin(WalletBase):
             Unreachable: The books service could not be reached. Nothing was signed.
         """
         if approval.missing and approval.state == "waiting":
-            signed = await self._sign_and_notify(approval.transaction, None)
+            signed = await self._sign_and_notify(approval.transaction, on_signed=None)
             (witness,) = decode(signed.raw).witnesses
             body = {"key": witness.key.hex(), "signature": witness.signature.hex()}
             try:
@@ -178,16 +177,15 @@ class ApprovalsMixin(WalletBase):
             message = _CLOSED_MESSAGES[approval.state]
             raise NotAccepted(RejectReason.BAD_FIELD, message, hint="Nothing was signed or sent.")
         if approval.missing:  # the ledger has a transaction with this id from another source
-            earlier = await self._idempotency_check.outcome(approval.transaction)
-            if earlier is not None:
-                return earlier
+            earlier_outcome = await self._idempotency_check.outcome(approval.transaction)
+            if earlier_outcome is not None:
+                return earlier_outcome
             if approval.state == "superseded":
                 raise NotAccepted(RejectReason.ID_TAKEN, "another transaction has used this id")
             raise OutcomeUnknown(f"The approval is {approval.state}.", approval.reference)
         signed = encode_signed(approval.transaction, self.digester)
-        wait: Wait = (
-            "ordered" if isinstance(approval.transaction, Instruction | Payment) else "final"
-        )
+        is_instruction = isinstance(approval.transaction, Instruction | Payment)
+        wait: Wait = "ordered" if is_instruction else "final"
         try:
             with attach_payee_credential(approval.payee_credential or ""):
                 return await self.send_idempotent(signed, timeout_s, wait=wait)
@@ -218,6 +216,8 @@ class ApprovalsMixin(WalletBase):
                     return None
         except (WalletError, TimeoutError):
             return None  # the ledger refuses a missing signature anyway
-        if (earlier := await self._idempotency_check.outcome(transaction)) is not None:
-            return earlier
-        return await self._submit_approval(await self.prepare_approval(transaction), timeout_s)
+        earlier_outcome = await self._idempotency_check.outcome(transaction)
+        if earlier_outcome is not None:
+            return earlier_outcome
+        approval = await self.prepare_approval(transaction)
+        return await self._submit_approval(approval, timeout_s)

@@ -103,7 +103,8 @@ class AuthorizationsMixin(WalletBase):
         )
         if until_ms <= now_ms:
             return await self._earlier_outcome_after_deadline(draft, build.BAD_DEADLINE, timeout_s)
-        return await self._send_instruction(draft, id is not None, timeout_s)
+        has_explicit_id = id is not None
+        return await self._send_instruction(draft, has_explicit_id, timeout_s)
 
     async def capture(
         self,
@@ -142,22 +143,24 @@ class AuthorizationsMixin(WalletBase):
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        pending = await self._resolve_authorization_key(authorization, id, timeout_s)
-        await self._ensure_asset_known(pending.asset)
-        amount_minor = None if amount is None else self.terms.minor(amount, pending.asset)
+        pending_key = await self._resolve_authorization_key(authorization, id, timeout_s)
+        await self._ensure_asset_known(pending_key.asset)
+        amount_minor = None if amount is None else self.terms.minor(amount, pending_key.asset)
         outcome = await self._resolve_pending(
-            pending, ResolveAction.CAPTURE, id, timeout_s, amount_minor
+            pending_key, ResolveAction.CAPTURE, id, timeout_s, amount_minor
         )
-        if isinstance(outcome, Settled):
-            reference = Reference(pending.payer, pending.id, TxDigest(pending.digest), BodyId(b""))
-            with suppress(WalletError):  # The capture has settled, so this call must not fail.
-                if isinstance(payment := await self._fetch_latest_outcome(reference), Settled):
-                    settled_before = outcome.settled_before
-                    return replace(
-                        payment, settled_before=settled_before, request_id=outcome.request_id
-                    )
-            return replace(outcome, stands_for_payment=True)
-        return outcome
+        if not isinstance(outcome, Settled):
+            return outcome
+        reference = Reference(
+            pending_key.payer, pending_key.id, TxDigest(pending_key.digest), BodyId(b"")
+        )
+        with suppress(WalletError):  # The capture has settled, so this call must not fail.
+            payment = await self._fetch_latest_outcome(reference)
+            if isinstance(payment, Settled):
+                return replace(
+                    payment, settled_before=outcome.settled_before, request_id=outcome.request_id
+                )
+        return replace(outcome, stands_for_payment=True)
 
     async def void(
         self,
@@ -193,15 +196,15 @@ class AuthorizationsMixin(WalletBase):
             Unreachable: No node could be reached. Nothing was sent.
         """
         await self._require_instructions("An authorization")
-        parsed = (
+        target = (
             _parse_authorization_text(authorization)
             if isinstance(authorization, str)
             else authorization
         )
-        if isinstance(parsed, PaymentRequest) and id is None:
-            return await self._void_request(parsed, timeout_s)
-        pending = await self._resolve_authorization_key(authorization, id, timeout_s)
-        return await self._resolve_pending(pending, ResolveAction.VOID, id, timeout_s)
+        if isinstance(target, PaymentRequest) and id is None:
+            return await self._void_request(target, timeout_s)
+        pending_key = await self._resolve_authorization_key(authorization, id, timeout_s)
+        return await self._resolve_pending(pending_key, ResolveAction.VOID, id, timeout_s)
 
     async def authorizations(
         self, request: PaymentRequest | str | None = None
@@ -225,29 +228,28 @@ class AuthorizationsMixin(WalletBase):
         """
         self._check_open()
         payment_request = PaymentRequest.read(request) if isinstance(request, str) else request
-        pending = await self._fetch_pending_instructions(
-            None if payment_request is None else payment_request.commitment
-        )
-        return self._build_authorizations(pending, payment_request)
+        commitment = None if payment_request is None else payment_request.commitment
+        instructions = await self._fetch_pending_instructions(commitment)
+        return self._build_authorizations(instructions, payment_request)
 
     async def _void_request(self, request: PaymentRequest, timeout_s: float | None) -> Outcome:
         """Void a request's authorization, or return the outcome of its earlier void.
 
         An ended authorization is no longer listed, so the void's id is derived from the request.
         """
-        earlier: Outcome | None = None
+        earlier_outcome: Outcome | None = None
         self.used_ids.expire_cached_height()
         for attempt in range(ATTEMPTS_MAX):
             void_id = build.derive_void_id(request.commitment, attempt)
             outcome = await self.used_ids.outcome_ever(self.account, void_id, timeout_s)
             if not isinstance(outcome, Proven):
                 break
-            earlier = outcome
-        if earlier is not None:
-            return before(earlier)
+            earlier_outcome = outcome
+        if earlier_outcome is not None:
+            return before(earlier_outcome)
         # The id also finds a concurrent void, which has removed the authorization from the list.
-        pending = await self._find_key_for_request(request, void_id, timeout_s)
-        return await self._resolve_pending(pending, ResolveAction.VOID, void_id, timeout_s)
+        pending_key = await self._find_key_for_request(request, void_id, timeout_s)
+        return await self._resolve_pending(pending_key, ResolveAction.VOID, void_id, timeout_s)
 
     def _build_authorizations(
         self, pending: PendingInstructions, request: PaymentRequest | None
@@ -268,10 +270,10 @@ class AuthorizationsMixin(WalletBase):
         """Identify the authorization that a capture or void applies to."""
         await self._require_instructions("An authorization")
         if isinstance(authorization, str):
-            parsed = _parse_authorization_text(authorization)
-            if isinstance(parsed, PendingKey):
-                return parsed
-            authorization = parsed
+            key_or_request = _parse_authorization_text(authorization)
+            if isinstance(key_or_request, PendingKey):
+                return key_or_request
+            authorization = key_or_request
         if isinstance(authorization, PaymentRequest):
             return await self._find_key_for_request(authorization, payment_id, timeout_s)
         if isinstance(authorization, Authorization):
@@ -280,7 +282,8 @@ class AuthorizationsMixin(WalletBase):
             return extract_pending_key(authorization)
         reference = getattr(authorization, "reference", authorization)
         if not isinstance(reference, Reference):
-            detail = f"expected an authorization or a payment request, not {describe_value_type(authorization)}"
+            type_name = describe_value_type(authorization)
+            detail = f"expected an authorization or a payment request, not {type_name}"
             raise NotSent(RejectReason.BAD_FIELD, detail)
         return extract_pending_key(await self._fetch_latest_outcome(reference))
 
@@ -302,13 +305,15 @@ class AuthorizationsMixin(WalletBase):
             outcome = await self.used_ids.outcome_ever(
                 self.account, parse_or_generate_id(payment_id), timeout_s
             )
-            if isinstance(outcome, Proven) and (
-                earlier := await self._find_resolved_key(outcome, request)
-            ):
-                return earlier
+            if isinstance(outcome, Proven):
+                resolved_key = await self._find_resolved_key(outcome, request)
+                if resolved_key:
+                    return resolved_key
         # An authorization that is captured between the two queries appears in the second.
         open_authorizations = await self.authorizations(request)
-        payments = await self.books.fetch_request_payments(self.account, request.commitment, True)
+        payments = await self.books.fetch_request_payments(
+            self.account, request.commitment, receipts=True
+        )
         for entry in payments.entries:
             if entry.receipt is not None and request.verdict(entry):
                 with suppress(NotSent):
@@ -331,12 +336,11 @@ class AuthorizationsMixin(WalletBase):
             return None
         payment_id = PaymentId(transaction.payment_id)
         digest = TxDigest(transaction.payment)
-        latest = await self._fetch_latest_outcome(
-            Reference(transaction.payer, payment_id, digest, BodyId(b""))
-        )
-        instruction = get_instruction(latest)
+        reference = Reference(transaction.payer, payment_id, digest, BodyId(b""))
+        latest_outcome = await self._fetch_latest_outcome(reference)
+        instruction = get_instruction(latest_outcome)
         is_for_request = instruction is not None and instruction.request == request.commitment
-        return extract_pending_key(latest) if is_for_request else None
+        return extract_pending_key(latest_outcome) if is_for_request else None
 
 
 @own_errors

@@ -69,8 +69,9 @@ class BankChangesMixin(WalletBase):
             Unreachable: No node responded.
         """
         entries = await self._fetch_bank_entries()
+        governor = await self._fetch_governor()
         draft = ChangeBank(
-            *self._build_envelope(await self._fetch_governor(), id),
+            *self._build_envelope(governor, id),
             bank.id,
             int(BankAction.ADMIT),
             bank.name,
@@ -166,15 +167,16 @@ class BankChangesMixin(WalletBase):
         with convert_refusals():
             code = self.terms.known_asset(asset)
             cap_minor = None if supply_cap is None else self.terms.minor(supply_cap, code)
-        current = await self._fetch_record_value(f"asset/{code}", ASSET_RECORD)
-        if current is None:
+        asset_record = await self._fetch_record_value(f"asset/{code}", ASSET_RECORD)
+        if asset_record is None:
             raise NotSent(RejectReason.UNKNOWN_ASSET, f"the network has no asset {code}")
+        governor = await self._fetch_governor()
         draft = ChangeAsset(
-            *self._build_envelope(await self._fetch_governor(), id),
+            *self._build_envelope(governor, id),
             code,
-            current.issuer if issuer is None else self._resolve_bank(issuer, entries),
-            current.supply_cap_minor if cap_minor is None else cap_minor,
-            asset_terms_digest(code, current.issuer, current.supply_cap_minor),
+            asset_record.issuer if issuer is None else self._resolve_bank(issuer, entries),
+            asset_record.supply_cap_minor if cap_minor is None else cap_minor,
+            asset_terms_digest(code, asset_record.issuer, asset_record.supply_cap_minor),
         )
         _check_fields(draft)
         return draft
@@ -347,15 +349,18 @@ class BankChangesMixin(WalletBase):
     ) -> Outcome:
         """Sign and send a planned change, unless the wallet belongs to another account."""
         if self.own_account not in (None, draft.account):
-            is_banks_own = isinstance(draft, ChangeBank) and draft.action in BANK_SIGNED_ACTIONS
-            holder = "the bank's root account" if is_banks_own else "the governor"
+            is_signed_by_bank = (
+                isinstance(draft, ChangeBank) and draft.action in BANK_SIGNED_ACTIONS
+            )
+            holder = "the bank's root account" if is_signed_by_bank else "the governor"
             raise NotSent(
                 RejectReason.NOT_PERMITTED,
                 f"only {holder} ({draft.account.hex()}) can sign this change, but you act for "
                 f"account {self.account.hex()}; nothing was signed",
                 hint="Select that account and its key with --as, or with --account and --keystore.",
             )
-        return await self._sign_and_send(draft, payment_id is not None, "final", timeout_s)
+        has_explicit_id = payment_id is not None
+        return await self._sign_and_send(draft, has_explicit_id, "final", timeout_s)
 
     async def _fetch_bank_entries(self) -> tuple[BankEntry, ...]:
         """Return the entries of the proven `banks` record. Raises `NotSent` below `LEVEL`."""

@@ -94,21 +94,25 @@ class BankStandingMixin(WalletBase):
         return None
 
     async def _find_decline(self, outcome: Rejected) -> BankDecline | None:
+        """Return the first bank, payers' before payees', whose status explains the decline."""
         height = outcome.receipt.outcome.height
-        if self._known_entries[0] < height:  # a batch of declined payments needs one request
+        # The cache lets a batch of declined payments share one request.
+        cached_height, entries = self._known_entries
+        if cached_height < height:
             record = await self._fetch_record("banks")
             entries = list_bank_entries(self.network.genesis, record.value)
             self._known_entries = record.block.header.height, entries
-        entries = self._known_entries[1]
-        stopped = [entry for entry in entries if entry.flags and entry.height <= height]
+        stopped_banks = [entry for entry in entries if entry.flags and entry.height <= height]
+        if not stopped_banks:
+            return None
         sides = [(leg.payer, True) for leg in outcome.legs]
         sides += [(leg.payee, False) for leg in outcome.legs]
-        for account, is_payer in dict.fromkeys(sides if stopped else ()):
+        for account, is_payer in dict.fromkeys(sides):
             bank_id = await self._find_account_bank(account, entries) if account else None
-            entry = next((entry for entry in stopped if entry.id == bank_id), None)
-            if entry and (
-                decline := find_bank_decline(entry.name, entry.flags, is_payers_bank=is_payer)
-            ):
+            bank = next((entry for entry in stopped_banks if entry.id == bank_id), None)
+            if bank is None:
+                continue
+            if decline := find_bank_decline(bank.name, bank.flags, is_payers_bank=is_payer):
                 return decline
         return None
 

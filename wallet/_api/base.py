@@ -160,9 +160,10 @@ class WalletBase:
         If the refresh fails, assume that the asset exists. The nodes and the ledger reject it
         otherwise.
         """
-        if asset in self.terms.exponents or not (
-            is_valid_code(asset) and 3 <= len(asset) <= bounds.ASSET_CODE_LENGTH_MAX
-        ):
+        if asset in self.terms.exponents:
+            return
+        is_well_formed = is_valid_code(asset) and 3 <= len(asset) <= bounds.ASSET_CODE_LENGTH_MAX
+        if not is_well_formed:
             return
         try:
             await self.learn_assets()
@@ -178,8 +179,9 @@ class WalletBase:
         levels: list[int] = []
 
         def read_level(_: Endpoint, response: HttpAnswer) -> None:
-            levels.append(read_json(response, StatusAnswer).level)
-            if levels[-1] < level:
+            node_level = read_json(response, StatusAnswer).level
+            levels.append(node_level)
+            if node_level < level:
                 raise NotFound("another node may already have reached the level")
 
         if self._reported_level >= level:
@@ -217,10 +219,12 @@ class WalletBase:
         except Archived:
             if not self.books.known:
                 raise
-        stored = await self.books.outcome(account, payment_id, 0) if self.books.known else None
-        if stored is None or digest not in (None, stored.reference.digest):
+        indexed_outcome = (
+            await self.books.outcome(account, payment_id, 0) if self.books.known else None
+        )
+        if indexed_outcome is None or digest not in (None, indexed_outcome.reference.digest):
             raise NotFound("No server has a receipt for this payment.")
-        return stored
+        return indexed_outcome
 
     async def _earlier_outcome_after_deadline(
         self, draft: Transaction, error_message: str, timeout_s: float | None
@@ -231,17 +235,15 @@ class WalletBase:
         with the message `error_message` if this payment was never made.
         """
         self.used_ids.expire_cached_height()
+        if consume_new_id(draft.id):  # a newly generated id has no earlier outcome
+            raise NotSent(RejectReason.BAD_FIELD, error_message)
         try:
-            earlier = (
-                None
-                if consume_new_id(draft.id)
-                else await self._idempotency_check.check_before_signing(draft, timeout_s)
-            )
+            earlier_outcome = await self._idempotency_check.check_before_signing(draft, timeout_s)
         except Held as held:
             return held.outcome
-        if earlier is None:
+        if earlier_outcome is None:
             raise NotSent(RejectReason.BAD_FIELD, error_message)
-        return earlier
+        return earlier_outcome
 
     @abstractmethod
     async def balance(

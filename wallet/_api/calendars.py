@@ -71,25 +71,24 @@ class CalendarsMixin(WalletBase):
             NotSent: The days are impossible or conflict with a day that has opened.
             Unreachable: No node responded.
         """
-        current = (await self.calendar(asset)).record
+        current_calendar = (await self.calendar(asset)).record
         now_ms = self._reference_time_ms()
         if within is not None:
-            upcoming_days = [day for day in current.days if day.open_ms > now_ms]
+            upcoming_days = [day for day in current_calendar.days if day.open_ms > now_ms]
             with convert_refusals():
                 days = merge_days(upcoming_days, days, *within)
         draft = queue_builder.set_calendar(
             self.terms,
             asset,
             days,
-            current,
+            current_calendar,
             account=self.account,
             id=parse_or_generate_id(id),
             now_ms=now_ms,
         )
-        conflict = queue_builder.find_calendar_conflict(current, draft.days, now_ms)
-        if (
-            conflict and await self._idempotency_check.outcome(draft) is None
-        ):  # else a repeated call
+        conflict = queue_builder.find_calendar_conflict(current_calendar, draft.days, now_ms)
+        # If the draft already has an outcome, this is a repeated call and not a conflict.
+        if conflict and await self._idempotency_check.outcome(draft) is None:
             raise NotSent(RejectReason.CALENDAR_CONFLICT, conflict)
         return draft
 
@@ -111,7 +110,9 @@ class CalendarsMixin(WalletBase):
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Repeat the call.
         """
-        return await self._sign_and_send(planned, True, "final", timeout_s)
+        return await self._sign_and_send(
+            planned, has_explicit_id=True, wait="final", timeout_s=timeout_s
+        )
 
     async def plan_extension(
         self,
@@ -146,26 +147,25 @@ class CalendarsMixin(WalletBase):
             NotSent: There is no such day, it has closed, or it would run into the next day.
             Unreachable: No node responded.
         """
-        current = await self.calendar(asset)
-        business_day = next(
-            (
-                candidate
-                for candidate in current.days
-                if day in (None, date_from_number(candidate.date))
-            ),
-            None,
+        calendar = await self.calendar(asset)
+        matching_days = (
+            candidate
+            for candidate in calendar.days
+            if day is None or day == date_from_number(candidate.date)
         )
+        business_day = next(matching_days, None)
         if business_day is None:
             label = "business day" if day is None else f"business day {day}"
             detail = f"{asset} has no {label} that is open or still to come"
             raise NotSent(RejectReason.CALENDAR_CONFLICT, detail)
-        by_ms = by // timedelta(milliseconds=1)
+        delay_ms = by // timedelta(milliseconds=1)
+        customer_delay_ms = delay_ms if customers else 0
         return queue_builder.build_day_extension(
             self.terms,
             asset,
-            current.record,
+            calendar.record,
             business_day,
-            (by_ms if customers else 0, by_ms),
+            (customer_delay_ms, delay_ms),
             account=self.account,
             cosigner=NO_ACCOUNT if cosigner is None else parse_account_id(cosigner),
             id=parse_or_generate_id(id),
@@ -188,4 +188,6 @@ class CalendarsMixin(WalletBase):
             OutcomeUnknown: The transaction may still settle. Repeat the call.
         """
         await self.check_endorsement(planned)
-        return await self._sign_and_send(planned, True, "final", timeout_s)
+        return await self._sign_and_send(
+            planned, has_explicit_id=True, wait="final", timeout_s=timeout_s
+        )

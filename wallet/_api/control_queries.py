@@ -55,8 +55,10 @@ class ControlQueriesMixin(WalletBase):
             Untrusted: No node returned a valid proof.
             Unreachable: No node responded.
         """
-        key = (await self.controls(account)).proof.controls.key
-        return any(key.endswith(bank.seed) for bank in await self.learn_banks() if bank.seed)
+        account_controls = await self.controls(account)
+        record_key = account_controls.proof.controls.key
+        banks = await self.learn_banks()
+        return any(record_key.endswith(bank.seed) for bank in banks if bank.seed)
 
     async def review_change(self, change: Change | ChangePolicy) -> PlannedChange:
         """Describe a change that another person prepared, next to the values that it replaces.
@@ -85,9 +87,8 @@ class ControlQueriesMixin(WalletBase):
             bank,
             {(limit_set.asset, limit_set.tier, limit_set.holder) for limit_set in limit_sets},
         )
-        description = describe_change(
-            change, self.terms, NameFormatter(self.network.genesis, self.banks), state
-        )
+        formatter = NameFormatter(self.network.genesis, self.banks)
+        description = describe_change(change, self.terms, formatter, state)
         return PlannedChange(change, tuple(description))
 
     async def replay_change(self, planned: PlannedChange, *, days: int = 30) -> LimitReplay:
