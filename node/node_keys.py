@@ -161,11 +161,16 @@ class ValidatorKeys:
         listed_key = members.vote_keys.get(self.node)
         if listed_key in (None, self.vote.public_key):
             return True
-        staged = open_staged_keys(self._config, self._files)
-        if staged is None or staged[0].public_key != listed_key:
+        staged_signers = open_staged_keys(self._config, self._files)
+        if staged_signers is None:
+            return False
+        vote_signer, checkpoint_signer = staged_signers
+        if vote_signer.public_key != listed_key:
             return False
         self.seal()
-        self.vote, self.checkpoint = staged[0], self.checkpoint and staged[1]
+        self.vote = vote_signer
+        if self.checkpoint is not None:
+            self.checkpoint = checkpoint_signer
         _log.info("validator keys rotated", epoch=members.epoch, vote_key=listed_key.hex())
         return True
 

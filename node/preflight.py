@@ -174,16 +174,15 @@ def check_members(
                 )
             if ledger.members.checkpoint_keys.get(member.id) != checkpoint_key:
                 raise OperationalError(
-                    f"{config.checkpoint_key} is not the key that {source} lists for node {member.id}"
+                    f"{config.checkpoint_key} is not the key that {source} lists "
+                    f"for node {member.id}"
                 )
             if read_certificate_key_hash(config.tls_certificate) != member.tls_key_hash:
                 raise OperationalError(
                     f"{config.tls_certificate} does not match the TLS key that {source} lists "
                     f"for {member.name}"
                 )
-        elif member.id not in peer_ids:
-            if not is_validator:
-                continue
+        elif is_validator and member.id not in peer_ids:
             raise OperationalError(
                 f"{config.source} has no [[peers]] entry for validator {member.name} ({member.id})"
             )

@@ -38,7 +38,9 @@ def _read_cpu_quotas(root: Path) -> list[int]:
     """Return the CPU quotas of this process's control group and its ancestors, in whole cores."""
     mount = root / "sys/fs/cgroup"
     groups = [
-        Path(line[3:]) for line in _read_fields(root / "proc/self/cgroup") if line[:4] == "0::/"
+        Path(line.removeprefix("0::"))
+        for line in _read_fields(root / "proc/self/cgroup")
+        if line.startswith("0::/")
     ]
     limits = [
         _read_fields(mount / group.relative_to("/") / "cpu.max")
@@ -49,11 +51,12 @@ def _read_cpu_quotas(root: Path) -> list[int]:
     limits.append(
         _read_fields(mount / "cpu/cpu.cfs_quota_us") + _read_fields(mount / "cpu/cpu.cfs_period_us")
     )
-    return [
-        max(1, int(limit[0]) // int(limit[1]))
+    numeric_limits = [
+        limit
         for limit in limits
         if len(limit) == 2 and all(value.isdecimal() for value in limit)  # not "max" or -1
     ]
+    return [max(1, int(quota_us) // int(period_us)) for quota_us, period_us in numeric_limits]
 
 
 def _read_fields(path: Path) -> list[str]:

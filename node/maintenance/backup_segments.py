@@ -55,6 +55,10 @@ SEGMENT: Codec[list[tuple[bytes, bytes]]] = Codec(
 )
 
 
+_LENGTH_BYTES: Final = 4
+_END_MARKER_BYTES: Final = _LENGTH_BYTES + 32  # a zero length, then the checksum
+
+
 def decode_segment(segment: bytes) -> list[Row]:
     """Decode a segment into rows. Raises `Refused` if it is malformed, and `OperationalError` if a
     row's table is not allowed in a backup.
@@ -93,27 +97,28 @@ class BackupStreamDecoder:
     def feed(self, data: bytes) -> Iterator[Row]:
         """Consume the next bytes of the response and yield the rows of any completed segments."""
         self._buffer += data
-        while len(self._buffer) >= 4 and not self._ended:
-            length = int.from_bytes(self._buffer[:4], "big")
+        while len(self._buffer) >= _LENGTH_BYTES and not self._ended:
+            length = int.from_bytes(self._buffer[:_LENGTH_BYTES], "big")
             if length > SEGMENT.bytes_max:
                 raise OperationalError(
                     f"the node's response announces a segment of {length} bytes, which exceeds the "
                     "limit"
                 )
             if length == 0:
-                if len(self._buffer) < 36:
+                if len(self._buffer) < _END_MARKER_BYTES:
                     return
-                if bytes(self._buffer[4:36]) != self._checksum.digest():
+                if bytes(self._buffer[_LENGTH_BYTES:_END_MARKER_BYTES]) != self._checksum.digest():
                     raise OperationalError(
                         "the node's response was corrupted in transit (checksum mismatch)"
                     )
                 self._ended = True
-                del self._buffer[:36]
+                del self._buffer[:_END_MARKER_BYTES]
                 break
-            if len(self._buffer) < 4 + length:
+            segment_end = _LENGTH_BYTES + length
+            if len(self._buffer) < segment_end:
                 return
-            segment = bytes(self._buffer[4 : 4 + length])
-            del self._buffer[: 4 + length]
+            segment = bytes(self._buffer[_LENGTH_BYTES:segment_end])
+            del self._buffer[:segment_end]
             self._checksum.update(segment)
             yield from self._decode_rows(segment)
         if self._ended and self._buffer:

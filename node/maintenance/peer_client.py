@@ -59,10 +59,10 @@ def is_response_to(request: CatchUpMessage, message: CatchUpMessage) -> bool:
     match request:
         case BlocksRequest(height):
             return isinstance(message, Blocks | BelowSnapshot) and message.height == height
-        case EpochsRequest(first):
+        case EpochsRequest(first_epoch):
             return isinstance(message, RetryLater) or (
                 isinstance(message, EpochsResponse)
-                and all(step.members.epoch == first for step in message.epochs[:1])
+                and all(step.members.epoch == first_epoch for step in message.epochs[:1])
             )
         case HorizonRequest():
             return isinstance(message, HorizonResponse | RetryLater)

@@ -56,12 +56,11 @@ def decrypt_segment(path: Path, data: bytes, keys: Keys) -> bytes:
     if not data.startswith(ENCRYPTED_MAGIC):
         return data
     tampered_error = OperationalError(f"{path} was changed, truncated or renamed")
-    header, wrapped = data[:_ID_END], data[_ID_END:_HEADER_END]
-    if len(wrapped) < _HEADER_END - _ID_END:
+    header, wrapped_key = data[:_ID_END], data[_ID_END:_HEADER_END]
+    if len(wrapped_key) < _HEADER_END - _ID_END:
         raise tampered_error
-    data_key = next(
-        (unwrapped for key in keys if (unwrapped := key.unwrap(wrapped)) is not None), None
-    )
+    candidates = (key.unwrap(wrapped_key) for key in keys)
+    data_key = next((candidate for candidate in candidates if candidate is not None), None)
     if data_key is None:
         key_id = header[len(ENCRYPTED_MAGIC) :].hex()
         if key_id in {key.id for key in keys}:

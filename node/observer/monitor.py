@@ -110,5 +110,5 @@ class Observer:
         if divergence is None:
             return reason
         _log.critical("divergence", sentence=divergence)
-        await asyncio.Event().wait()
+        await asyncio.Event().wait()  # never set: a diverged observer stays up until stopped
         return reason

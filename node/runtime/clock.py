@@ -51,7 +51,8 @@ class WallClock:
         wall_ns: Callable[[], int] = time.time_ns,
         steady_ns: Callable[[], int] = time.monotonic_ns,
     ) -> None:
-        self._wall_ns, self._steady_ns = wall_ns, steady_ns
+        self._wall_ns = wall_ns
+        self._steady_ns = steady_ns
         self._base_ns = wall_ns() - steady_ns()
         self.ahead_ms = 0
         """How far the system clock has been moved forward since startup, counting only lasting
@@ -84,13 +85,12 @@ class WallClock:
         offset_ms = (self._wall_ns() - steady_ns - self._base_ns) // 1_000_000 - self.ahead_ms
         if abs(offset_ms) <= CLOCK_TOLERANCE_MS:
             self._pending_ms = 0
-        elif offset_ms * self._pending_ms <= 0:
-            self._pending_ms, self._pending_since_ns = offset_ms, steady_ns
+        elif offset_ms * self._pending_ms <= 0:  # a new jump, or one in the opposite direction
+            self._pending_ms = offset_ms
+            self._pending_since_ns = steady_ns
         elif abs(offset_ms) < abs(self._pending_ms):
             self._pending_ms = offset_ms
-        if (
-            abs(self._pending_ms) > CLOCK_TOLERANCE_MS
-            and steady_ns >= self._pending_since_ns + HOLD_MS * 1_000_000
-        ):
+        has_persisted = steady_ns >= self._pending_since_ns + HOLD_MS * 1_000_000
+        if abs(self._pending_ms) > CLOCK_TOLERANCE_MS and has_persisted:
             self.ahead_ms += self._pending_ms
             self._pending_ms = 0

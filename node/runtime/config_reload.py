@@ -60,7 +60,7 @@ class ConfigReloader:
         except OperationalError as error:
             self.is_usable = False
             _log.error("configuration not taken over", why=str(error))
-        except Exception:  # noqa: BLE001  # a wish of the operator's must not end the node
+        except Exception:  # noqa: BLE001  # a failed reload must not stop the node
             self.is_usable = False
             _log.exception("configuration not taken over")
         else:

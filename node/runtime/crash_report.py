@@ -99,12 +99,13 @@ def write_diagnosis(
     try:
         _overwrite_and_sync(path, _encode_bundle(bundle), os.O_CREAT)
     except OSError:
+        # The disk may be full, so fall back to the preallocated file.
         path.unlink(missing_ok=True)
-        reserve = folder / RESERVE_FILE
-        if not reserve.exists():
+        reserve_path = folder / RESERVE_FILE
+        if not reserve_path.exists():
             raise
-        _overwrite_and_sync(reserve, _encode_truncated_bundle(bundle), 0)
-        reserve.rename(path)
+        _overwrite_and_sync(reserve_path, _encode_truncated_bundle(bundle), flags=0)
+        reserve_path.rename(path)
     sync_folder(folder)
     return path
 

@@ -134,7 +134,7 @@ class DiskWriter:
         self._marks: dict[int, int] = {}
         self._queued: list[DiskBatch | None] = []
         """What the event loop has not passed to the thread yet, in order."""
-        self._deferral: asyncio.TimerHandle | None = None
+        self._flush_timer: asyncio.TimerHandle | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stopped: asyncio.Event | None = None
         self._on_written: Callable[[GroupCommit], None] = lambda commit: None
@@ -160,18 +160,18 @@ class DiskWriter:
         loop = asyncio.get_running_loop()
         if batch.awaited or len(batch.pairs) > DEFERRED_ROWS_MAX:
             loop.call_soon(self._flush_to_thread)
-        elif self._deferral is None:
-            self._deferral = loop.call_later(DEFER_SECONDS, self._flush_to_thread)
+        elif self._flush_timer is None:
+            self._flush_timer = loop.call_later(DEFER_SECONDS, self._flush_to_thread)
 
     def expedite(self) -> None:
-        if self._deferral is not None:
+        if self._flush_timer is not None:
             self._flush_to_thread()
 
     def _flush_to_thread(self) -> None:
         """Pass the queued batches to the writer thread."""
-        if self._deferral is not None:
-            self._deferral.cancel()
-            self._deferral = None
+        if self._flush_timer is not None:
+            self._flush_timer.cancel()
+            self._flush_timer = None
         for batch in self._queued:
             self._thread_queue.put(batch)
         self._queued.clear()
@@ -188,22 +188,20 @@ class DiskWriter:
     def _run(self) -> None:
         loop = require_present(self._loop, "the disk writer has no event loop")
         try:
-            while batches := self._next_batches():
-                started = time.perf_counter()
+            while batches := self._collect_batches():
+                started_s = time.perf_counter()
                 self._run_timed(self._write_batches, batches)
-                commit = GroupCommit(
-                    tuple(batch.token for batch in batches), time.perf_counter() - started
-                )
+                elapsed_s = time.perf_counter() - started_s
+                commit = GroupCommit(tuple(batch.token for batch in batches), elapsed_s)
                 _call_on_loop(loop, self._on_durable, commit)
             self._sync_guard()
-        except Exception as error:  # noqa: BLE001  # whatever it is, nothing after it is durable
+        except Exception as error:  # noqa: BLE001  # after any failure, no later write is durable
             _call_on_loop(loop, self._on_error, error)
         finally:
-            _call_on_loop(
-                loop, require_present(self._stopped, "the disk writer was never started").set
-            )
+            stopped = require_present(self._stopped, "the disk writer was never started")
+            _call_on_loop(loop, stopped.set)
 
-    def _next_batches(self) -> list[DiskBatch]:
+    def _collect_batches(self) -> list[DiskBatch]:
         """Wait for at least one batch and return the queued batches, or an empty list if the thread
         should stop.
         """
@@ -217,9 +215,8 @@ class DiskWriter:
                 batch = self._thread_queue.get_nowait()
             except Empty:
                 break
-        else:
-            if batches:
-                self._thread_queue.put(None)  # write these first, then end
+        if batch is None and batches:
+            self._thread_queue.put(None)  # requeue the stop signal, to write these batches first
         return batches
 
     def _wait_for_batch(self) -> DiskBatch | None:
@@ -254,17 +251,17 @@ class DiskWriter:
             self._health.end_write()
 
     def _write_batches(self, batches: Sequence[DiskBatch]) -> None:
-        pairs = [batch.pairs for batch in batches if batch.pairs]
-        if pairs:
-            self._store.write(pairs)
-        records = [batch.guard for batch in batches if batch.guard is not None]
-        if records:
+        row_batches = [batch.pairs for batch in batches if batch.pairs]
+        if row_batches:
+            self._store.write(row_batches)
+        guard_records = [batch.guard for batch in batches if batch.guard is not None]
+        if guard_records:
             if self._guard is None:
                 raise OperationalError(
                     "cannot save a double-sign guard record (the record of this node's "
                     "votes), because this node has no guard file"
                 )
-            self._guard.write(records[-1])
+            self._guard.write(guard_records[-1])
             if self._guard_due_s is None:
                 self._guard_due_s = time.monotonic() + self._guard_sync_s
 

@@ -203,7 +203,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
             lambda: replica.status().clock_ahead_ms / 1_000,
         )
         self._running = False
-        self._halted: str | None = None
+        self._halt_reason: str | None = None
         self._halt_signal = asyncio.Event()
 
     # Public interface
@@ -258,7 +258,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         transactions.
         """
         if not self._running:
-            raise Refused(RejectReason.NOT_READY, self._halted or "")
+            raise Refused(RejectReason.NOT_READY, self._halt_reason or "")
         return await self._submissions.submit(bodies, wait, participant, timeout_s)
 
     def prune_rows(self, deletions: Pairs, read_height: int) -> None:
@@ -282,14 +282,14 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
     @property
     def halted(self) -> str | None:
         """The reason why the node halted, or None if it has not."""
-        return self._halted
+        return self._halt_reason
 
     def status(self) -> StatusT_co:
         """Return the replica's status, with `halted` also set for failures outside the replica."""
         self._writer.expedite()
         status = self._replica.status()
-        if self._halted is not None and status.halted is None:
-            return replace(status, halted=self._halted)
+        if self._halt_reason is not None and status.halted is None:
+            return replace(status, halted=self._halt_reason)
         return status
 
     def rebind_logger(self) -> None:
@@ -300,12 +300,12 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self._trace_log = _log.bind()
 
     def _not_running_reason(self) -> str | None:
-        return None if self._running else self._halted or "the node is not running"
+        return None if self._running else self._halt_reason or "the node is not running"
 
     async def wait_halted(self) -> str:
         """Wait until the node has halted, and return the reason."""
         await self._halt_signal.wait()
-        return self._halted or ""
+        return self._halt_reason or ""
 
     @property
     def checks_waiting(self) -> int:
@@ -337,6 +337,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
             self._halt_on_error(error)
 
     def _apply_effects(self, effects: Effects, now_ms: int) -> None:
+        """Carry out a step's effects, delaying those that must wait for a disk write."""
         for event in effects.trace:
             self._record_trace(now_ms, event)
         for immediate in effects.immediate:
@@ -422,18 +423,21 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         try:
             while True:
                 jobs = [await self._checks.get()]
-                bodies, ids = list(jobs[0].bodies), list(jobs[0].ids)
+                bodies = list(jobs[0].bodies)
+                ids = list(jobs[0].ids)
                 while len(bodies) < SLICE_SIZE and not self._checks.empty():
-                    jobs.append(self._checks.get_nowait())
-                    bodies += jobs[-1].bodies
-                    ids += jobs[-1].ids
-                verdicts = await self._verifiers.check(bodies, ids)
+                    job = self._checks.get_nowait()
+                    jobs.append(job)
+                    bodies += job.bodies
+                    ids += job.ids
+                results = await self._verifiers.check(bodies, ids)
                 start = 0
                 for job in jobs:
                     end = start + len(job.bodies)
-                    self._handle_event(BodiesChecked(job.token, verdicts[start:end]))
+                    self._handle_event(BodiesChecked(job.token, results[start:end]))
                     start = end
                 if not self._checks.empty():  # `get` would return without yielding to the loop
+                    # Yield twice: once to read the sockets, and once to deliver their frames.
                     await asyncio.sleep(0)
                     await asyncio.sleep(0)
         except Exception as error:  # noqa: BLE001  # a lost check is a lost transaction
@@ -447,16 +451,16 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
             OperationalError: "operational error",
             VoteKeyUnavailable: "cannot sign",
         }
-        if self._halted is None:
+        if self._halt_reason is None:
             self.may_restart = isinstance(error, VoteKeyUnavailable)
         self._halt(f"{labels.get(type(error), 'a step failed')}: {error}", error)
 
     def _halt(self, reason: str, error: Exception | None) -> None:
         """Halt the node permanently. Disable the signer first, then write the diagnostic bundle."""
-        if self._halted is not None:
+        if self._halt_reason is not None:
             return
         self._running = False
-        self._halted = reason
+        self._halt_reason = reason
         if self._signer is not None:
             self._signer.seal()
         self._tick_timer.cancel()
@@ -469,7 +473,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
                 lambda: write_diagnosis(folder, now_ms, reason, error, status, self._trace)
             )
             _log.critical("halted", sentence=reason, diagnosis=str(path))
-        except Exception as diagnosis_error:  # noqa: BLE001  # the node must end, whatever becomes of its word
+        except Exception as diagnosis_error:  # noqa: BLE001  # halt even without a diagnosis
             _log.critical("halted", sentence=reason, no_diagnosis=str(diagnosis_error))
         self._halt_signal.set()
 

@@ -60,7 +60,7 @@ class Leadership:
         self._is_leader = is_leader
         self._tokens = tokens
         self._not_running_reason = not_running_reason
-        self._reads: dict[int, asyncio.Future[None]] = {}
+        self._pending_reads: dict[int, asyncio.Future[None]] = {}
         self.readiness: ReadinessSigner | None = None
         """Signs readiness for a protocol level, or None if this node cannot sign."""
 
@@ -72,11 +72,11 @@ class Leadership:
         be stale.
         """
         self._check_running()
-        if len(self._reads) >= READS_MAX:
+        if len(self._pending_reads) >= READS_MAX:
             raise Refused(RejectReason.OVERLOADED, reads_max=READS_MAX)
         token = next(self._tokens)
         future = asyncio.get_running_loop().create_future()
-        self._reads[token] = future
+        self._pending_reads[token] = future
         try:
             self._step(ReadAtQuorum(token))
             async with asyncio.timeout(timeout_s):
@@ -84,7 +84,7 @@ class Leadership:
         except TimeoutError:
             raise Refused(RejectReason.NOT_CONFIRMED) from None
         finally:
-            del self._reads[token]
+            del self._pending_reads[token]
             if future.cancelled():
                 self._step(ClientGone(token))
 
@@ -93,13 +93,13 @@ class Leadership:
 
         `token` identifies the read. Does nothing if the read is no longer waiting.
         """
-        future = self._reads.get(token)
+        future = self._pending_reads.get(token)
         if future is not None and not future.done():
             future.set_result(None)
 
     def fail_all(self, reason: str) -> None:
         """Refuse all waiting readers with NOT_READY, because the node is stopping."""
-        for future in self._reads.values():
+        for future in self._pending_reads.values():
             if not future.done():
                 future.set_exception(Refused(RejectReason.NOT_READY, reason))
 

@@ -34,15 +34,16 @@ class ReadSigner:
         Raises `Refused(NOT_READY)` if this node has halted, is not a validator, or cannot use its
         vote key.
         """
-        members, node = self._ledger.members, self._vote_signer.node
+        members = self._ledger.members
+        node_id = self._vote_signer.node
         if self._is_halted():
             raise Refused(RejectReason.NOT_READY, "This node has halted. Try another validator.")
-        if node not in members:
+        if node_id not in members:
             raise Refused(RejectReason.NOT_READY, "This node is not in the current validator set.")
         if self._epoch != members.epoch:
             self._replace_read_key(members.epoch)
         signature = crypto_sign(statement, self._secret_key)[:crypto_sign_BYTES]
-        return Cosignature(node, members.epoch, self._public_key, self._key_signature, signature)
+        return Cosignature(node_id, members.epoch, self._public_key, self._key_signature, signature)
 
     def _replace_read_key(self, epoch: Epoch) -> None:
         public_key, secret_key = crypto_sign_keypair()

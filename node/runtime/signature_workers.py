@@ -99,12 +99,12 @@ class InlineVerifiers:
     def __init__(self, checker: Checker) -> None:
         self._checker = checker
         self.counters = CheckCounters()
-        self._until_sample = SAMPLE_EVERY
+        self._checks_until_sample = SAMPLE_EVERY
 
     async def check(
         self, bodies: Sequence[bytes], ids: Sequence[BodyId], /
     ) -> tuple[BodyVerdict, ...]:
-        verdicts: list[BodyVerdict] = []
+        results: list[BodyVerdict] = []
         for start in range(0, len(bodies), SLICE_SIZE):
             if start:
                 # Yield twice: the first iteration reads the sockets, and the second delivers their
@@ -113,16 +113,16 @@ class InlineVerifiers:
                 await asyncio.sleep(0)
             slice_bodies = bodies[start : start + SLICE_SIZE]
             slice_ids = ids[start : start + SLICE_SIZE]
-            self._until_sample -= len(slice_bodies)
-            should_sample = self._until_sample <= 0
-            slice_verdicts, cost = _check_slice(
+            self._checks_until_sample -= len(slice_bodies)
+            should_sample = self._checks_until_sample <= 0
+            slice_results, cost = _check_slice(
                 self._checker, slice_bodies, slice_ids, should_sample
             )
             if should_sample:
-                self._until_sample = SAMPLE_EVERY
+                self._checks_until_sample = SAMPLE_EVERY
             _add_cost(self.counters, cost)
-            verdicts += slice_verdicts
-        return tuple(verdicts)
+            results += slice_results
+        return tuple(results)
 
     async def close(self) -> None:
         """Do nothing, because there are no workers to stop."""
@@ -140,7 +140,7 @@ class PoolVerifiers:
         self._run = run
         self.parallel = parallel
         self.counters = CheckCounters()
-        self._until_sample = SAMPLE_EVERY
+        self._checks_until_sample = SAMPLE_EVERY
 
     async def check(
         self, bodies: Sequence[bytes], ids: Sequence[BodyId], /
@@ -150,22 +150,22 @@ class PoolVerifiers:
         for start in range(0, len(bodies), SLICE_SIZE):
             slice_bodies = list(bodies[start : start + SLICE_SIZE])
             slice_ids = list(ids[start : start + SLICE_SIZE])
-            self._until_sample -= len(slice_bodies)
-            should_sample = self._until_sample <= 0
+            self._checks_until_sample -= len(slice_bodies)
+            should_sample = self._checks_until_sample <= 0
             if should_sample:
-                self._until_sample = SAMPLE_EVERY
+                self._checks_until_sample = SAMPLE_EVERY
             futures.append(
                 loop.run_in_executor(
                     self._executor, self._run, slice_bodies, slice_ids, should_sample
                 )
             )
         try:
-            results = await asyncio.gather(*futures)
+            checked_slices = await asyncio.gather(*futures)
         except BrokenProcessPool as error:
             raise OperationalError("a signature verifier process died unexpectedly") from error
-        for _, cost in results:
+        for _, cost in checked_slices:
             _add_cost(self.counters, cost)
-        return tuple(verdict for verdicts, _ in results for verdict in verdicts)
+        return tuple(result for slice_results, _ in checked_slices for result in slice_results)
 
     async def start(self) -> None:
         """Start all workers, and return once they respond. Otherwise they start on demand."""
@@ -288,17 +288,15 @@ def _check_slice(
     return verdicts, (len(verdicts), ended_ns - started_ns, sampled, sampled_ns)
 
 
-def _sample_signature_cost(verdicts: Sequence[BodyVerdict]) -> tuple[int, int]:
+def _sample_signature_cost(results: Sequence[BodyVerdict]) -> tuple[int, int]:
     """Measure the cost of signature verification by re-verifying a few valid transactions. Return
     the number of signatures and the CPU time in nanoseconds.
 
     The whole sample is timed at once, because reading the clock for each signature would distort
     the result.
     """
-    valid_bodies = [verdict for verdict in verdicts if isinstance(verdict, CheckedBody)][
-        :SAMPLE_SIZE
-    ]
-    samples = [(body.digest, body.transaction.witnesses) for body in valid_bodies]
+    valid_bodies = [result for result in results if isinstance(result, CheckedBody)]
+    samples = [(body.digest, body.transaction.witnesses) for body in valid_bodies[:SAMPLE_SIZE]]
     started_ns = time.thread_time_ns()
     for digest, witnesses in samples:
         for witness in witnesses:

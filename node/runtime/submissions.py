@@ -71,14 +71,14 @@ class Submissions:
         future: asyncio.Future[tuple[Answer, ...]] = loop.create_future()
         self._futures[token] = future
         if not self._arrived:
-            loop.call_soon(self._deliver_arrived, context=self._context)
+            loop.call_soon(self._deliver_queued_submissions, context=self._context)
         self._arrived.append(Submit(token, tuple(bodies), wait, participant))
         deadline = self._deadlines[timeout_s]
         deadline.tokens.add(token)
         try:
             return await future
         except asyncio.CancelledError:
-            self._deliver_arrived()  # the core must see a submission before its cancellation
+            self._deliver_queued_submissions()  # the core must see a submission before its cancellation
             self._step(ClientGone(token))
             raise
         finally:
@@ -98,7 +98,7 @@ class Submissions:
         for token in self._futures:
             self._fail_submission(token, f"{reason}; the outcome is unknown")
 
-    def _deliver_arrived(self) -> None:
+    def _deliver_queued_submissions(self) -> None:
         """Pass the arrived submissions to the core and start their timers."""
         arrived, self._arrived = self._arrived, []
         deadlines = self._deadlines

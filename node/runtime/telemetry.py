@@ -74,7 +74,7 @@ class Telemetry:
 
     def register_check_metrics(self, counters: CheckCounters) -> None:
         """Register the signature check counters, which the benchmark uses as its baseline."""
-        for name, documentation, read in (
+        metrics = (
             ("checked", "Transactions checked.", lambda: counters.checked_total),
             (
                 "check_cpu_seconds",
@@ -91,7 +91,8 @@ class Telemetry:
                 "CPU time of the sampled signature verifications.",
                 lambda: counters.sampled_cpu_seconds,
             ),
-        ):
+        )
+        for name, documentation, read in metrics:
             self.watch(name, documentation, read, kind="counter")
 
     def on_trace(self, event: TraceEvent) -> None:

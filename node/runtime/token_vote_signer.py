@@ -40,9 +40,11 @@ class TokenVoteSigner:
         self._timeout_s = timeout_ms / 1_000
         self._is_sealed = False
         self._problem = ""
-        self._probes: asyncio.Task[None] | None = None
-        first, second = (self._sign_within(_PROBE_MESSAGE, LOGIN_TIMEOUT_S) for _ in range(2))
-        if first != second:  # a restarted node must repeat its votes byte for byte
+        self._probe_task: asyncio.Task[None] | None = None
+        # A restarted node must repeat its votes byte for byte.
+        first_signature = self._sign_with_timeout(_PROBE_MESSAGE, LOGIN_TIMEOUT_S)
+        second_signature = self._sign_with_timeout(_PROBE_MESSAGE, LOGIN_TIMEOUT_S)
+        if first_signature != second_signature:
             raise OperationalError(
                 f"cannot use {self._key.uri}: its Ed25519 signatures are not deterministic"
             )
@@ -56,7 +58,7 @@ class TokenVoteSigner:
         """
         if self._is_sealed:
             raise InvariantError("refusing to sign: a halted node must not use its vote key")
-        return self._sign_within(message, self._timeout_s)
+        return self._sign_with_timeout(message, self._timeout_s)
 
     def seal(self) -> None:
         """Disable the signer, so that this process can no longer sign votes."""
@@ -68,17 +70,17 @@ class TokenVoteSigner:
 
     async def start(self) -> None:
         """Test the key periodically, so that an idle node also notices a missing token."""
-        self._probes = start_background_task(self._probe_periodically(), "vote key")
+        self._probe_task = start_background_task(self._probe_periodically(), "vote key")
 
     async def stop(self) -> None:
-        if self._probes is not None:
-            self._probes.cancel()
-            await asyncio.wait([self._probes])
+        if self._probe_task is not None:
+            self._probe_task.cancel()
+            await asyncio.wait([self._probe_task])
 
     async def probe(self) -> None:
         """Make a test signature off the event loop, and record the result."""
         try:
-            await asyncio.to_thread(self._sign_within, _PROBE_MESSAGE, PROBE_INTERVAL_S)
+            await asyncio.to_thread(self._sign_with_timeout, _PROBE_MESSAGE, PROBE_INTERVAL_S)
         except VoteKeyUnavailable as error:
             if self._problem != str(error):
                 _log.error("cannot vote", why=str(error))
@@ -91,7 +93,7 @@ class TokenVoteSigner:
             await self.probe()
             await asyncio.sleep(PROBE_INTERVAL_S)
 
-    def _sign_within(self, message: bytes, timeout_s: float) -> bytes:
+    def _sign_with_timeout(self, message: bytes, timeout_s: float) -> bytes:
         try:
             signature = self._key.sign(message, timeout_s)
         except OperationalError as error:

@@ -96,10 +96,10 @@ class ReadinessSigner:
         """
         now_ms = self._ledger.time_ms
         try:
-            unexpired = {
+            statements_by_level = {
                 saved.level: saved for saved in self._load_statements() if saved.until_ms >= now_ms
             }
-            previous = unexpired.get(statement.level)
+            previous = statements_by_level.get(statement.level)
             if previous is not None and previous.meaning != statement.meaning:
                 minutes = 1 + (previous.until_ms - now_ms) // 60_000
                 raise Refused(
@@ -109,9 +109,11 @@ class ReadinessSigner:
                     f"differently. Try again in {minutes} minutes, when that declaration has "
                     "expired",
                 )
-            unexpired[statement.level] = statement
-            lowest, *later = (unexpired[level] for level in sorted(unexpired))
-            write_output(self._path, msgspec.json.encode(replace(lowest, later=tuple(later))))
+            statements_by_level[statement.level] = statement
+            # The file holds the lowest level's statement, with the others nested in it.
+            statements = [statements_by_level[level] for level in sorted(statements_by_level)]
+            document = replace(statements[0], later=tuple(statements[1:]))
+            write_output(self._path, msgspec.json.encode(document))
         except OSError as error:
             raise Refused(
                 RejectReason.NOT_READY,

@@ -94,8 +94,11 @@ def read_private_file(path: Path) -> bytes:
     accessible only to, the current user, or is a mounted secret.
     """
     is_mounted = is_mounted_secret(path)
+    flags = os.O_RDONLY | os.O_CLOEXEC
+    if not is_mounted:
+        flags |= os.O_NOFOLLOW
     try:
-        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | (0 if is_mounted else os.O_NOFOLLOW))
+        fd = os.open(path, flags)
     except OSError as error:
         raise OperationalError(f"cannot open the key file {path}: {error.strerror}") from None
     with os.fdopen(fd, "rb") as file:
@@ -113,7 +116,7 @@ def read_private_file(path: Path) -> bytes:
             )
         if file_stat.st_uid != os.geteuid():
             raise OperationalError(
-                f"the key file {path} belongs to user {file_stat.st_uid}, not to the user running this "
-                "process."
+                f"the key file {path} belongs to user {file_stat.st_uid}, not to the user running "
+                "this process."
             )
         return file.read()

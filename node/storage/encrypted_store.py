@@ -97,7 +97,7 @@ class EncryptedStore:
         """The value of `retire_below` for which the current re-encryption scan started."""
         self._cursor = b""
         """The hashed key of the last row that the re-encryption scan visited."""
-        self._rewritten = 0
+        self._rewritten_count = 0
         """Number of rows re-encrypted since startup."""
 
     # Store interface
@@ -129,12 +129,12 @@ class EncryptedStore:
         Implements `Store.find_missing_keys`. For the in-memory table, use `get_many` instead.
         """
         hashed_keys = self._key_hasher.to_stored_keys(keys)
-        absent = self._backing.find_missing_keys(hashed_keys)
-        if len(absent) == len(keys):  # the usual case: all payments are new
+        missing_hashes = self._backing.find_missing_keys(hashed_keys)
+        if len(missing_hashes) == len(keys):  # the usual case: all payments are new
             return self._overlay.filter_unstaged(set(keys))
         pairs = zip(keys, hashed_keys, strict=True)
         return self._overlay.filter_unstaged(
-            {key for key, hashed_key in pairs if hashed_key in absent}
+            {key for key, hashed_key in pairs if hashed_key in missing_hashes}
         )
 
     def get_many(self, keys: set[bytes]) -> dict[bytes, bytes]:
@@ -164,21 +164,21 @@ class EncryptedStore:
         )
 
     def _scan_durable(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Iterate over the durable rows with `prefix`, from memory and from disk."""
         table_prefix = prefix[:1]
         rows = self._decrypt_rows(self._backing.scan(table_prefix), prefix)
-        if self._resident_prefix is None or table_prefix not in (
-            b"",
-            self._resident_prefix,
-            *INTERNAL_TABLES,
-        ):
+        resident_prefixes = (b"", self._resident_prefix, *INTERNAL_TABLES)
+        if self._resident_prefix is None or table_prefix not in resident_prefixes:
             return rows
         table = self._table or self._load_resident_table()
         disk_rows = (
-            row for row in rows if row[0][:1] not in INTERNAL_TABLES and not table.owns_key(row[0])
+            (key, value)
+            for key, value in rows
+            if key[:1] not in INTERNAL_TABLES and not table.owns_key(key)
         )
         resident_rows = table.snapshot_rows()
         if prefix not in (b"", self._resident_prefix):
-            resident_rows = (row for row in resident_rows if row[0].startswith(prefix))
+            resident_rows = ((key, value) for key, value in resident_rows if key.startswith(prefix))
         return chain(resident_rows, disk_rows)
 
     def _load_resident_table(self) -> ResidentTable:
@@ -210,25 +210,26 @@ class EncryptedStore:
     def _write_and_reencrypt(self, batches: Sequence[Pairs], rows_max: int) -> None:
         # Read once: if `rekey` runs concurrently, this scan must not skip rows encrypted with the
         # current key.
-        retire_below, rewriting = self._keyring.retire_below, self._keyring.is_rewriting
+        retire_below = self._keyring.retire_below
+        is_rewriting = self._keyring.is_rewriting
         if self._encryptor.data_key_number < retire_below:
             self._encryptor.retire_key()
         pairs = flatten_batches(batches)
-        table = (
-            None if self._resident_prefix is None else self._table or self._load_resident_table()
-        )
+        table = None
+        if self._resident_prefix is not None:
+            table = self._table or self._load_resident_table()
         with self._table_lock:
             try:
-                batch = self._encryptor.encrypt_batch(
-                    pairs if table is None else table.write(pairs)
-                )
-                scan_complete = (
-                    self._reencrypt_next_rows(batch, retire_below, rows_max) if rewriting else False
-                )
+                disk_rows = pairs if table is None else table.write(pairs)
+                batch = self._encryptor.encrypt_batch(disk_rows)
+                scan_complete = False
+                if is_rewriting:
+                    scan_complete = self._reencrypt_next_rows(batch, retire_below, rows_max)
                 self._backing.write([batch])
             except BaseException:
                 # Nothing was written, so reload the table from disk and restart the scan.
-                self._table, self._scan_retire_below = None, 0
+                self._table = None
+                self._scan_retire_below = 0
                 raise
         if scan_complete:
             self._keyring.delete_keys_below(retire_below)
@@ -261,13 +262,13 @@ class EncryptedStore:
             resident_rows = iter(()) if table is None else table.snapshot_rows()
         yield from chunk_rows(resident_rows, chunk_bytes)
         for chunk in chain([first_chunk], chunks):
-            decrypted = [
-                row
-                for row in self._decrypt_rows(iter(chunk), b"")
-                if row[0].startswith(prefixes) and not (table and table.owns_key(row[0]))
+            decrypted_rows = [
+                (key, value)
+                for key, value in self._decrypt_rows(iter(chunk), b"")
+                if key.startswith(prefixes) and not (table and table.owns_key(key))
             ]
-            if decrypted:
-                yield decrypted
+            if decrypted_rows:
+                yield decrypted_rows
 
     def close(self) -> None:
         """Close the database and unlock the folder. No further writes are allowed."""
@@ -294,9 +295,9 @@ class EncryptedStore:
         """
         total = 0
         while self._keyring.is_rewriting:
-            count_before = self._rewritten
+            count_before = self._rewritten_count
             self._write_and_reencrypt([{}], rows_per_write)
-            total += self._rewritten - count_before
+            total += self._rewritten_count - count_before
             yield total
 
     def _create_data_key(self) -> tuple[int, bytes]:
@@ -314,14 +315,16 @@ class EncryptedStore:
         new keys, because they were written by this scan or after it started.
         """
         if self._scan_retire_below != retire_below:
-            self._scan_retire_below, self._cursor = retire_below, b""
+            self._scan_retire_below = retire_below
+            self._cursor = b""
         stale_rows: dict[bytes, bytes | None] = {}
-        size, is_complete = 0, True
-        for scanned, (hashed_key, row) in enumerate(self._backing.scan_after(self._cursor)):
+        size = 0
+        is_complete = True
+        for scanned_count, (hashed_key, row) in enumerate(self._backing.scan_after(self._cursor)):
             if (
                 len(stale_rows) == rows_max
                 or size >= REWRITTEN_BYTES_MAX
-                or scanned == SCANNED_ROWS_MAX
+                or scanned_count == SCANNED_ROWS_MAX
             ):
                 is_complete = False
                 break
@@ -331,13 +334,14 @@ class EncryptedStore:
                 stale_rows[key] = value
                 size += len(row)
         batch.update(self._encryptor.encrypt_batch(stale_rows))
-        self._rewritten += len(stale_rows)
+        self._rewritten_count += len(stale_rows)
         return is_complete
 
     def _decrypt_rows(
         self, rows: Iterator[tuple[bytes, bytes]], prefix: bytes
     ) -> Iterator[tuple[bytes, bytes]]:
-        decrypt, hash_key = self._decryptor.decrypt_row, self._key_hasher.hash_key
+        decrypt = self._decryptor.decrypt_row
+        hash_key = self._key_hasher.hash_key
         for hashed_key, row in rows:
             key, value = decrypt(hashed_key, row)
             if key != hashed_key and hash_key(key) != hashed_key:
@@ -351,16 +355,16 @@ class EncryptedStore:
 
 
 def _overlay_changes(
-    stored: Iterator[tuple[bytes, bytes]], changes: Mapping[bytes, bytes | None]
+    stored_rows: Iterator[tuple[bytes, bytes]], changes: Mapping[bytes, bytes | None]
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield stored key-value pairs with pending changes applied, each key once and in no particular
     order.
 
-    `changes` holds the changes to `stored`. A value of None deletes the key.
+    `changes` holds the changes to `stored_rows`. A value of None deletes the key.
     """
-    for key, value in stored:
+    for key, value in stored_rows:
         if key not in changes:
             yield key, value
-    for key, staged in sorted(changes.items()):
-        if staged is not None:
-            yield key, staged
+    for key, new_value in sorted(changes.items()):
+        if new_value is not None:
+            yield key, new_value

@@ -112,13 +112,16 @@ class GuardFile:
             bytes=len(record),
         )
         sequence = self._sequence + 1
+        slot_offset = (sequence % 2) * SLOT_BYTES
         try:
-            _write_all(self._fd, encode_slot(sequence, record), (sequence % 2) * SLOT_BYTES)
+            _write_all(self._fd, encode_slot(sequence, record), slot_offset)
         except OSError as error:
             raise OperationalError(
                 f"cannot write the double-sign guard file {self._path}: {error}"
             ) from error
-        is_first_record, self._record, self._unsynced = self._record is None, record, True
+        is_first_record = self._record is None
+        self._record = record
+        self._unsynced = True
         if is_first_record:
             self.sync()
 

@@ -89,13 +89,14 @@ def _read_key_file(path: Path) -> bytes:
         ) from None
     except OSError as error:
         raise OperationalError(f"cannot read the key file {path}: {error.strerror}") from None
-    if (mode := stat.S_IMODE(file_stat.st_mode)) & 0o077 and not is_mounted_secret(path):
+    mode = stat.S_IMODE(file_stat.st_mode)
+    if mode & 0o077 and not is_mounted_secret(path):
         file_system = find_file_system_type(file_stat.st_dev, _read_mountinfo())
         advice = f"chmod 600 {path}"
         if file_system in _FILE_SYSTEMS_WITHOUT_MODES:
             advice = (
-                f"its file system ({file_system}) does not support file permissions, so move the key "
-                "to another file system, or mount this one for the node's user only (FAT: -o "
+                f"its file system ({file_system}) does not support file permissions, so move the "
+                "key to another file system, or mount this one for the node's user only (FAT: -o "
                 "umask=077,uid=USER)"
             )
         raise OperationalError(

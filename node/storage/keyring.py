@@ -170,15 +170,13 @@ class Keyring:
             retire_below = ring.retire_below
             if len(ring.data_keys) >= DATA_KEYS_BEFORE_REWRITING and not _has_retired_keys(ring):
                 retire_below = entry.number
-            self._write(
-                msgspec.structs.replace(
-                    ring,
-                    data_keys=(*ring.data_keys, entry),
-                    next_number=entry.number + 1,
-                    retire_below=retire_below,
-                ),
-                self._key_encryption,
+            new_ring = msgspec.structs.replace(
+                ring,
+                data_keys=(*ring.data_keys, entry),
+                next_number=entry.number + 1,
+                retire_below=retire_below,
             )
+            self._write(new_ring, self._key_encryption)
             return entry.number, entry.key
 
     def rewrap(self, key_encryption: KeyEncryptionKey) -> None:
@@ -208,6 +206,7 @@ class Keyring:
         sequence = self._sequence + 1
         header = KeyringHeader(FORMAT, sequence, key_encryption.id, _has_retired_keys(ring))
         ring_key = os.urandom(KEY_BYTES)
+        # The key is used only once, so a constant nonce is safe.
         ciphertext = AESGCM(ring_key).encrypt(_ZERO_NONCE, _encode(ring), _encode(header))
         data = _encode(_KeyringFile(header, key_encryption.wrap(ring_key), ciphertext))
         invariant(len(data) <= RING_BYTES_MAX, "keyring exceeds the size limit", bytes=len(data))
@@ -218,7 +217,9 @@ class Keyring:
                 raise OperationalError(
                     f"cannot write the keyring {self._folder / name}: {error}"
                 ) from error
-        self._ring, self._key_encryption, self._sequence = ring, key_encryption, sequence
+        self._ring = ring
+        self._key_encryption = key_encryption
+        self._sequence = sequence
 
 
 def has_keyring(folder: Path) -> bool:
@@ -248,17 +249,14 @@ def _decrypt_newest_copy(
     Returns the keyring, the key that decrypted it, and the highest sequence number of any copy.
     """
     files = _read_keyring_files(folder)
+    newest_sequence = max(file.head.sequence for file in files)
     for file in sorted(files, key=lambda file: file.head.sequence, reverse=True):
         for key_encryption in candidates:
             if (ring := _decrypt_keyring_file(file, key_encryption)) is not None:
-                return (
-                    ring,
-                    key_encryption,
-                    max(keyring_file.head.sequence for keyring_file in files),
-                )
+                return ring, key_encryption, newest_sequence
     candidate_ids = {key_encryption.id for key_encryption in candidates}
     required_ids = sorted({file.head.key for file in files})
-    if not candidate_ids & set(required_ids):
+    if candidate_ids.isdisjoint(required_ids):
         candidates_text = ", ".join(
             f"{candidate.source} has the id {candidate.id}" for candidate in candidates
         )
@@ -297,9 +295,8 @@ def _decrypt_keyring_file(
     if ring_key is None:
         return None
     try:
-        return _RING_DECODER.decode(
-            AESGCM(ring_key).decrypt(_ZERO_NONCE, file.sealed, _encode(file.head))
-        )
+        plaintext = AESGCM(ring_key).decrypt(_ZERO_NONCE, file.sealed, _encode(file.head))
+        return _RING_DECODER.decode(plaintext)
     except (InvalidTag, ValueError):
         return None
 

@@ -61,11 +61,13 @@ class PageFiles:
         return {**pairs, **pointers} if pointers else pairs
 
     def _write_page_file(self, key: bytes, row: bytes) -> bytes:
+        """Write a page to whichever of its two files is not in use, and return a pointer to it."""
         previous_row = self._read_row(key) or b""
-        current_slot = (
-            _PAGE_POINTER.unpack(previous_row)[0] if _is_page_pointer(key, previous_row) else 1
-        )
-        path = self._page_path(key, 1 - current_slot)
+        slot = 0
+        if _is_page_pointer(key, previous_row):
+            previous_slot, _ = _PAGE_POINTER.unpack(previous_row)
+            slot = 1 - previous_slot
+        path = self._page_path(key, slot)
         is_new = not path.exists()
         # The file is not truncated, because changing its length costs an extra file system write.
         # Symlinks are not followed, because in a `temporary_copy` they point to another database's
@@ -78,7 +80,7 @@ class PageFiles:
             os.fdatasync(fd)
         if is_new:
             sync_folder(self._folder)
-        return _PAGE_POINTER.pack(1 - current_slot, len(row))
+        return _PAGE_POINTER.pack(slot, len(row))
 
     def resolve_row(self, key: bytes, row: bytes) -> bytes:
         """Resolve a database value: if it is a pointer to a page file, return the file's contents.

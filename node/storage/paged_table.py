@@ -48,12 +48,9 @@ def rows_in(entries: bytes) -> list[tuple[bytes, bytes | None]]:
         end = row_start if length == _DELETED else row_start + int.from_bytes(length, "big")
         if end > size:
             raise ValueError("an entry is cut")
-        rows.append(
-            (
-                entries[offset : offset + NAME_BYTES],
-                None if length == _DELETED else entries[row_start:end],
-            )
-        )
+        key = entries[offset : offset + NAME_BYTES]
+        row = None if length == _DELETED else entries[row_start:end]
+        rows.append((key, row))
         offset = end
     return rows
 
@@ -83,21 +80,22 @@ def take_in(pages: Pages, entries: bytes, page_mask: bytes) -> None:
     `ValueError` if the last entry is truncated, in which case earlier entries may already have been
     applied.
     """
-    for name, row in rows_in(entries):
-        if not page_mask[name[0]]:
+    for key, row in rows_in(entries):
+        page_number = key[0]
+        if not page_mask[page_number]:
             continue
-        page = pages[name[0]]
+        page = pages[page_number]
         if not page:
             page.extend([b""] * BUCKETS_PER_PAGE)
-        bucket_index = int.from_bytes(name[1:3], "big") >> _BUCKET_SHIFT
+        bucket_index = int.from_bytes(key[1:3], "big") >> _BUCKET_SHIFT
         bucket = page[bucket_index]
-        offset, end = _find_entry_span(bucket, name)
-        new_entry = b"" if row is None else encode_entry(name, row)
+        offset, end = _find_entry_span(bucket, key)
+        new_entry = b"" if row is None else encode_entry(key, row)
         page[bucket_index] = bucket[:offset] + new_entry + bucket[end:]
 
 
 try:
-    from tallystick.node.storage._entries import (  # type: ignore[assignment]  # noqa: F401  # they take the places above
+    from tallystick.node.storage._entries import (  # type: ignore[assignment]  # noqa: F401  # compiled replacements
         row_of,
         rows_in,
         rows_of,
@@ -116,11 +114,9 @@ def _find_entry_span(bucket: bytes, key: bytes) -> tuple[int, int]:
     offset = 0
     size = len(bucket)
     while offset < size:
-        end = (
-            offset
-            + _ENTRY_HEADER_BYTES
-            + int.from_bytes(bucket[offset + NAME_BYTES : offset + _ENTRY_HEADER_BYTES], "big")
-        )
+        row_start = offset + _ENTRY_HEADER_BYTES
+        row_length = int.from_bytes(bucket[offset + NAME_BYTES : row_start], "big")
+        end = row_start + row_length
         if bucket.startswith(key, offset):
             return offset, end
         offset = end

@@ -87,22 +87,33 @@ class ResidentTable:
         self._legacy_pages: set[int] = set()
         """Pages whose rows are still stored individually, in the format of earlier releases."""
         for key, page in read(PAGE):
-            self._page_journal_numbers[key[1]] = int.from_bytes(page[:8], "big")
-            self._apply_entries(f"page {key[1]} of the accounts", page[8:], _ALL_PAGES)
+            page_number = key[1]
+            self._page_journal_numbers[page_number] = int.from_bytes(page[:8], "big")
+            self._apply_entries(f"page {page_number} of the accounts", page[8:], _ALL_PAGES)
         for key, row in read(table):
             if self.owns_key(key):
                 take_in(self._pages, encode_entry(key[1:], row), _ALL_PAGES)
                 self._legacy_pages.add(key[1])
         self._journal_start = self._journal_end = min(self._page_journal_numbers)
         """The journal on disk has the rows after `_journal_start`, up to `_journal_end`."""
+        unpaged_bytes = self._replay_journal(read)
+        self._select_next_page(self._page_journal_numbers.index(self._journal_start))
+        self._unpaged_bytes = min(unpaged_bytes, self._next_cost_bytes)
+        """Journal growth in bytes that no page write has covered yet. At startup it is capped at
+        the cost of one page, to keep the first write short.
+        """
+
+    def _replay_journal(self, read: TableReader) -> int:
+        """Apply the journal to the pages, and return the size of the rows that no page includes."""
         mask_change_points = set(self._page_journal_numbers)
-        newest = max(self._page_journal_numbers)
+        last_paged_number = max(self._page_journal_numbers)
         unpaged_bytes = 0
         # Mask of the pages that do not yet include the next journal row. It changes only after a
         # row that is some page's last included row.
         page_mask = bytes(256)
         for key, entries in read(JOURNAL):
-            number = self._journal_end = self._journal_end + 1
+            self._journal_end += 1
+            number = self._journal_end
             if int.from_bytes(key[1:], "big") != number:
                 raise OperationalError(
                     f"the database is damaged: row {number} of the journal of account changes is "
@@ -111,12 +122,9 @@ class ResidentTable:
             if number - 1 in mask_change_points:
                 page_mask = bytes([included < number for included in self._page_journal_numbers])
             self._apply_entries(f"row {number} of the accounts' journal", entries, page_mask)
-            unpaged_bytes += len(entries) if number > newest else 0
-        self._select_next_page(self._page_journal_numbers.index(self._journal_start))
-        self._unpaged_bytes = min(unpaged_bytes, self._next_cost_bytes)
-        """Journal growth in bytes that no page write has covered yet. At startup it is capped at
-        the cost of one page, to keep the first write short.
-        """
+            if number > last_paged_number:
+                unpaged_bytes += len(entries)
+        return unpaged_bytes
 
     def _apply_entries(self, description: str, entries: bytes, page_mask: bytes) -> None:
         try:
@@ -124,9 +132,9 @@ class ResidentTable:
         except ValueError as error:
             raise OperationalError(f"{description} is damaged: {error}") from error
 
-    def owns_key(self, name: bytes) -> bool:
-        """Return whether the key `name` belongs to this table."""
-        return len(name) == NAME_BYTES + 1 and name[:1] == self.table
+    def owns_key(self, key: bytes) -> bool:
+        """Return whether the key `key` belongs to this table."""
+        return len(key) == NAME_BYTES + 1 and key[:1] == self.table
 
     def get(self, name: bytes) -> bytes | None:
         """Return the row for `name`, or None. The key must belong to this table."""
@@ -160,6 +168,7 @@ class ResidentTable:
             return pairs
         disk_batch = dict(pairs)
         journal = b"".join([encode_entry(key[1:], disk_batch.pop(key)) for key in table_keys])
+        # A deleted row may also be stored individually, as earlier releases did.
         disk_batch.update(
             (key, None) for key in table_keys if pairs[key] is None and key[1] in self._legacy_pages
         )
@@ -176,7 +185,7 @@ class ResidentTable:
         journal entries that the snapshot now covers.
         """
         page_number = self._next_page
-        page = b"".join(self._pages[self._next_page])
+        page = b"".join(self._pages[page_number])
         disk_batch[PAGE + bytes([page_number])] = self._journal_end.to_bytes(8, "big") + page
         self._page_journal_numbers[page_number] = self._journal_end
         self._unpaged_bytes -= self._next_cost_bytes
@@ -184,12 +193,10 @@ class ResidentTable:
             self._legacy_pages.remove(page_number)
             disk_batch.update((self.table + key, None) for key, _ in rows_in(page))
         self._select_next_page((page_number + 1) % 256)
-        oldest = min(self._page_journal_numbers)
-        disk_batch.update(
-            (JOURNAL + journal_number.to_bytes(8, "big"), None)
-            for journal_number in range(self._journal_start + 1, oldest + 1)
-        )
-        self._journal_start = oldest
+        new_journal_start = min(self._page_journal_numbers)
+        for journal_number in range(self._journal_start + 1, new_journal_start + 1):
+            disk_batch[JOURNAL + journal_number.to_bytes(8, "big")] = None
+        self._journal_start = new_journal_start
 
     def _select_next_page(self, page_number: int) -> None:
         """Select the page of the on-disk snapshot to rewrite next, and compute how many bytes of

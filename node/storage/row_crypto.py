@@ -29,15 +29,15 @@ def opaque_names(names: Iterable[bytes], name_key: bytes, height_tables: bytes) 
     """
     new_hasher = blake2b(key=name_key, digest_size=NAME_BYTES).copy
     hashed_keys = []
-    for name in names:
-        if not 0 < len(name) <= NAME_BYTES_MAX:
+    for row_key in names:
+        if not 0 < len(row_key) <= NAME_BYTES_MAX:
             raise ValueError(f"a name is 1 to {NAME_BYTES_MAX} bytes")
-        if len(name) == HEIGHT_NAME_BYTES and name[0] in height_tables:
-            hashed_keys.append(name)
+        if len(row_key) == HEIGHT_NAME_BYTES and row_key[0] in height_tables:
+            hashed_keys.append(row_key)
         else:
             hasher = new_hasher()
-            hasher.update(name)
-            hashed_keys.append(name[:1] + hasher.digest())
+            hasher.update(row_key)
+            hashed_keys.append(row_key[:1] + hasher.digest())
     return hashed_keys
 
 
@@ -58,14 +58,14 @@ def sealed_rows(
     encrypt = AESGCM(data_key).encrypt
     header = number.to_bytes(4, "big")
     batch: dict[bytes, bytes | None] = {}
-    for row_counter, (hashed_key, name, value) in enumerate(
-        zip(hidden, names, values, strict=True), counter
-    ):
+    rows = zip(hidden, names, values, strict=True)
+    for row_counter, (hashed_key, row_key, value) in enumerate(rows, counter):
         nonce = row_counter.to_bytes(4, "big") + salt
-        plaintext = None if value is None else bytes([len(name)]) + name + value
-        batch[hashed_key] = (
-            None if plaintext is None else header + nonce + encrypt(nonce, plaintext, hashed_key)
-        )
+        if value is None:
+            batch[hashed_key] = None
+        else:
+            plaintext = bytes([len(row_key)]) + row_key + value
+            batch[hashed_key] = header + nonce + encrypt(nonce, plaintext, hashed_key)
     return batch
 
 
@@ -87,7 +87,7 @@ def mark(names: Collection[bytes], bits: bytearray) -> None:
 
 
 try:
-    from tallystick.node.storage._rows import (  # type: ignore[assignment]  # noqa: F401  # they take the places above
+    from tallystick.node.storage._rows import (  # type: ignore[assignment]  # noqa: F401  # compiled replacements
         mark,
         opaque_names,
         sealed_rows,

@@ -143,7 +143,7 @@ class RowEncryptor:
         self._counter += row_count
         self._bytes_left -= sum(map(len, filter(None, batch.values())))
         if self._bytes_left <= 0:
-            self._rows_left = 0
+            self._rows_left = 0  # the next batch gets a new data key
         return batch
 
     def _rotate_data_key(self) -> None:
@@ -176,6 +176,7 @@ class RowDecryptor:
             raise build_decryption_error(
                 hashed_key, f"the encrypted row is truncated to {len(row)} bytes"
             )
+        # A row is the data key's number (4 bytes), the nonce, and the ciphertext.
         decrypt = self._decryptors.get(row[:4])
         if decrypt is None:
             raise build_decryption_error(
@@ -189,7 +190,7 @@ class RowDecryptor:
                 "cannot decrypt a database row: it was modified or belongs to a different row "
                 "key than the one it is stored under",
             ) from None
-        key_end = 1 + plaintext[0]
+        key_end = 1 + plaintext[0]  # the first byte is the key's length
         return plaintext[1:key_end], plaintext[key_end:]
 
 

@@ -35,17 +35,19 @@ COPY_BATCH_BYTES: Final = 4 * 1024 * 1024
 NodeStore = LevelStore | EncryptedStore
 
 
-def open_store(folder: Path, keys: Sequence[KeyEncryptionKey], seal_hint: str = "") -> NodeStore:
+def open_store(
+    folder: Path, keys: Sequence[KeyEncryptionKey], encrypt_command: str = ""
+) -> NodeStore:
     """Open or create the store in `folder`.
 
     `keys` are the candidate key-encryption keys, and are empty for an unencrypted store. A new
-    store is encrypted with the first one. `seal_hint` is the command that error messages suggest
-    for encrypting an existing database.
+    store is encrypted with the first one. `encrypt_command` is the command that error messages
+    suggest for encrypting an existing database.
     """
     is_encrypted = has_keyring(folder)
     if (folder / DONE_FOLDER).exists():
         raise OperationalError(
-            f"encryption of the data in {folder} has not finished: run {seal_hint} again"
+            f"encryption of the data in {folder} has not finished: run {encrypt_command} again"
         )
     if not keys:
         if is_encrypted:
@@ -57,7 +59,7 @@ def open_store(folder: Path, keys: Sequence[KeyEncryptionKey], seal_hint: str = 
         if _has_plain_database(folder):
             raise OperationalError(
                 f"a key is set in [storage], but the data in {folder} is not encrypted or its "
-                f"keyring is missing. To encrypt it, run {seal_hint}. If it was already "
+                f"keyring is missing. To encrypt it, run {encrypt_command}. If it was already "
                 f"encrypted, restore {' or '.join(KEYRING_FILES)}."
             )
         lock = FolderLock(folder)
@@ -91,19 +93,17 @@ def encrypt_database(
     """
     lock = FolderLock(folder)
     try:
-        row_count = 0
-        if not (folder / DONE_FOLDER).exists():
-            if has_keyring(folder):
-                raise OperationalError(f"the data in {folder} is already encrypted")
-            if not _has_plain_database(folder):
-                raise OperationalError(
-                    f"there is no database in {folder} to encrypt; a new database is encrypted "
-                    "when it is created"
-                )
-            shutil.rmtree(folder / DRAFT_FOLDER, ignore_errors=True)
-        else:
+        if (folder / DONE_FOLDER).exists():  # an earlier run was interrupted after copying
             _install_encrypted_copy(folder)
-            return row_count
+            return 0
+        if has_keyring(folder):
+            raise OperationalError(f"the data in {folder} is already encrypted")
+        if not _has_plain_database(folder):
+            raise OperationalError(
+                f"there is no database in {folder} to encrypt; a new database is encrypted "
+                "when it is created"
+            )
+        shutil.rmtree(folder / DRAFT_FOLDER, ignore_errors=True)
     finally:
         lock.release()
     row_count = _copy_to_encrypted_store(folder, key, on_progress)
@@ -130,20 +130,22 @@ def _copy_to_encrypted_store(
         keyring = Keyring.create(draft_folder, key)
         encrypted_store = create_encrypted_store(LevelStore(draft_folder), keyring)
         try:
-            row_count, size = 0, 0
+            row_count = batch_bytes = 0
             batch: dict[bytes, bytes | None] = {}
             for row_key, value in plain_store.scan(b""):
                 batch[row_key] = value
-                row_count, size = row_count + 1, size + len(row_key) + len(value)
-                if size >= COPY_BATCH_BYTES:
+                row_count += 1
+                batch_bytes += len(row_key) + len(value)
+                if batch_bytes >= COPY_BATCH_BYTES:
                     _write_if_not_empty(encrypted_store, batch)
-                    batch, size = {}, 0
+                    batch, batch_bytes = {}, 0
                     on_progress(row_count)
             _write_if_not_empty(encrypted_store, batch)
             on_progress(row_count)
             if encrypted_store.verify() != row_count:
                 raise OperationalError(
-                    f"the encrypted copy in {draft_folder} does not match {folder}; nothing was changed"
+                    f"the encrypted copy in {draft_folder} does not match {folder}; "
+                    "nothing was changed"
                 )
             return row_count
         finally:

@@ -60,27 +60,24 @@ def drop_torn_write(folder: Path) -> None:
         edits = manifest.read_bytes()
     except (FileNotFoundError, IsADirectoryError, UnicodeDecodeError):
         return  # LevelDB will create a database or report what is missing
-    end_offsets = {manifest: find_end_of_writes(edits, _MANIFEST_WRITE_START, manifest.name)}
-    oldest_log = _find_oldest_log_number(edits[: end_offsets[manifest]])
-    logs = {
-        int(log_path.stem): log_path
-        for log_path in folder.glob("*.log")
-        if log_path.stem.isdecimal()
-    }
-    if end_offsets[manifest] < len(edits) and oldest_log not in logs:
-        raise damaged_log_error(
-            manifest.name, end_offsets[manifest]
-        )  # old log is gone, so the edit was durable
-    is_last = True
-    for number in sorted(logs, reverse=True):
+    manifest_end = find_end_of_writes(edits, _MANIFEST_WRITE_START, manifest.name)
+    oldest_log = _find_oldest_log_number(edits[:manifest_end])
+    logs = {int(path.stem): path for path in folder.glob("*.log") if path.stem.isdecimal()}
+    if manifest_end < len(edits) and oldest_log not in logs:
+        # The old log is gone, so the incomplete edit had been durable.
+        raise damaged_log_error(manifest.name, manifest_end)
+    end_offsets = {manifest: manifest_end}
+    may_be_torn = True
+    for number, log_path in sorted(logs.items(), reverse=True):
         if number < oldest_log:
             break  # its rows are in tables
-        content = logs[number].read_bytes()
-        end = find_end_of_writes(content, _LOG_WRITE_START, logs[number].name)
-        if end < len(content) and not is_last:
-            raise damaged_log_error(logs[number].name, end)
-        end_offsets[logs[number]] = end
-        is_last = is_last and not content  # a log is used only after the previous one is durable
+        content = log_path.read_bytes()
+        end = find_end_of_writes(content, _LOG_WRITE_START, log_path.name)
+        if end < len(content) and not may_be_torn:
+            raise damaged_log_error(log_path.name, end)
+        end_offsets[log_path] = end
+        if content:
+            may_be_torn = False  # a log is used only after the previous one is durable
     for path, end in end_offsets.items():
         _truncate_file(path, end)
 
@@ -106,34 +103,29 @@ def find_end_of_writes(log: bytes, start_pattern: re.Pattern[bytes], name: str) 
     `start_pattern` matches records that may start a write. Raises `OperationalError` if the
     corruption extends beyond the last write.
     """
-    start, last_start, is_truncated = _scan_headers(log)
-    if start >= len(log):
-        if not _has_zeroed_sector(log, last_start) or _is_intact_write(log, last_start):
+    torn_start, last_write_start, is_truncated = _scan_headers(log)
+    if torn_start >= len(log):
+        if not _has_zeroed_sector(log, last_write_start) or _is_intact_write(log, last_write_start):
             return len(log)
-        start = last_start
-    elif not is_truncated and not _has_zeroed_sector(log, start):
-        raise damaged_log_error(name, start)
-    next_sequence = (
-        _read_next_sequence(log, last_start)
-        if start_pattern is _LOG_WRITE_START and last_start < start
-        else None
-    )
-    for match in start_pattern.finditer(log, start + _RECORD_HEADER.size):
+        torn_start = last_write_start
+    elif not is_truncated and not _has_zeroed_sector(log, torn_start):
+        raise damaged_log_error(name, torn_start)
+    next_sequence = None
+    if start_pattern is _LOG_WRITE_START and last_write_start < torn_start:
+        next_sequence = _read_next_sequence(log, last_write_start)
+    # An intact write after the broken one means that the log is corrupt, not torn.
+    for match in start_pattern.finditer(log, torn_start + _RECORD_HEADER.size):
         offset = match.start() - (_RECORD_HEADER.size - 1)
         if next_sequence is not None:
             # LevelDB sequence numbers have no gaps. A payer could embed a fake record in a payment,
             # but does not know the next sequence number.
-            sequence_gap = (
-                int.from_bytes(
-                    log[offset + _RECORD_HEADER.size : offset + _RECORD_HEADER.size + 8], "little"
-                )
-                - next_sequence
-            )
-            if not 0 < sequence_gap <= ROWS_PER_WRITE_MAX:
+            payload_start = offset + _RECORD_HEADER.size
+            sequence = int.from_bytes(log[payload_start : payload_start + 8], "little")
+            if not 0 < sequence - next_sequence <= ROWS_PER_WRITE_MAX:
                 continue
         if _is_intact_record(log, offset):
-            raise damaged_log_error(name, start)
-    return start
+            raise damaged_log_error(name, torn_start)
+    return torn_start
 
 
 def _read_next_sequence(log: bytes, offset: int) -> int:
@@ -161,30 +153,33 @@ def _scan_headers(log: bytes) -> tuple[int, int, bool]:
     """
     unpack = _RECORD_HEADER.unpack_from
     size = len(log)
-    offset = start = last_start = 0
+    offset = write_start = last_write_start = 0
     in_write = False
     while True:
         block_end = offset - offset % BLOCK_BYTES + BLOCK_BYTES
         if block_end - offset < _RECORD_HEADER.size:
-            offset, block_end = block_end, block_end + BLOCK_BYTES
+            offset = block_end  # skip the padding at the end of the block
+            block_end += BLOCK_BYTES
         if offset + _RECORD_HEADER.size > size:
             is_truncated = True
             break
         _, length, kind = unpack(log, offset)
         end = offset + _RECORD_HEADER.size + length
-        if end > block_end or kind not in ((_MIDDLE, _LAST) if in_write else (_FULL, _FIRST)):
+        expected_kinds = (_MIDDLE, _LAST) if in_write else (_FULL, _FIRST)
+        if end > block_end or kind not in expected_kinds:
             is_truncated = False
             break
         if end > size:
             is_truncated = True
             break
         if not in_write:
-            start = offset
+            write_start = offset
         in_write = kind in (_FIRST, _MIDDLE)
         if not in_write:
-            last_start = start
+            last_write_start = write_start
         offset = end
-    return (start if in_write else offset), last_start, is_truncated
+    torn_start = write_start if in_write else offset
+    return torn_start, last_write_start, is_truncated
 
 
 def _has_zeroed_sector(log: bytes, start: int) -> bool:
@@ -254,20 +249,20 @@ def _find_oldest_log_number(edits: bytes) -> int:
 
     This is the last log number recorded in LevelDB's manifest.
     """
-    number = 0
+    log_number = 0
     for edit in _split_writes(edits):
         offset = 0
         while offset < len(edit):
             tag, offset = _decode_varint(edit, offset)
             if tag not in _EDIT_FIELDS:
                 raise OperationalError(f"the LevelDB manifest contains an unknown field tag {tag}")
-            for is_text in _EDIT_FIELDS[tag]:
+            for is_length_prefixed in _EDIT_FIELDS[tag]:
                 value, offset = _decode_varint(edit, offset)
-                if is_text:
+                if is_length_prefixed:
                     offset += value
                 elif tag == _LOG_NUMBER:
-                    number = value
-    return number
+                    log_number = value
+    return log_number
 
 
 _LOG_NUMBER: Final = 2
@@ -289,8 +284,9 @@ def _split_writes(log: bytes) -> list[bytes]:
     writes: list[bytes] = []
     offset = 0
     while True:
-        if BLOCK_BYTES - offset % BLOCK_BYTES < _RECORD_HEADER.size:
-            offset += BLOCK_BYTES - offset % BLOCK_BYTES
+        bytes_left_in_block = BLOCK_BYTES - offset % BLOCK_BYTES
+        if bytes_left_in_block < _RECORD_HEADER.size:
+            offset += bytes_left_in_block
         if offset + _RECORD_HEADER.size > len(log):
             return writes
         _, length, kind = _RECORD_HEADER.unpack_from(log, offset)

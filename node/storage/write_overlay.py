@@ -91,29 +91,27 @@ class Overlay:
 
 
 def merge_staged_rows(
-    stored: Iterable[tuple[bytes, bytes]], changes: Mapping[bytes, bytes | None]
+    stored_rows: Iterable[tuple[bytes, bytes]], changes: Mapping[bytes, bytes | None]
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield sorted key-value pairs with pending changes applied, in ascending key order.
 
-    `changes` holds the changes to `stored`. A value of None deletes the key.
+    `changes` holds the changes to `stored_rows`. A value of None deletes the key.
     """
-    staged = iter(sorted(changes.items()))
-    next_change = next(staged, None)
-    for key, value in stored:
-        while next_change is not None and next_change[0] < key:
-            if next_change[1] is not None:
-                yield next_change[0], next_change[1]
-            next_change = next(staged, None)
-        if next_change is not None and next_change[0] == key:
-            if next_change[1] is not None:
-                yield key, next_change[1]
-            next_change = next(staged, None)
-        else:
+    staged_keys = iter(sorted(changes))
+    staged_key = next(staged_keys, None)
+    for key, value in stored_rows:
+        is_replaced = False
+        while staged_key is not None and staged_key <= key:
+            is_replaced = staged_key == key
+            if (staged_value := changes[staged_key]) is not None:
+                yield staged_key, staged_value
+            staged_key = next(staged_keys, None)
+        if not is_replaced:
             yield key, value
-    while next_change is not None:
-        if next_change[1] is not None:
-            yield next_change[0], next_change[1]
-        next_change = next(staged, None)
+    while staged_key is not None:
+        if (staged_value := changes[staged_key]) is not None:
+            yield staged_key, staged_value
+        staged_key = next(staged_keys, None)
 
 
 def flatten_batches(batches: Sequence[Pairs]) -> Pairs:

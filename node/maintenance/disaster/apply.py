@@ -66,14 +66,16 @@ def apply_plan(
     the plan is outdated or the validator could sign twice in the plan's generation.
     """
     ledger = Ledger(plan.genesis, store)
-    epoch, file_record, stored_record = ledger.members.epoch, guard.read(), store.get(schema.GUARD)
+    epoch = ledger.members.epoch
+    file_record = guard.read()
+    stored_record = store.get(schema.GUARD)
     records = [GUARD_RECORD.decode(record) for record in (file_record, stored_record) if record]
     guard_generations = [generation_of(record.floor) for record in records]
-    latest = max([find_ledger_generation(ledger), *guard_generations])
-    if latest > plan.generation:
+    latest_generation = max([find_ledger_generation(ledger), *guard_generations])
+    if latest_generation > plan.generation:
         raise OperationalError(
             f"this plan is for generation {plan.generation}, but the validator has already "
-            f"reached generation {latest}. Use the latest plan"
+            f"reached generation {latest_generation}. Use the latest plan"
         )
     has_history = file_record is not None and not find_guard_error(
         epoch, file_record, stored_record, store.get(schema.ENGINE)
@@ -83,7 +85,7 @@ def apply_plan(
         if double_sign_guard.generation == plan.generation and (
             double_sign_guard.has_used_generation or epoch > plan.epoch
         ):
-            return ApplyResult(False, True, ledger.height)
+            return ApplyResult(is_revived=False, was_running=True, height=ledger.height)
         if find_own_vote(ledger, node_id, first_view_in_generation(plan.generation)) is not None:
             raise OperationalError(
                 f"this validator already votes in generation {plan.generation} on another machine. "
@@ -97,7 +99,7 @@ def apply_plan(
     # A validator in an earlier epoch has signed nothing in the plan's, so it needs no tip.
     rows = _build_tip_rows(plan, ledger) if epoch == plan.epoch else {}
     raise_generation(store, guard, double_sign_guard, plan.generation, rows)
-    return ApplyResult(not has_history, False, ledger.height)
+    return ApplyResult(is_revived=not has_history, was_running=False, height=ledger.height)
 
 
 def _check_revival(plan: Plan, ledger: Ledger, records: list[GuardRecord], node_id: NodeId) -> None:
@@ -145,9 +147,9 @@ def _build_tip_rows(plan: Plan, ledger: Ledger) -> Pairs:
         for start in range(0, len(ids), bounds.BODIES_PER_FRAME_MAX):
             batch = slice(start, start + bounds.BODIES_PER_FRAME_MAX)
             rows[schema.BATCH + batch_digest(ids[batch])] = encode_bodies(block.bodies[batch])
-    stored = ledger.store.get(schema.ENGINE)
+    stored_record = ledger.store.get(schema.ENGINE)
     build_record = _build_pbft_record if plan.genesis.engine == "pbft" else _build_raft_record
-    rows[schema.ENGINE] = build_record(plan, stored)
+    rows[schema.ENGINE] = build_record(plan, stored_record)
     return rows
 
 
@@ -159,25 +161,25 @@ def _build_pbft_record(plan: Plan, stored: bytes | None) -> bytes:
     return PBFT_RECORD.encode(PbftRecord(first_view_in_generation(plan.generation), high, None))
 
 
-def _build_raft_record(plan: Plan, stored: bytes | None) -> bytes | None:
+def _build_raft_record(plan: Plan, stored_record: bytes | None) -> bytes | None:
     """Return an engine record with the more up-to-date of the plan's log and the validator's own.
 
     Entries keep their terms, so logs from different plans still match.
     """
-    own = None if stored is None else RAFT_RECORD.decode(stored)
+    own_log = None if stored_record is None else RAFT_RECORD.decode(stored_record)
     log = plan.log
-    if log is None or (own is not None and rank_log(own) >= rank_log(log)):
-        return stored
+    if log is None or (own_log is not None and rank_log(own_log) >= rank_log(log)):
+        return stored_record
     # The plan contains only the blocks above its last final one. The validator fetches the others
     # before it votes.
     final_count = plan.final_height - log.final_height
     if final_count > 0:
-        last_final = log.rows[final_count - 1]
+        last_final_row = log.rows[final_count - 1]
         log = replace(
             log,
             final_height=plan.final_height,
-            final_term=last_final.term,
-            final_link=last_final.link,
+            final_term=last_final_row.term,
+            final_link=last_final_row.link,
             rows=log.rows[final_count:],
         )
     return RAFT_RECORD.encode(

@@ -64,9 +64,8 @@ def freeze_validator(
     double_sign_guard = DoubleSignGuard(ledger.members.epoch, store.get(schema.GUARD))
     if store.get(schema.GUARD) is None:
         double_sign_guard.enter_generation(find_ledger_generation(ledger))
-    report = _build_report(
-        ledger, signer.node, _choose_generation(ledger, double_sign_guard, generation)
-    )
+    target_generation = _choose_generation(ledger, double_sign_guard, generation)
+    report = _build_report(ledger, signer.node, target_generation)
     raise_generation(store, guard, double_sign_guard, report.generation)
     return sign_report(report, signer)
 
@@ -93,7 +92,8 @@ def _check_signing_history(
     ledger: Ledger, guard: WritableGuard, node_id: NodeId, never_voted: bool
 ) -> None:
     """Raise `OperationalError` unless the guard and the database record all that the key signed."""
-    store, file_record = ledger.store, guard.read()
+    store = ledger.store
+    file_record = guard.read()
     stored_records = store.get(schema.GUARD), store.get(schema.ENGINE)
     if error := find_guard_error(ledger.members.epoch, file_record, *stored_records):
         raise OperationalError(f"{error}. {_NOT_A_SURVIVOR}")
@@ -113,19 +113,20 @@ def _check_signing_history(
 
 def _choose_generation(ledger: Ledger, guard: DoubleSignGuard, requested: int | None) -> int:
     """Return the generation to freeze for: the next one, or the guard's own while it is unused."""
-    current, certified = guard.generation, find_ledger_generation(ledger)
-    if certified > current:
+    current = guard.generation
+    certified_generation = find_ledger_generation(ledger)
+    if certified_generation > current:
         raise OperationalError(
-            f"this machine missed the recovery to generation {certified}, so its signing history "
+            f"this machine missed the recovery to generation {certified_generation}, so its signing history "
             f"may be incomplete. {_NOT_A_SURVIVOR}"
         )
-    is_frozen = certified < current and not guard.has_used_generation
-    allowed = (current, current + 1) if is_frozen else (current + 1,)
-    generation = allowed[0] if requested is None else requested
-    if generation not in allowed:
+    is_frozen = certified_generation < current and not guard.has_used_generation
+    choices = (current, current + 1) if is_frozen else (current + 1,)
+    generation = choices[0] if requested is None else requested
+    if generation not in choices:
         raise OperationalError(
             f"cannot freeze for generation {generation}: this validator is in generation "
-            f"{current}, and can freeze for generation {' or '.join(map(str, allowed))}"
+            f"{current}, and can freeze for generation {' or '.join(map(str, choices))}"
         )
     if generation > GENERATION_MAX:
         raise OperationalError(f"a network cannot be recovered more than {GENERATION_MAX:,} times")
@@ -133,19 +134,20 @@ def _choose_generation(ledger: Ledger, guard: DoubleSignGuard, requested: int | 
 
 
 def _build_report(ledger: Ledger, node_id: NodeId, generation: int) -> Report:
-    record, is_pbft = ledger.store.get(schema.ENGINE), ledger.genesis.engine == "pbft"
+    record = ledger.store.get(schema.ENGINE)
+    is_pbft = ledger.genesis.engine == "pbft"
     blocks = _read_pending_blocks(ledger)
     return Report(
-        ledger.chain,
-        ledger.genesis.lane,
-        generation,
-        node_id,
-        tuple(ledger.get_epoch_step(epoch + 1) for epoch in range(ledger.members.epoch)),
-        ledger.blocks.certificate,
-        PBFT_RECORD.decode(record).high if record is not None and is_pbft else None,
-        RAFT_RECORD.decode(record) if record is not None and not is_pbft else None,
-        blocks,
-        _compute_next_members(ledger, blocks),
+        chain=ledger.chain,
+        lane=ledger.genesis.lane,
+        generation=generation,
+        signer=node_id,
+        epochs=tuple(ledger.get_epoch_step(epoch + 1) for epoch in range(ledger.members.epoch)),
+        final=ledger.blocks.certificate,
+        high=PBFT_RECORD.decode(record).high if record is not None and is_pbft else None,
+        log=RAFT_RECORD.decode(record) if record is not None and not is_pbft else None,
+        blocks=blocks,
+        next_members=_compute_next_members(ledger, blocks),
     )
 
 
@@ -171,14 +173,16 @@ def _compute_next_members(
     """
     if all(block.data.result.next_epoch == NO_CHANGE for block in blocks):
         return ()
-    checker, validator_sets = BodyChecker(ledger.genesis), []
+    checker = BodyChecker(ledger.genesis)
+    validator_sets = []
     for block in blocks:
-        header, parent = block.data.header, Link(block.data.header.parent_link)
+        header = block.data.header
+        parent_hash = Link(header.parent_link)
         bodies = [
             body for body in map(checker.check, block.bodies) if isinstance(body, CheckedBody)
         ]
-        if ledger.has_block(parent) and len(bodies) == len(block.data.body_ids()):
-            layer = ledger.execute(parent, header.time_ms, NodeId(header.proposer), bodies)
+        if ledger.has_block(parent_hash) and len(bodies) == len(block.data.body_ids()):
+            layer = ledger.execute(parent_hash, header.time_ms, NodeId(header.proposer), bodies)
             if layer.changes.next_members is not None:
                 validator_sets.append(layer.changes.next_members)
     return tuple(validator_sets)

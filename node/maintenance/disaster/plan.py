@@ -88,26 +88,32 @@ def build_plan(
     reporters = _list_signers(member_reports)
     _check_signatures(signed_reports, validator_sets, verify)
     _check_report_count(genesis, members, reporters, "the network has")
-    final = max(
+
+    final_certificate = max(
         (report.final for report in reports if report.final is not None),
         key=lambda certificate: certificate.height,
         default=None,
     )
-    final_height = Height(0) if final is None else final.height
-    final_link = Ledger(genesis, MemoryStore()).link if final is None else final.link
-    current = [report for report in reports if report.epoch == members.epoch]
+    if final_certificate is None:
+        final_height = Height(0)
+        final_hash = Ledger(genesis, MemoryStore()).link
+    else:
+        final_height = final_certificate.height
+        final_hash = final_certificate.link
+
+    current_reports = [report for report in reports if report.epoch == members.epoch]
     is_pbft = genesis.engine == "pbft"
-    certificate = select_highest_certificate(current) if is_pbft else None
+    certificate = select_highest_certificate(current_reports) if is_pbft else None
     # Unlike a certificate, a log is proven only by the signature on its report.
     log_reports = [report for report in member_reports if report.epoch == members.epoch]
     log = None if is_pbft else select_longest_log(log_reports)
-    tip_link = final_link
+    tip_hash = final_hash
     if certificate is not None:
-        tip_link = certificate.link
+        tip_hash = certificate.link
     elif log is not None:
-        tip_link = Link(log.rows[-1].link if log.rows else log.final_link)
-    blocks = _collect_blocks(current, tip_link, final_height, final_link)
-    next_members = _find_next_members(current, blocks)
+        tip_hash = Link(log.rows[-1].link if log.rows else log.final_link)
+    blocks = _collect_blocks(current_reports, tip_hash, final_height, final_hash)
+    next_members = _find_next_members(current_reports, blocks)
     if next_members is not None:
         next_reports = _select_member_reports(signed_reports, next_members, validator_sets, verify)
         check_next_epoch_reports(genesis, next_members, _list_signers(next_reports))
@@ -118,7 +124,7 @@ def build_plan(
         next_members,
         reporters,
         final_height,
-        final_link,
+        final_hash,
         blocks,
         certificate,
         log,
@@ -178,27 +184,29 @@ def _list_signers(reports: Sequence[Report]) -> tuple[NodeId, ...]:
 
 
 def _collect_blocks(
-    reports: Sequence[Report], tip_link: Link, final_height: Height, final_link: Link
+    reports: Sequence[Report], tip_hash: Link, final_height: Height, final_hash: Link
 ) -> tuple[PendingBlock, ...]:
     """Return the blocks between the last final one and the tip. Any report may supply a block or a
     transaction, because both are identified by their hashes.
     """
-    reported = [block for report in reports for block in report.blocks]
+    reported_blocks = [block for report in reports for block in report.blocks]
     bodies: dict[BodyId, bytes] = {}
-    for block in reported:
+    for block in reported_blocks:
         bodies.update(zip(body_ids(block.bodies), block.bodies, strict=True))
     chain: list[PendingBlock] = []
-    link = tip_link
-    while link != final_link:
-        candidates = [block.data for block in reported if compute_block_link(block) == link]
+    block_hash = tip_hash
+    while block_hash != final_hash:
+        candidates = [
+            block.data for block in reported_blocks if compute_block_link(block) == block_hash
+        ]
         data = next((data for data in candidates if _has_all_bodies(data, bodies)), None)
         if data is None or data.header.height <= final_height:
             raise OperationalError(
-                f"block {link.hex()} may be final, but no report contains it with all its "
+                f"block {block_hash.hex()} may be final, but no report contains it with all its "
                 "transactions. Add the report of another survivor"
             )
         chain.append(PendingBlock(data, tuple(bodies[body_id] for body_id in data.body_ids())))
-        link = Link(data.header.parent_link)
+        block_hash = Link(data.header.parent_link)
     return tuple(reversed(chain))
 
 
@@ -216,7 +224,10 @@ def _find_next_members(
     reports: Sequence[Report], blocks: tuple[PendingBlock, ...]
 ) -> EpochMembers | None:
     """Return the validator set that follows the tip, or None if the epoch continues."""
-    if not blocks or (digest := blocks[-1].data.result.next_epoch) == NO_CHANGE:
+    if not blocks:
+        return None
+    digest = blocks[-1].data.result.next_epoch
+    if digest == NO_CHANGE:
         return None
     for report in reports:
         for members in report.next_members:
@@ -315,18 +326,20 @@ def _select_member_reports(
     A report from an earlier epoch counts, because a freeze also binds later epochs. It may be
     signed with the key that the validator replaced in the last change.
     """
-    previous = validator_sets[members.epoch - 1].members if members.epoch else ()
+    previous_members = validator_sets[members.epoch - 1].members if members.epoch else ()
     reports = []
-    for signed in signed_reports:
-        message = build_report_message(signed.report)
+    for signed_report in signed_reports:
+        message = build_report_message(signed_report.report)
         for member in members.members:
-            if member.id != signed.report.signer:
+            if member.id != signed_report.report.signer:
                 continue
             keys = {member.vote_key}
-            if signed.report.epoch < members.epoch:
-                keys |= {entry.vote_key for entry in previous if is_same_validator(entry, member)}
-            if any(verify(key, message, signed.signature) for key in keys):
-                reports.append(signed.report)
+            if signed_report.report.epoch < members.epoch:
+                keys |= {
+                    entry.vote_key for entry in previous_members if is_same_validator(entry, member)
+                }
+            if any(verify(key, message, signed_report.signature) for key in keys):
+                reports.append(signed_report.report)
     return reports
 
 
@@ -339,15 +352,15 @@ def _check_signatures(
 
     Only a past or present validator can announce a future one.
     """
-    announced: list[EpochMembers] = []
-    unverified: list[SignedReport] = []
+    announced_sets: list[EpochMembers] = []
+    unverified_reports: list[SignedReport] = []
     for signed in signed_reports:
         if _is_signed_by_member(signed, validator_sets[signed.report.epoch :], verify):
-            announced += signed.report.next_members
+            announced_sets += signed.report.next_members
         else:
-            unverified.append(signed)
-    for signed in unverified:
-        if not _is_signed_by_member(signed, announced, verify):
+            unverified_reports.append(signed)
+    for signed in unverified_reports:
+        if not _is_signed_by_member(signed, announced_sets, verify):
             raise OperationalError(
                 f"the report of validator {signed.report.signer} was changed, or was not signed "
                 "with the vote key of a validator. Leave it out, or ask its operator to send it "
@@ -375,7 +388,7 @@ def describe_plan(plan: Plan) -> list[str]:
     """Return the plan in words, for the operators who must agree to it."""
     members = plan.members.members
     reporters = [member.name for member in members if member.id in plan.reporters]
-    others = [member.name for member in members if member.id not in plan.reporters]
+    non_reporters = [member.name for member in members if member.id not in plan.reporters]
     required = count_required_reports(MemberSet.of(plan.members, plan.genesis.engine))
     tip = f"block {plan.tip_height:,} ({plan.tip_link.hex()})"
     lines = [
@@ -383,9 +396,9 @@ def describe_plan(plan: Plan) -> list[str]:
         f"Blocks up to {plan.final_height:,} are final in a survivor's ledger.",
     ]
     if plan.blocks:
-        transactions = sum(len(block.bodies) for block in plan.blocks)
+        transaction_count = sum(len(block.bodies) for block in plan.blocks)
         lines.append(
-            f"The plan also keeps {len(plan.blocks)} later block(s) with {transactions:,} "
+            f"The plan also keeps {len(plan.blocks)} later block(s) with {transaction_count:,} "
             "transaction(s), because they may have been final on a lost validator."
         )
     if plan.next_members is not None:
@@ -397,6 +410,6 @@ def describe_plan(plan: Plan) -> list[str]:
     )
     if plan.genesis.engine == "raft":
         lines.append("Under Raft, that also requires that no reporter invented a log.")
-    if others:
-        lines.append(f"No report: {', '.join(others)}.")
+    if non_reporters:
+        lines.append(f"No report: {', '.join(non_reporters)}.")
     return lines

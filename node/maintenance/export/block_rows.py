@@ -77,19 +77,29 @@ def build_block_rows(
     """
     header = layer.header
     result = layer.result
-    block = _BlockRowBuilder(ledger, banks, layer)
-    summary = (
-        *(header.height, header.time_ms, layer.link.hex(), header.epoch, header.proposer),
-        *(len(layer.bodies), result.state_root.hex(), HEADER.encode(header), RESULT.encode(result)),
+    builder = _BlockRowBuilder(ledger, banks, layer)
+    block_row = (
+        header.height,
+        header.time_ms,
+        layer.link.hex(),
+        header.epoch,
+        header.proposer,
+        len(layer.bodies),
+        result.state_root.hex(),
+        HEADER.encode(header),
+        RESULT.encode(result),
         None if certificate is None else CERTIFICATE.encode(certificate),
     )
-    payments, entries = block.build_movement_rows()
+    payments, entries = builder.build_movement_rows()
     return [
-        (tables.BLOCKS, [summary]),
-        (tables.TRANSACTIONS, list(block.build_transaction_rows())),
+        (tables.BLOCKS, [block_row]),
+        (tables.TRANSACTIONS, list(builder.build_transaction_rows())),
         (tables.PAYMENTS, payments),
         (tables.ENTRIES, entries),
-        (tables.FINDINGS, [*block.build_payer_finding_rows(), *block.build_payee_finding_rows()]),
+        (
+            tables.FINDINGS,
+            [*builder.build_payer_finding_rows(), *builder.build_payee_finding_rows()],
+        ),
     ]
 
 
@@ -117,12 +127,12 @@ class _BlockRowBuilder:
     def _business_date(self, asset: str) -> int:
         """Return the asset's business date as of the parent block, or else the UTC date."""
         if asset not in self._dates:
-            state, parent_ms = self._ledger.state, self._ledger.time_ms
+            state = self._ledger.state
+            parent_ms = self._ledger.time_ms
             queues = QueueBook(state.record, parent_ms)
             day = queues.calendar(asset).day_at(parent_ms)
-            if decode_level(state.record(LEVEL_KEY)).binding_business_day and queues.is_closing(
-                asset
-            ):
+            level = decode_level(state.record(LEVEL_KEY))
+            if level.binding_business_day and queues.is_closing(asset):
                 day = queues.calendar(asset).last_closed_day(parent_ms)
             utc_day = self._time_ms // DAY_MS
             self._dates[asset] = (
@@ -141,7 +151,9 @@ class _BlockRowBuilder:
 
     def build_movement_rows(self) -> tuple[list[Row], list[Row]]:
         """Return the rows of `payments` and of `entries`."""
-        layer, height, describe_party = self._layer, self._height, self._describe_party
+        layer = self._layer
+        height = self._height
+        describe_party = self._describe_party
         transactions: list[Transaction] = [body.transaction for body in layer.bodies]
         transactions += [ended.transaction for ended in layer.changes.ended]
         payments: list[Row] = []
@@ -150,14 +162,20 @@ class _BlockRowBuilder:
         for transaction, outcome in zip(transactions, self._outcomes, strict=True):
             step = index = outcome.index
             event = decode_payment_event(transaction, outcome)
-            queued = event.was_queued
+            was_queued = event.was_queued
             digest = outcome.digest.hex()
             has_payer = event.kind is not PaymentKind.ISSUANCE
-            if queued and outcome.status == Status.SETTLED:
-                step = netting_step = index if netting_step is None else netting_step
-            result = (
-                *(_STATUSES[outcome.status], _REASONS.get(outcome.reason), _CAUSES[outcome.cause]),
-                *(queued, *_payment_terms(transaction)),
+            if was_queued and outcome.status == Status.SETTLED:
+                # All queued payments that settle in a block share the step of the first one.
+                if netting_step is None:
+                    netting_step = index
+                step = netting_step
+            outcome_columns = (
+                _STATUSES[outcome.status],
+                _REASONS.get(outcome.reason),
+                _CAUSES[outcome.cause],
+                was_queued,
+                *_payment_terms(transaction),
             )
             payments += [
                 (
@@ -174,7 +192,7 @@ class _BlockRowBuilder:
                     leg.asset,
                     leg.signed_minor,
                     leg.moved_minor,
-                    *result,
+                    *outcome_columns,
                 )
                 for leg in event.legs
             ]
@@ -199,7 +217,7 @@ class _BlockRowBuilder:
         return payments, entries
 
     def build_payer_finding_rows(self) -> Iterator[Row]:
-        disclosed = self._layer.changes.findings
+        encoded_findings = self._layer.changes.findings
         for index, outcome in enumerate(self._outcomes):
             subject = outcome.digest, outcome.account, "payer"
             for legacy_finding in outcome.findings:
@@ -212,8 +230,8 @@ class _BlockRowBuilder:
                     yield self._build_finding_row(
                         *subject, legacy_finding.rule, fixed_window_s(legacy_finding.rule), values
                     )
-            if index < len(disclosed) and disclosed[index]:
-                for finding in SHOWN_FINDINGS.decode_trusted(disclosed[index]).findings:
+            if index < len(encoded_findings) and encoded_findings[index]:
+                for finding in SHOWN_FINDINGS.decode_trusted(encoded_findings[index]).findings:
                     if finding.outcome:
                         values = finding.outcome, finding.observed, finding.threshold
                         yield self._build_finding_row(
@@ -238,11 +256,21 @@ class _BlockRowBuilder:
         window_s: int,
         values: tuple[int, int, int],
     ) -> Row:
-        (account_hex, bank) = self._describe_party(account)
-        (action, observed, threshold) = values
+        account_hex, bank = self._describe_party(account)
+        action, observed, threshold = values
         return (
-            *(self._height, digest.hex(), account_hex, rule, window_s, self._time_ms, bank, side),
-            *(*describe_rule(rule), DECISIONS[action].lower(), observed, threshold),
+            self._height,
+            digest.hex(),
+            account_hex,
+            rule,
+            window_s,
+            self._time_ms,
+            bank,
+            side,
+            *describe_rule(rule),
+            DECISIONS[action].lower(),
+            observed,
+            threshold,
         )
 
 

@@ -49,17 +49,21 @@ def find_duckdb_difference(
     try:
         with path.open("rb") as stream:
             file = pq.ParquetFile(stream, buffer_size=1 << 20, pre_buffer=False)
-            for group, column_index, *claims in connection.execute(_CHUNKS, [pattern]).fetchall():
+            for group, column_index, *duckdb_stats in connection.execute(
+                _CHUNKS, [pattern]
+            ).fetchall():
                 column = table.columns[column_index]
                 if column.name in STATISTICS_COLUMNS:
-                    verified = file.metadata.row_group(group).column(column_index).statistics
-                    if not _statistics_match(claims, verified, _PARSERS[column.type]):
+                    statistics = file.metadata.row_group(group).column(column_index).statistics
+                    if not _statistics_match(duckdb_stats, statistics, _PARSERS[column.type]):
                         return f"has false statistics for {column.name}"
-                elif any(claim is not None for claim in claims):
+                elif any(value is not None for value in duckdb_stats):
                     return f"has statistics for {column.name}, which an export does not write"
             rows = connection.read_parquet(pattern, hive_partitioning=False)
-            columns = [(name, _duckdb_type(type_, version)) for name, type_, _ in table.columns]
-            if list(zip(rows.columns, map(str, rows.types), strict=True)) != columns:
+            expected_columns = [
+                (name, _duckdb_type(type_, version)) for name, type_, _ in table.columns
+            ]
+            if list(zip(rows.columns, map(str, rows.types), strict=True)) != expected_columns:
                 return "has other columns in DuckDB"
             arrow_batches = file.iter_batches(BATCH_ROWS, use_threads=False)
             if not _have_same_rows(arrow_batches, iter(rows.to_arrow_reader(BATCH_ROWS))):
@@ -95,14 +99,16 @@ def _have_same_rows(arrow_batches: Iterator[Any], duckdb_batches: Iterator[Any])
     for batch in arrow_batches:
         offset = 0
         while offset < len(batch):
-            if not remainder and (remainder := next(duckdb_batches, None)) is None:
-                return False
+            if not remainder:
+                remainder = next(duckdb_batches, None)
+                if remainder is None:
+                    return False
             count = min(len(batch) - offset, len(remainder))
-            pairs = zip(
+            column_pairs = zip(
                 batch.slice(offset, count).columns, remainder.slice(0, count).columns, strict=True
             )
-            if not all(left.equals(right.cast(left.type)) for left, right in pairs):
+            if not all(left.equals(right.cast(left.type)) for left, right in column_pairs):
                 return False
-            offset = offset + count
+            offset += count
             remainder = remainder.slice(count)
     return not remainder and not any(map(len, duckdb_batches))

@@ -110,6 +110,7 @@ class Exporter:
                 self._export_days(self._resume_ledger(contiguous_days, stack))
 
     def _lock_folder(self, stack: ExitStack) -> None:
+        """Lock the export folder and provide an empty scratch folder until `stack` closes."""
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         names = {entry.name for entry in self.folder.iterdir()} - {"lost+found"}
         if names and not names & {WORK_FOLDER, VIEWS_FILE} and not list_exported_days(self.folder):
@@ -159,30 +160,31 @@ class Exporter:
         return WorkingLedger(self.genesis, store, self.check_vote, None)
 
     def _iter_certified_blocks(
-        self, working: WorkingLedger
+        self, working_ledger: WorkingLedger
     ) -> Iterator[tuple[list[BlockRecord], Certificate]]:
         """Yield each next block followed by the blocks up to a certified one, with that
         certificate. Raises `ProblemFound` when the source ends.
         """
-        ledger = working.ledger
-        chain = CertifiedChain(working.epochs, ledger.height, ledger.link)
+        ledger = working_ledger.ledger
+        chain = CertifiedChain(working_ledger.epochs, ledger.height, ledger.link)
         source_name = ""
         for source_name, record in self.source.blocks(ledger.height + 1):
             records = [block_record for _, block_record in chain.add(source_name, record)]
             certificates = [block_record.certificate for block_record in records]
-            covering = [
+            tip_certificates = [
                 certificate
                 for certificate in certificates
                 if certificate.height == record.header.height
             ]
             for index in range(len(records)):
-                yield records[index:], covering[-1]
+                yield records[index:], tip_certificates[-1]
         height = self.source.height
         if ledger.height > self.resumed_at:
             day = utc_date(ledger.time_ms)
             message = (
                 f"the source ends early, at block {height}: it has no certified block after {day}, "
-                f"so that day is not closed. Add a later source, or set --through to a day before {day}"
+                f"so that day is not closed. Add a later source, or set --through to a day before "
+                f"{day}"
             )
         else:
             message = (
@@ -192,45 +194,44 @@ class Exporter:
             Problem(problems.ProblemKind.MISSING_BLOCKS, height + 1, message, source_name)
         )
 
-    def _export_days(self, working: WorkingLedger) -> None:
-        blocks = self._iter_certified_blocks(working)
+    def _export_days(self, working_ledger: WorkingLedger) -> None:
+        blocks = self._iter_certified_blocks(working_ledger)
         pending_records, certificate = next(blocks)
         while (day := utc_date(pending_records[0].header.time_ms)) <= self.through:
-            first_height, draft = working.ledger.height + 1, self.folder / DRAFT_FOLDER
+            first_height = working_ledger.ledger.height + 1
+            draft_folder = self.folder / DRAFT_FOLDER
             with ExitStack() as stack:
                 writers = {}
                 if day not in self.existing_manifests:
-                    draft.mkdir()
+                    draft_folder.mkdir()
                     for table in TABLES:
-                        writers[table.name] = stack.enter_context(
-                            closing(TableWriter(draft, table))
-                        )
+                        writer = TableWriter(draft_folder, table)
+                        writers[table.name] = stack.enter_context(closing(writer))
                 while utc_date(pending_records[0].header.time_ms) == day:
-                    self._execute_block(working, pending_records[0], certificate, writers)
-                    self.progress("blocks", working.ledger.height, self.source.height)
+                    self._execute_block(working_ledger, pending_records[0], certificate, writers)
+                    self.progress("blocks", working_ledger.ledger.height, self.source.height)
                     pending_records, certificate = next(blocks)
                 if writers:
                     proof = Closing(
                         tuple((record.header, record.result) for record in pending_records),
                         certificate,
                     )
-                    self._publish_day(working, draft, writers, first_height, proof)
+                    self._publish_day(working_ledger, draft_folder, writers, first_height, proof)
             if not writers:
-                self._check_existing_day(working, self.existing_manifests[day])
-            self._save_snapshot(working)
+                self._check_existing_day(working_ledger, self.existing_manifests[day])
+            self._save_snapshot(working_ledger)
 
     def _execute_block(
         self,
-        working: WorkingLedger,
+        working_ledger: WorkingLedger,
         record: BlockRecord,
         certificate: Certificate,
         writers: dict[str, TableWriter],
     ) -> None:
         height = record.header.height
+        own_certificate = certificate if certificate.height == height else None
         try:
-            table_rows = working.execute(
-                record, certificate if certificate.height == height else None
-            )
+            table_rows = working_ledger.execute(record, own_certificate)
         except NotReproduced as error:
             message = f"block {height} is certified, but re-execution rejects it: {error}"
             if self.resumed_at:
@@ -238,32 +239,36 @@ class Exporter:
                     f". To rule out a damaged saved state, delete {self._work_folder} and run again"
                 )
             raise ProblemFound(Problem(problems.ProblemKind.DIVERGED, height, message)) from None
-        for table, rows in table_rows if writers else ():
-            writers[table.name].add(rows)
+        if writers:
+            for table, rows in table_rows:
+                writers[table.name].add(rows)
 
     def _publish_day(
         self,
-        working: WorkingLedger,
-        draft: Path,
+        working_ledger: WorkingLedger,
+        draft_folder: Path,
         writers: dict[str, TableWriter],
         first_height: int,
         proof: Closing,
     ) -> None:
-        for table, rows in working.iter_state_rows():
+        """Complete the day's files in the draft folder, then rename it into place."""
+        for table, rows in working_ledger.iter_state_rows():
             writers[table.name].add(rows)
         for writer in writers.values():
             writer.finish()
         digests = [writer.digest for writer in writers.values()]
-        manifest = build_manifest(draft, working.ledger, first_height, digests, proof, FORMAT)
-        write_synced(draft / MANIFEST_FILE, manifest.to_json(), mode=0o666)
-        sync_folder(draft)
-        draft.rename(self.folder / folder_name(manifest.day))
+        manifest = build_manifest(
+            draft_folder, working_ledger.ledger, first_height, digests, proof, FORMAT
+        )
+        write_synced(draft_folder / MANIFEST_FILE, manifest.to_json(), mode=0o666)
+        sync_folder(draft_folder)
+        draft_folder.rename(self.folder / folder_name(manifest.day))
         sync_folder(self.folder)
         self.written.append(manifest)
         self.on_day(manifest)
 
-    def _check_existing_day(self, working: WorkingLedger, manifest: Manifest) -> None:
-        ledger = working.ledger
+    def _check_existing_day(self, working_ledger: WorkingLedger, manifest: Manifest) -> None:
+        ledger = working_ledger.ledger
         if (manifest.last_height, manifest.block_hash) != (ledger.height, ledger.link.hex()):
             message = (
                 f"{folder_name(manifest.day)} ends with a different block than the source has for "
@@ -271,12 +276,12 @@ class Exporter:
             )
             raise Mismatch(Kind.BAD_FILE, message, manifest.day)
 
-    def _save_snapshot(self, working: WorkingLedger) -> None:
+    def _save_snapshot(self, working_ledger: WorkingLedger) -> None:
         """Save the state, and delete the one that was saved before."""
         writer = SnapshotWriter(self._work_folder, ())
-        for rows in working.sweep_live_rows():
+        for rows in working_ledger.sweep_live_rows():
             writer.add(rows)
-        saved_path = writer.finish(working.build_snapshot_head())
+        saved_path = writer.finish(working_ledger.build_snapshot_head())
         for snapshot in list_snapshots(self._work_folder):
             if snapshot.path != saved_path:
                 shutil.rmtree(snapshot.path)

@@ -46,14 +46,14 @@ class Closing(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
         """The next day that has a block."""
         return utc_date(self.blocks[0][0].time_ms)
 
-    def find_error(self, link: bytes, epoch: int, epochs: Epochs) -> str | None:
-        """Return why this does not certify the block with the hash `link`, or None if it does."""
+    def find_error(self, block_hash: bytes, epoch: int, epochs: Epochs) -> str | None:
+        """Return why this does not certify the block with `block_hash`, or None if it does."""
         for header, result in self.blocks:
-            if header.parent_link != link:
+            if header.parent_link != block_hash:
                 return f"block {header.height} does not follow the block before it"
-            link = compute_link(header, result)
+            block_hash = compute_link(header, result)
         certificate = self.certificate
-        if (certificate.commits, certificate.link, certificate.epoch) != (True, link, epoch):
+        if not certificate.commits or certificate.link != block_hash or certificate.epoch != epoch:
             return "its certificate is not for its last block"
         try:
             epochs.check(certificate)

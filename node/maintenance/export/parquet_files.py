@@ -111,7 +111,8 @@ def check_files_complete(export: Path, day: date) -> None:
         name = f"{folder_name(day)}/{table.file_name}"
         trailer = b""
         with suppress(FileNotFoundError), (export / name).open("rb") as file:
-            file.seek(max(0, file.seek(0, os.SEEK_END) - len(_MAGIC)))
+            size = file.seek(0, os.SEEK_END)
+            file.seek(max(0, size - len(_MAGIC)))
             trailer = file.read()
         if trailer != _MAGIC:
             message = (
@@ -208,18 +209,18 @@ class TableReader:
             raise self.added_row_error(0)
 
     def _classify_mismatch(self, expected: Row) -> Mismatch:
+        """Return the error for an unexpected next row: a row was added, dropped or changed."""
         next_rows = self.peek(LOOKAHEAD_ROWS)
         key_length = self._table.key_length
         if expected in next_rows:
             return self.added_row_error(0)
         if not next_rows or next_rows[0][:key_length] != expected[:key_length]:
             return self.dropped_row_error(0, expected)
+        cells = zip(self._table.columns, next_rows[0], expected, strict=True)
         changes = [
-            f"{column.name} is {_format_value(actual_value, column)}, but the certified history has "
-            f"{_format_value(expected_value, column)}"
-            for column, actual_value, expected_value in zip(
-                self._table.columns, next_rows[0], expected, strict=True
-            )
+            f"{column.name} is {_format_value(actual_value, column)}, "
+            f"but the certified history has {_format_value(expected_value, column)}"
+            for column, actual_value, expected_value in cells
             if actual_value != expected_value
         ]
         return self.changed_row_error(0, "; ".join(changes))

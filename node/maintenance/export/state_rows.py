@@ -74,18 +74,22 @@ class _StateReader:
     """Reads a ledger's final state."""
 
     def __init__(self, ledger: Ledger, banks: Mapping[int, str]) -> None:
-        self._ledger, self._banks, self._record = ledger, banks, ledger.state.record
+        self._ledger = ledger
+        self._banks = banks
+        self._record = ledger.state.record
         self._asset_codes: list[str] = []
         self._legacy_holds: defaultdict[bytes, Counter[str]] = defaultdict(Counter)
         """The funds of payments that were held before level 4, which controls records omit."""
+        asset_prefix = asset_key("")
         for stored_key, _ in ledger.store.scan(schema.RECORD):
             key = stored_key.removeprefix(schema.RECORD)
-            if key.startswith(asset_key("")):
-                self._asset_codes.append(key.removeprefix(asset_key("")).decode())
+            if key.startswith(asset_prefix):
+                self._asset_codes.append(key.removeprefix(asset_prefix).decode())
             elif key.startswith(WAITING):
                 value = self._require_record(key)
                 record = select_waiting_codec(value).decode_trusted(value)
-                if record.format == 1 and isinstance(payment := decode(record.payment), Payment):
+                payment = decode(record.payment) if record.format == 1 else None
+                if isinstance(payment, Payment):
                     self._legacy_holds[payment.account][payment.asset] += record.held_minor
         self._asset_codes.sort()
 
@@ -106,7 +110,9 @@ class _StateReader:
         """Yield the network's rules R01, R02, R04 and R28."""
         limits = limits_in_force(decode_limits(self._record(RULES_KEY)), self._ledger.height)
         for limit in sorted(limits, key=lambda limit: (limit.asset, limit.tier, limit.rule)):
-            threshold, action, if_missing = limit.limit_minor, "reject", None
+            threshold = limit.limit_minor
+            action = "reject"
+            if_missing = None
             if limit.rule == R28:
                 if (score := ScoreRule.of(limit.limit_minor)) is None:
                     continue
@@ -114,15 +120,18 @@ class _StateReader:
                 action = "hold" if score.high_waits else "report"
                 if_missing = "hold" if score.none_waits else "allow"
             yield (
-                *(None, None, limit.asset, limit.tier, limit.rule, fixed_window_s(limit.rule)),
-                *(
-                    *describe_rule(limit.rule),
-                    threshold,
-                    action,
-                    if_missing,
-                    None,
-                    limit.from_height,
-                ),
+                None,  # bank
+                None,  # account
+                limit.asset,
+                limit.tier,
+                limit.rule,
+                fixed_window_s(limit.rule),
+                *describe_rule(limit.rule),
+                threshold,
+                action,
+                if_missing,
+                None,
+                limit.from_height,
             )
 
     def iter_tier_limit_rows(self, bank: ParticipantId | None) -> Iterator[Row]:
@@ -138,6 +147,7 @@ class _StateReader:
                     yield from _iter_limit_rows((bank_name, None, code, tier), source, limit_set)
 
     def accounts(self, bank: ParticipantId) -> Iterator[tuple[Table, list[Row]]]:
+        """Yield the account, balance, limit and restriction rows of a bank's accounts."""
         count = PARTICIPANT.decode_trusted(self._require_record(participant_key(bank))).next_serial
         bank_name = self._banks[bank]
         role = self._record(bank_role_key(bank, SETTLEMENT_ACCOUNT))
@@ -148,30 +158,22 @@ class _StateReader:
             account_hex = id_.hex()
             controls = self._read_controls(controls_key(id_, account.seed))
             customer = controls.customer.hex() or None
-            is_settlement = not serial or id_ == settlement_account
-            yield (
-                tables.ACCOUNTS,
-                [(account_hex, bank_name, serial, account.tier, customer, is_settlement)],
-            )
+            is_settlement = serial == 0 or id_ == settlement_account
+            account_row = (account_hex, bank_name, serial, account.tier, customer, is_settlement)
+            yield tables.ACCOUNTS, [account_row]
             yield tables.BALANCES, self._build_balance_rows(id_, bank_name, account, controls)
             for code, limit_set in controls.limits:
                 owner = bank_name, account_hex, code, None
                 yield tables.LIMITS, list(_iter_limit_rows(owner, Source.ACCOUNT, limit_set))
             if controls.restrictions:
-                yield (
-                    tables.RESTRICTIONS,
-                    list(_iter_restriction_rows(account_hex, bank_name, controls, shared=False)),
-                )
+                rows = _iter_restriction_rows(account_hex, bank_name, controls, shared=False)
+                yield tables.RESTRICTIONS, list(rows)
             if controls.customer:
                 customer_controls = self._read_controls(customer_key(bank, controls.customer))
-                yield (
-                    tables.RESTRICTIONS,
-                    list(
-                        _iter_restriction_rows(
-                            account_hex, bank_name, customer_controls, shared=True
-                        )
-                    ),
+                rows = _iter_restriction_rows(
+                    account_hex, bank_name, customer_controls, shared=True
                 )
+                yield tables.RESTRICTIONS, list(rows)
 
     def _build_balance_rows(
         self, id_: bytes, bank: str, account: Account, controls: ControlsRecord
@@ -201,12 +203,14 @@ def _iter_restriction_rows(
 ) -> Iterator[Row]:
     for restriction in record.restrictions:
         yield (
-            *(account, shared, restriction.by_authority, restriction.reference.hex(), bank),
+            account,
+            shared,
+            restriction.by_authority,
+            restriction.reference.hex(),
+            bank,
             *(bool(restriction.flags & flag) for flag in _FLAGS),
-            *(
-                restriction.asset or None,
-                restriction.amount_minor,
-                restriction.creditor.hex() or None,
-                restriction.height,
-            ),
+            restriction.asset or None,
+            restriction.amount_minor,
+            restriction.creditor.hex() or None,
+            restriction.height,
         )

@@ -82,21 +82,21 @@ class ExportVerifier:
         days = list_exported_days(self.folder)
         if not days:
             raise OperationalError(f"{self.folder} does not contain an exported day")
-        manifests = [
-            read_manifest(self.folder, day_verifier, self.genesis) for day_verifier in days
-        ]
+        manifests = [read_manifest(self.folder, day, self.genesis) for day in days]
         check_no_stray_tables(self.folder, days)
         with temporary_store(None) as store, open_duckdb() as duckdb:
-            working = WorkingLedger(self.genesis, store, self.check_vote, None)
+            working_ledger = WorkingLedger(self.genesis, store, self.check_vote, None)
             for manifest in manifests:
-                if manifest.first_height > working.ledger.height + 1:
+                if manifest.first_height > working_ledger.ledger.height + 1:
                     raise self._missing_days_error(manifest.day - timedelta(days=1))
                 with ExitStack() as stack:
-                    day_verifier = _DayVerifier(self.folder, manifest, working, stack)
+                    day_verifier = _DayVerifier(self.folder, manifest, working_ledger, stack)
                     while day_verifier.verify_next_block():
-                        self.progress("blocks", working.ledger.height, manifests[-1].last_height)
+                        self.progress(
+                            "blocks", working_ledger.ledger.height, manifests[-1].last_height
+                        )
                     day_verifier.finish(duckdb)
-                deque(working.sweep_live_rows(), maxlen=0)
+                deque(working_ledger.sweep_live_rows(), maxlen=0)  # exhaust it to delete old rows
                 self.verified.append(manifest)
                 self.on_day(manifest)
         if self.through is not None and manifests[-1].decode_closing().day <= self.through:
@@ -115,12 +115,11 @@ class ExportVerifier:
                 f"{folder_name(first_day)}/{MANIFEST_FILE} does not start at the day's first block"
             )
             return Mismatch(Kind.BAD_FILE, message, first_day)
-        message = (
-            f"the day {first_day} is"
-            if first_day == last_day
-            else f"the days {first_day} to {last_day} are"
-        )
-        return Mismatch(Kind.MISSING_DAYS, f"{message} missing", first_day)
+        if first_day == last_day:
+            message = f"the day {first_day} is missing"
+        else:
+            message = f"the days {first_day} to {last_day} are missing"
+        return Mismatch(Kind.MISSING_DAYS, message, first_day)
 
 
 class _DayVerifier:
@@ -129,7 +128,9 @@ class _DayVerifier:
     def __init__(
         self, export: Path, manifest: Manifest, working: WorkingLedger, stack: ExitStack
     ) -> None:
-        self._manifest, self._working, self._day = manifest, working, manifest.day
+        self._manifest = manifest
+        self._working_ledger = working
+        self._day = manifest.day
         self._folder = export / folder_name(self._day)
         self._first_height = working.ledger.height + 1
         for name in sorted({entry.name for entry in self._folder.iterdir()} - _FILES):
@@ -151,21 +152,23 @@ class _DayVerifier:
 
     def verify_next_block(self) -> bool:
         """Verify the next block and its rows, or return False if the day has no more."""
-        height = self._working.ledger.height + 1
+        height = self._working_ledger.ledger.height + 1
         rows = self._blocks.peek(1)
         if not rows:
             if height <= max(self._manifest.last_height, self._first_height):
                 raise self._blocks.dropped_row_error(0, (height,))
             return False
-        if rows[0][0] != height:
+        row = rows[0]
+        row_height, transaction_count = row[0], row[5]
+        if row_height != height:
             raise self._blocks.misplaced_row_error(0, (height,))
-        header, result, certificate = self._verify_block_row(rows[0])
-        bodies = self._read_verified_bodies(header, count=rows[0][5])
+        header, result, certificate = self._verify_block_row(row)
+        bodies = self._read_verified_bodies(header, count=transaction_count)
         record = BlockRecord(
             header, result, certificate or _placeholder_certificate(header, result), bodies, ()
         )
         try:
-            table_rows = self._working.execute(record, certificate)
+            table_rows = self._working_ledger.execute(record, certificate)
         except NotReproduced as error:
             if certificate is None:
                 raise self._blocks.changed_row_error(
@@ -179,17 +182,19 @@ class _DayVerifier:
 
     def _verify_block_row(self, row: Row) -> tuple[Header, Result, Certificate | None]:
         """Check a row of `blocks` against the previous block and its own certificate."""
-        blocks, ledger = self._blocks, self._working.ledger
+        blocks = self._blocks
+        ledger = self._working_ledger.ledger
+        _height, _time, claimed_hash, *_, raw_header, raw_result, raw_certificate = row
         try:
-            header = HEADER.decode(row[-3])
-            result = RESULT.decode(row[-2])
-            certificate = None if row[-1] is None else CERTIFICATE.decode(row[-1])
+            header = HEADER.decode(raw_header)
+            result = RESULT.decode(raw_result)
+            certificate = None if raw_certificate is None else CERTIFICATE.decode(raw_certificate)
         except Refused:
             raise blocks.changed_row_error(
                 0, "its header, result or certificate is malformed"
             ) from None
-        link = compute_link(header, result)
-        if link.hex() != row[2]:
+        block_hash = compute_link(header, result)
+        if block_hash.hex() != claimed_hash:
             raise blocks.changed_row_error(0, "block_hash is not the hash of its header and result")
         if header.parent_link != ledger.link:
             raise blocks.changed_row_error(0, "it does not follow the block before it")
@@ -201,14 +206,11 @@ class _DayVerifier:
                     0, "it changes the validator set, but has no certificate"
                 )
             return header, result, None
-        if (certificate.commits, certificate.epoch, certificate.link) != (
-            True,
-            ledger.members.epoch,
-            link,
-        ):
+        is_for_block = certificate.epoch == ledger.members.epoch and certificate.link == block_hash
+        if not (certificate.commits and is_for_block):
             raise blocks.changed_row_error(0, "it is not the block that its certificate is for")
         try:
-            self._working.epochs.check(certificate)
+            self._working_ledger.epochs.check(certificate)
         except Refused as error:
             raise blocks.changed_row_error(
                 0, f"its certificate is invalid: {error.detail}"
@@ -217,19 +219,22 @@ class _DayVerifier:
 
     def _read_verified_bodies(self, header: Header, count: int) -> tuple[bytes, ...]:
         """Return a block's transactions if they match its root. `count` is only a hint."""
-        reader, height = self._transactions, header.height
+        reader = self._transactions
+        height = header.height
         count = max(0, min(count, bounds.BLOCK_TRANSACTIONS_MAX))
         for row_limit in (count, bounds.BLOCK_TRANSACTIONS_MAX):
             rows = list(takewhile(lambda row: row[0] == height, reader.peek(row_limit)))
             bodies = [row[-1] for row in rows]
             if merkle_root(body_ids(bodies)) == header.tx_root:
                 return tuple(bodies)
+        # The root does not match. Look for the row that is to blame.
         rows = reader.peek(count)
         for index in range(count):
             if index >= len(rows) or rows[index][:2] != (height, index):
                 raise reader.misplaced_row_error(index, (height, index))
-            body = self._working.checker.check(rows[index][-1])
-            if not isinstance(body, CheckedBody) or body.digest.hex() != rows[index][3]:
+            claimed_digest, raw_body = rows[index][3], rows[index][-1]
+            body = self._working_ledger.checker.check(raw_body)
+            if not isinstance(body, CheckedBody) or body.digest.hex() != claimed_digest:
                 raise reader.changed_row_error(
                     index, "raw is not the signed transaction with this digest"
                 )
@@ -238,16 +243,19 @@ class _DayVerifier:
 
     def finish(self, duckdb: DuckDBPyConnection) -> None:
         """Verify that the day is complete, then its closing state, and then its manifest."""
-        ledger, manifest = self._working.ledger, self._manifest
+        ledger = self._working_ledger.ledger
+        manifest = self._manifest
         proof = manifest.decode_closing()
-        proof_error = proof.find_error(ledger.link, ledger.members.epoch, self._working.epochs)
+        proof_error = proof.find_error(
+            ledger.link, ledger.members.epoch, self._working_ledger.epochs
+        )
         if proof_error is not None:
             raise self._bad_file_error(
                 f"is not proven to end at block {ledger.height}: {proof_error}"
             )
         if proof.day <= self._day:
             raise self._blocks.dropped_row_error(0, (ledger.height + 1,))
-        for table, expected in self._working.iter_state_rows():
+        for table, expected in self._working_ledger.iter_state_rows():
             self._readers[table.name].expect(expected)
         for reader in self._readers.values():
             reader.finish()

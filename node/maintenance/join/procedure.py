@@ -130,13 +130,13 @@ async def _download_snapshot(
     Damaged data from an earlier attempt is deleted.
     """
     target = fetcher.target
-    archived = ArchivedBlocks(archive) if archive is not None and archive.has_files else None
-    fetcher.local_blocks = None if archived is None else LocalBlocks(None, archived)
+    archived_blocks = ArchivedBlocks(archive) if archive is not None and archive.has_files else None
+    fetcher.local_blocks = None if archived_blocks is None else LocalBlocks(None, archived_blocks)
     try:
         height = await fetcher.run()
         if height and archive is not None:
-            if archived is not None:
-                fill_missing_transactions(target, archived.find_records, fetcher.progress)
+            if archived_blocks is not None:
+                fill_missing_transactions(target, archived_blocks.find_records, fetcher.progress)
             await fill_from_validators(target, fetcher.sources, fetcher.progress)
         return height
     except (Refused, Damaged) as error:

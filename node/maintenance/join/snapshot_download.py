@@ -98,7 +98,7 @@ class SnapshotFetcher:
     """Validators that sent invalid data, with the reason. They are not contacted again."""
     _unresponsive: set[NodeId] = field(default_factory=set)
     """Validators whose last request timed out. They are retried only when no others remain."""
-    _horizon_source: NodeId | None = None
+    _boundary_source: NodeId | None = None
     """The validator that supplied the target's pruning boundary during this run, if any."""
     _turn: int = 0
     _failures: int = 0
@@ -107,8 +107,9 @@ class SnapshotFetcher:
         """Download the snapshot and return its height, or 0 if no validator has a block. Raises
         `OperationalError` if no validator can currently supply the rest.
         """
-        if self.target.get(schema.FINAL) is not None:
-            return int.from_bytes((self.target.get(schema.FINAL) or b"")[:8], "big")
+        final_row = self.target.get(schema.FINAL)
+        if final_row is not None:  # an earlier run completed the download
+            return int.from_bytes(final_row[:8], "big")
         builder = SnapshotBuilder(self.genesis, self.target, self.verify)
         while True:
             source = await self._find_resumable_source(builder)
@@ -135,9 +136,8 @@ class SnapshotFetcher:
         if starting_point is None:
             return
         (boundary,) = starting_point
-        for steps in await self._collect_epoch_steps(
-            0 if boundary is None else boundary.epoch, local_blocks
-        ):
+        epoch = 0 if boundary is None else boundary.epoch
+        for steps in await self._collect_epoch_steps(epoch, local_blocks):
             with suppress(Refused):  # damaged locally, or invalid
                 builder.set_starting_point(boundary, steps)
                 outlines = local_blocks.read_outlines(builder.height + 1)
@@ -162,7 +162,8 @@ class SnapshotFetcher:
         candidates: list[Sequence[EpochStep]] = []
         if (steps := local_blocks.read_epoch_steps(epoch)) is not None:
             candidates.append(steps)
-        for peer in await self.sources.list_validators() if epoch else []:
+        peers = await self.sources.list_validators() if epoch else []
+        for peer in peers:
             response = await self._request_with_retry(peer, HorizonRequest())
             if isinstance(response, HorizonResponse):
                 with suppress(Refused):
@@ -178,7 +179,9 @@ class SnapshotFetcher:
 
         Raises `Refused` for a forged change, so that a peer cannot send pages forever.
         """
-        steps, page, epochs = list(first_steps), first_steps, Epochs(self.genesis, self.verify)
+        steps = list(first_steps)
+        page = first_steps
+        epochs = Epochs(self.genesis, self.verify)
         while len(page) == bounds.EPOCHS_PROVEN_MAX and len(steps) < epoch:
             for step in page:
                 epochs.apply_epoch_step(step)
@@ -223,9 +226,9 @@ class SnapshotFetcher:
         candidates.sort(key=lambda candidate: candidate[:2], reverse=True)
         faulty_max = max(MemberSet.from_genesis(self.genesis).faults, (len(candidates) - 1) // 3)
         start_index = min(faulty_max, len(candidates) - 1)
-        for first_height, peer, response in (
-            candidates[start_index:] + candidates[:start_index][::-1]
-        ):
+        # The most recent boundaries may come from faulty validators, so they are tried last.
+        fallbacks = candidates[:start_index][::-1]
+        for first_height, peer, response in candidates[start_index:] + fallbacks:
             try:
                 epoch = 0 if response.horizon is None else response.horizon.epoch
                 steps = await self._complete_epoch_steps(peer, response.epochs, epoch)
@@ -234,7 +237,7 @@ class SnapshotFetcher:
                     peer, OutlinesRequest(first_height, HEIGHT_MAX)
                 )
                 if isinstance(outlines, Outlines) and builder.import_outlines(outlines):
-                    self._horizon_source = None if response.horizon is None else peer
+                    self._boundary_source = None if response.horizon is None else peer
                     return True
             except Refused as error:
                 self._drop_source(peer, error)
@@ -245,15 +248,15 @@ class SnapshotFetcher:
         """Discard a download that started at too recent a block, and stop using the source that
         suggested this starting point.
         """
-        if self._horizon_source is not None:
-            self.dropped[self._horizon_source] = str(error)
-            _log.warning("source dropped", source=self._horizon_source, why=str(error))
+        if self._boundary_source is not None:
+            self.dropped[self._boundary_source] = str(error)
+            _log.warning("source dropped", source=self._boundary_source, why=str(error))
         elif self.local_blocks is not None:
             _log.warning("begins where members do", why=str(error))
             self.local_blocks = None
         else:
             self._record_failure()
-        self._horizon_source = None
+        self._boundary_source = None
         builder.reset()
 
     async def _download_outlines(
@@ -263,10 +266,10 @@ class SnapshotFetcher:
         certificate. If there is no certificate, continue until no validator has more blocks.
         """
         last_height = HEIGHT_MAX if anchor is None else anchor.height
+        # Validators whose last response contained no blocks.
         exhausted_peers = set(self._unresponsive) if builder.height else set()
-        """Validators whose last response contained no blocks."""
+        # Validators that have pruned the next blocks.
         pruned_peers: set[NodeId] = set()
-        """Validators that have pruned the next blocks."""
         if self.local_blocks is not None and not builder.height:
             await self._begin_from_local_blocks(builder, self.local_blocks)
         while builder.height < last_height:
@@ -289,9 +292,8 @@ class SnapshotFetcher:
         """Download the next blocks, without their transactions, from one validator. Return False if
         it supplied no valid blocks.
         """
-        request = OutlinesRequest(
-            builder.height + 1, HEIGHT_MAX if anchor is None else anchor.height
-        )
+        last_height = HEIGHT_MAX if anchor is None else anchor.height
+        request = OutlinesRequest(builder.height + 1, last_height)
         response = await self._request_with_retry(peer, request)
         if isinstance(response, BelowSnapshot):
             return await self._handle_pruned_blocks(
@@ -333,7 +335,8 @@ class SnapshotFetcher:
                 return True
         else:
             pruned_peers.add(peer)
-            if not {*await self.sources.list_validators()} - {*self.dropped} - pruned_peers:
+            usable_peers = set(await self.sources.list_validators()) - set(self.dropped)
+            if usable_peers <= pruned_peers:
                 if self.local_blocks is not None:
                     raise BoundaryTooRecent(f"no validator has block {builder.height + 1}")
                 raise Damaged(f"the validators no longer have blocks below {first_available}")
@@ -348,13 +351,12 @@ class SnapshotFetcher:
         data.
         """
         while True:
-            available = [
-                peer for peer in await self.sources.list_validators() if peer not in self.dropped
-            ]
-            if not available:
+            validators = await self.sources.list_validators()
+            usable_peers = [peer for peer in validators if peer not in self.dropped]
+            if not usable_peers:
                 self._record_failure()
                 continue
-            candidates = [peer for peer in available if peer not in excluded_peers]
+            candidates = [peer for peer in usable_peers if peer not in excluded_peers]
             if not candidates:
                 return None
             self._turn += 1
@@ -381,7 +383,7 @@ class SnapshotFetcher:
         state. Return the validator that serves the state, or None if no validator has any block.
         """
         while True:
-            await self._download_outlines(builder, None)
+            await self._download_outlines(builder, anchor=None)
             if builder.height:
                 peer = await self._pick_next_peer(self._unresponsive)
                 if peer is None:
@@ -423,8 +425,8 @@ class SnapshotFetcher:
         """
         has_failed_once = False
         while (download := builder.state_progress) is not None:
-            _, height, number = download
-            response = await self._request_with_retry(source, StateRequest(height, number))
+            _, height, chunk_number = download
+            response = await self._request_with_retry(source, StateRequest(height, chunk_number))
             if not isinstance(response, StateChunk):
                 self._record_failure()
                 if isinstance(response, StateGone) or has_failed_once:
@@ -440,8 +442,9 @@ class SnapshotFetcher:
                 self._drop_source(source, error)
                 builder.discard_state()
                 return False
-            self._failures, has_failed_once = 0, False
-            self.progress("state", number, 0)
+            self._failures = 0
+            has_failed_once = False
+            self.progress("state", chunk_number, 0)
         return False
 
     # Requests
@@ -467,21 +470,21 @@ class SnapshotFetcher:
         return None
 
     def _record_failure(self) -> None:
+        """Count a failed request, and give up after too many in a row."""
         self._failures += 1
-        if self._failures >= FAILURES_MAX:
-            dropped_details = "; ".join(
+        if self._failures < FAILURES_MAX:
+            return
+        message = (
+            "no validator can currently supply the rest of the snapshot. Progress has "
+            "been saved. Check that the validators are reachable and list this node as a "
+            "peer, then run the command again"
+        )
+        if self.dropped:
+            details = "; ".join(
                 f"validator {peer}: {reason}" for peer, reason in sorted(self.dropped.items())
             )
-            raise OperationalError(
-                "no validator can currently supply the rest of the snapshot. Progress has "
-                "been saved. Check that the validators are reachable and list this node as a "
-                "peer, then run the command again"
-                + (
-                    f". Dropped for sending invalid data: {dropped_details}"
-                    if dropped_details
-                    else ""
-                )
-            )
+            message += f". Dropped for sending invalid data: {details}"
+        raise OperationalError(message)
 
     def _drop_source(self, peer: NodeId, error: Refused) -> None:
         self.dropped[peer] = str(error)

@@ -127,10 +127,10 @@ class SnapshotBuilder:
         """Epoch of the next block."""
         self._pending_boundary: tuple[PruningBoundary, Pairs] | None = None
         """A pruning boundary that no certificate covers yet, and its rows."""
-        stored = target.get(schema.JOINING)
-        if stored is None:
+        progress_row = target.get(schema.JOINING)
+        if progress_row is None:
             self._initialize_empty()
-        elif (progress := _PROGRESS.decode(stored)).source == _NO_SOURCE:
+        elif (progress := _PROGRESS.decode(progress_row)).source == _NO_SOURCE:
             self.reset()
         else:
             self._resume(progress)
@@ -189,11 +189,9 @@ class SnapshotBuilder:
         """
         self._pending_boundary = None
         if boundary is None:
-            self._progress, self.link, self.epoch = (
-                replace(self._progress, height=0),
-                self.genesis_link,
-                0,
-            )
+            self._progress = replace(self._progress, height=0)
+            self.link = self.genesis_link
+            self.epoch = 0
             return
         pairs: Pairs = {schema.HORIZON: HORIZON.encode(boundary)}
         for step in epochs:
@@ -206,7 +204,8 @@ class SnapshotBuilder:
             )
         self._pending_boundary = boundary, pairs
         self._progress = replace(self._progress, height=boundary.header.height)
-        self.link, self.epoch = boundary.link, boundary.epoch
+        self.link = boundary.link
+        self.epoch = boundary.epoch
 
     @property
     def height(self) -> int:
@@ -232,20 +231,20 @@ class SnapshotBuilder:
             raise _bad_proof_error(
                 f"the downloaded blocks up to height {last_height} have no quorum certificate"
             )
-        link = self._verify_chain(blocks)
-        if (certificate.height, certificate.link) != (blocks[-1].header.height, link):
+        last_hash = self._verify_chain(blocks)
+        if (certificate.height, certificate.link) != (blocks[-1].header.height, last_hash):
             raise _bad_proof_error(
                 f"the quorum certificate does not match block {blocks[-1].header.height}"
             )
         self.check(certificate)
-        if (
-            self._pending_boundary
-            and (error := self._pending_boundary[0].find_child_error(blocks[0].header)) is not None
-        ):
-            raise _bad_proof_error(
-                "the snapshot's pruning boundary (the point before which blocks were deleted) is "
-                f"invalid: {error}"
-            )
+        if self._pending_boundary is not None:
+            boundary, _ = self._pending_boundary
+            error = boundary.find_child_error(blocks[0].header)
+            if error is not None:
+                raise _bad_proof_error(
+                    "the snapshot's pruning boundary (the point before which blocks were deleted) "
+                    f"is invalid: {error}"
+                )
         self._store_blocks(blocks, certificate, response.opens)
         return len(blocks)
 
@@ -253,18 +252,18 @@ class SnapshotBuilder:
         """Check that the blocks extend the chain within one epoch, and return the hash of the last
         block.
         """
-        link = self.link
+        block_hash = self.link
         for height, block in enumerate(blocks, self.height + 1):
             header = block.header
-            if header.height != height or header.parent_link != link:
+            if header.height != height or header.parent_link != block_hash:
                 raise _bad_proof_error(f"block {height} does not extend the previous block")
             if header.epoch != self.epoch:
                 raise _bad_proof_error(
                     f"downloaded block {height} belongs to a different epoch than the validator "
                     "set that should have certified it"
                 )
-            link = compute_link(header, block.result)
-        return link
+            block_hash = compute_link(header, block.result)
+        return block_hash
 
     def check(self, certificate: Certificate) -> None:
         """Raise `Refused` unless `certificate` has commit votes from a quorum of the current
@@ -284,13 +283,17 @@ class SnapshotBuilder:
         certificate: Certificate,
         next_members: EpochMembers | None,
     ) -> None:
-        pairs: Pairs = {} if self._pending_boundary is None else self._pending_boundary[1]
-        transaction_count, link = 0, self.link
+        """Write certified blocks in one batch, with any pending boundary and epoch change."""
+        rows: Pairs = {}
+        if self._pending_boundary is not None:
+            _, rows = self._pending_boundary
+        transaction_count = 0
+        block_hash = self.link
         for block in blocks:
             outcomes = check_outline(block)
-            pairs.update(build_outline_rows(block, outcomes, certificate))
-            link = compute_link(block.header, block.result)
-            pairs[schema.height_key(schema.LINK, block.header.height)] = link
+            rows.update(build_outline_rows(block, outcomes, certificate))
+            block_hash = compute_link(block.header, block.result)
+            rows[schema.height_key(schema.LINK, block.header.height)] = block_hash
             transaction_count += len(outcomes)
         last_block = blocks[-1]
         epoch = self.epoch
@@ -302,14 +305,15 @@ class SnapshotBuilder:
             step = EpochStep(last_block.header, last_block.result, certificate, next_members)
             self._epochs.apply_epoch_step(step)
             epoch += 1
-            pairs[schema.height_key(schema.EPOCH, epoch)] = EPOCH_STEP.encode(step)
+            rows[schema.height_key(schema.EPOCH, epoch)] = EPOCH_STEP.encode(step)
         self._progress = replace(
             self._progress,
             height=last_block.header.height,
             transactions=self._progress.transactions + transaction_count,
         )
-        self.link, self.epoch = link, epoch
-        self._write_with_progress(pairs)
+        self.link = block_hash
+        self.epoch = epoch
+        self._write_with_progress(rows)
         self._pending_boundary = None
 
     # State of the last block

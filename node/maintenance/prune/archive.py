@@ -60,12 +60,13 @@ class Archive:
         self.folder = folder
         self._keys = keys
 
-    def write_segment(self, first: int, last: int, rows: Sequence[Row]) -> None:
+    def write_segment(self, first_height: int, last_height: int, rows: Sequence[Row]) -> None:
         """Durably write rows to a new archive file, unless an identical file exists. Raises
         `OperationalError` on failure.
         """
-        name = f"blocks-{first:016}-{last:016}"
-        path, copy_number = self.folder / f"{name}.seg", 1
+        name = f"blocks-{first_height:016}-{last_height:016}"
+        path = self.folder / f"{name}.seg"
+        copy_number = 1
         segment = SEGMENT.encode(list(rows))
         keys = self._keys
         while path.exists():
@@ -138,7 +139,7 @@ class ArchivedBlocks:
             )
         )
 
-    def find_end_horizon(self, genesis_link: bytes) -> PruningBoundary | None:
+    def find_end_horizon(self, genesis_hash: bytes) -> PruningBoundary | None:
         """Return the point at which a ledger would start if it continued right after the last
         archived block, or None if no archive file is readable.
 
@@ -152,12 +153,15 @@ class ArchivedBlocks:
                     schema.height_key(schema.BLOCK, height)
                     for height in range(file.first, file.last + 1)
                 ]
-                if len(rows) != len(keys) + (boundary is not None):
+                expected_count = len(keys) if boundary is None else len(keys) + 1
+                if len(rows) != expected_count:
                     continue
                 records = [decode_block_record(rows[key]) for key in keys]
-                links = [] if boundary is not None else [genesis_link]
-                links += [compute_link(record.header, record.result) for record in records]
-                return advance_boundary(boundary, records[-1].header, records[-1].result, links)
+                block_hashes = [] if boundary is not None else [genesis_hash]
+                block_hashes += [compute_link(record.header, record.result) for record in records]
+                return advance_boundary(
+                    boundary, records[-1].header, records[-1].result, block_hashes
+                )
             except (Damaged, Refused, InvariantError, KeyError) as error:
                 self.read_errors[file.path] = f"{file.path}: {error}"
         return None

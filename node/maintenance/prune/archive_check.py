@@ -69,33 +69,39 @@ def check_archive(
     since genesis and no ledger is given.
     """
     files = archive.list_files()
-    highest = max((file.last for file in files), default=0)
+    max_height = max((file.last for file in files), default=0)
     read_errors: dict[Path, str] = {}
     if ledger is None:
-        read_errors |= find_unreadable_files(archive, highest + 1, read_errors)
+        read_errors |= find_unreadable_files(archive, max_height + 1, read_errors)
         anchor_store = _build_placeholder_ledger(archive, genesis, read_errors)
     else:
         anchor_store = _copy_oldest_blocks(ledger)
     anchor_height = first_stored_height(anchor_store)
     verified_paths = set[Path]()
     for file in files:
-        first = first_stored_height(anchor_store)
-        if file.path in read_errors or file.first >= first or file.last < first - 1:
+        first_height = first_stored_height(anchor_store)
+        extends_anchor = file.first < first_height <= file.last + 1
+        if file.path in read_errors or not extends_anchor:
             continue
         try:
-            pairs = build_restore_rows(anchor_store, genesis, file, archive.rows(file), check_vote)
+            rows = build_restore_rows(anchor_store, genesis, file, archive.rows(file), check_vote)
         except OperationalError as error:
             read_errors[file.path] = str(error)
             continue
-        anchor_store.write([pairs])
+        anchor_store.write([rows])
         anchor_store = _copy_oldest_blocks(anchor_store)
         verified_paths.add(file.path)
         progress("archive", anchor_height - file.first, anchor_height)
-    first = first_stored_height(anchor_store)
-    read_errors |= find_unreadable_files(archive, highest + 1, read_errors.keys() | verified_paths)
-    errors = (*read_errors.values(), *describe_gaps(archive, first, read_errors))
+    first_height = first_stored_height(anchor_store)
+    read_errors |= find_unreadable_files(
+        archive, max_height + 1, read_errors.keys() | verified_paths
+    )
+    errors = (*read_errors.values(), *describe_gaps(archive, first_height, read_errors))
     return ArchiveReport(
-        len(files), first if first < anchor_height else 0, anchor_height - 1, errors
+        files=len(files),
+        first=first_height if first_height < anchor_height else 0,
+        last=anchor_height - 1,
+        errors=errors,
     )
 
 
@@ -107,11 +113,11 @@ def _copy_oldest_blocks(ledger: Store) -> MemoryStore:
     span several files, because a block range fetched from a peer shares the certificate of its last
     block.
     """
-    first = first_stored_height(ledger)
+    first_height = first_stored_height(ledger)
     keys = [schema.height_key(schema.LINK, 0), schema.HORIZON]
     keys += [
         schema.height_key(schema.BLOCK, height)
-        for height in range(first, first + CERTIFICATE_DISTANCE_MAX)
+        for height in range(first_height, first_height + CERTIFICATE_DISTANCE_MAX)
     ]
     rows = dict(ledger.scan(schema.EPOCH))
     return MemoryStore(rows | {key: row for key in keys if (row := ledger.get(key)) is not None})

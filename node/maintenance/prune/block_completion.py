@@ -147,11 +147,10 @@ class LocalBlocks:
             header, certificate = record.header, record.certificate
             if certificate.height == header.height:
                 try:
-                    closes_epoch = record.result.next_epoch != NO_CHANGE
-                    next_members = (
-                        self._read_epoch_step(header.epoch + 1).members if closes_epoch else None
-                    )
-                    blocks = tuple([build_outline(block_record) for block_record in records])
+                    next_members = None
+                    if record.result.next_epoch != NO_CHANGE:
+                        next_members = self._read_epoch_step(header.epoch + 1).members
+                    blocks = tuple(map(build_outline, records))
                 except (Damaged, Refused, ValueError):
                     return None
                 return Outlines(height, header.height, blocks, certificate, next_members)
@@ -167,30 +166,31 @@ def fill_missing_transactions(
     `find_records` supplies candidate copies of each block. The ledger records that it has full
     blocks above the highest incomplete one.
     """
-    first = first_stored_height(store)
-    whole_from_height = first_complete_height(store)
+    first_height = first_stored_height(store)
+    complete_from = first_complete_height(store)
     incomplete_heights: list[int] = []
-    pairs: Pairs = {}
-    size = 0
-    for height in reversed(range(first, whole_from_height)):
+    batch: Pairs = {}
+    batch_bytes = 0
+    for height in reversed(range(first_height, complete_from)):
         record = read_block(store, height)
-        filled = _complete_block(record, find_records)
-        if not has_all_bodies(filled):
+        filled_record = _complete_block(record, find_records)
+        if not has_all_bodies(filled_record):
             incomplete_heights.append(height)
-        if filled is record:
+        if filled_record is record:
             continue
-        value = pairs[schema.height_key(schema.BLOCK, height)] = _encode(filled)
-        size += len(value)
-        if size >= SEGMENT_BYTES:
-            store.write([pairs])
-            pairs, size = {}, 0
-            progress("whole blocks", whole_from_height - height, whole_from_height - first)
+        value = _encode(filled_record)
+        batch[schema.height_key(schema.BLOCK, height)] = value
+        batch_bytes += len(value)
+        if batch_bytes >= SEGMENT_BYTES:
+            store.write([batch])
+            batch, batch_bytes = {}, 0
+            progress("whole blocks", complete_from - height, complete_from - first_height)
     if store.get(schema.COMPLETE_FROM) is not None:
-        pairs[schema.COMPLETE_FROM] = (
+        batch[schema.COMPLETE_FROM] = (
             (incomplete_heights[0] + 1).to_bytes(8, "big") if incomplete_heights else None
         )
-    if pairs:
-        store.write([pairs])
+    if batch:
+        store.write([batch])
     return incomplete_heights
 
 
@@ -201,18 +201,16 @@ def _complete_block(record: BlockRecord, find_records: RecordFinder) -> BlockRec
     for candidate in find_records(record.header.height):
         if not has_all_bodies(record) and _matches_tx_root(candidate.bodies, record):
             record = replace(record, bodies=candidate.bodies)
+        ended_payments = get_ended_payments(candidate)
         if (
-            (ended_payments := get_ended_payments(candidate))
+            ended_payments
             and not get_ended_payments(record)
             and matches_ended_outcomes(ended_payments, record)
         ):
             record = attach_ended_payments(record, ended_payments)
         # Readers verify these findings against their hash-linked log.
-        record = (
-            record
-            if get_incoming_findings(record)
-            else attach_incoming_findings(record, get_incoming_findings(candidate))
-        )
+        if not get_incoming_findings(record):
+            record = attach_incoming_findings(record, get_incoming_findings(candidate))
         if _is_complete(record):
             break
     return record
@@ -253,31 +251,29 @@ async def fill_from_validators(
     Stops at the first block that no validator has, because validators prune their oldest blocks
     first.
     """
-    first = first_stored_height(store)
-    whole_from_height = first_complete_height(store)
+    first_height = first_stored_height(store)
+    complete_from = first_complete_height(store)
     completed_heights: list[int] = []
-    last_height, step = whole_from_height - 1, STEP_BLOCKS
-    while last_height >= first:
+    last_height = complete_from - 1
+    step = STEP_BLOCKS
+    while last_height >= first_height:
         if has_all_bodies(read_block(store, last_height)):
             last_height -= 1
             continue
-        start_height = max(first, last_height - step + 1)
-        if not (
-            filled_heights := await _fill_from_any_validator(
-                store, sources, start_height, last_height
-            )
-        ):
+        start_height = max(first_height, last_height - step + 1)
+        filled_heights = await _fill_from_any_validator(store, sources, start_height, last_height)
+        if not filled_heights:
             if start_height == last_height:
                 break
             step = max(1, (last_height - start_height + 1) // 2)
             continue
         completed_heights += filled_heights
-        if filled_heights[-1] < last_height and not await _fill_range(
-            store, sources, filled_heights[-1] + 1, last_height, completed_heights
-        ):
+        next_height = filled_heights[-1] + 1
+        if not await _fill_range(store, sources, next_height, last_height, completed_heights):
             break
         last_height = start_height - 1
-        progress("whole blocks", whole_from_height - last_height, whole_from_height - first)
+        progress("whole blocks", complete_from - last_height, complete_from - first_height)
+    # Without a source of records, this only updates the height from which blocks are complete.
     fill_missing_transactions(store, lambda _: ())
     return sorted(completed_heights)
 
@@ -315,15 +311,15 @@ async def _fill_from_any_validator(
     # Rotate through the validators, because each limits its bytes per second and ignores excess
     # requests.
     rotation = start_height % len(validators) if validators else 0
-    for peer in (validators[rotation:] + validators[:rotation]) * ATTEMPTS_PER_VALIDATOR:
+    rotated_peers = validators[rotation:] + validators[:rotation]
+    for peer in rotated_peers * ATTEMPTS_PER_VALIDATOR:
         response = await sources.ask(peer, BlocksRequest(Height(start_height)))
         if not isinstance(response, Blocks):
             continue
         pairs: Pairs = {}
         heights: list[int] = []
-        for height, block in enumerate(
-            response.blocks[: last_height - start_height + 1], start_height
-        ):
+        blocks = response.blocks[: last_height - start_height + 1]
+        for height, block in enumerate(blocks, start_height):
             outline = read_block(store, height)
             if not has_all_bodies(outline):
                 if not _matches_tx_root(block.bodies, outline):

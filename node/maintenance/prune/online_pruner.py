@@ -120,9 +120,9 @@ class Pruner:
                 break
         if deletions.is_last:
             return self._idle_pause_s
-        remaining_s = (
-            started_s + deletions.production_time_s / PRUNE_SPEED_RATIO_MIN - time.monotonic()
-        )
+        # Pause to leave the node time for its work, but still prune faster than blocks are added.
+        deadline_s = started_s + deletions.production_time_s / PRUNE_SPEED_RATIO_MIN
+        remaining_s = deadline_s - time.monotonic()
         return max(0.0, min(PAUSE_FACTOR * elapsed_s, remaining_s))
 
     async def _wait_for_stop(self, seconds: float) -> bool:
@@ -148,7 +148,7 @@ def make_archiver(
     def archive_next_range() -> PendingDeletions | None:
         window_deletions = next_window_deletions(store, genesis)
         if window_deletions:
-            return PendingDeletions(0, window_deletions)
+            return PendingDeletions(read_at_height=0, steps=window_deletions)
         block_range = next_prunable_range(store, genesis, keep_ms, can_reuse_ids)
         if block_range is None:
             return None
@@ -157,8 +157,8 @@ def make_archiver(
         return PendingDeletions(
             block_range.read_at_height,
             block_range.steps,
-            not block_range.is_full,
-            block_range.span_ms / 1_000,
+            is_last=not block_range.is_full,
+            production_time_s=block_range.span_ms / 1_000,
         )
 
     return archive_next_range

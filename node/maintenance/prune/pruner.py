@@ -123,14 +123,12 @@ def next_prunable_range(
     # While blocks are being produced, a held payment is resolved within this time of being ordered.
     ended_ms = cutoff_ms + genesis.parameters.max_validity_ms + genesis.parameters.window_ms
     newest_checkpoint = store.get(schema.CHECKPOINT_NEWEST)
-    max_height = (
-        final_height - 1
-        if newest_checkpoint is None
-        else min(final_height - 1, int.from_bytes(newest_checkpoint, "big"))
-    )
+    max_height = final_height - 1
+    if newest_checkpoint is not None:
+        max_height = min(max_height, int.from_bytes(newest_checkpoint, "big"))
     boundary = load_boundary(store)
     rows = [] if boundary is None else [(schema.HORIZON, HORIZON.encode(boundary))]
-    first = next_height = first_stored_height(store)
+    first_height = next_height = first_stored_height(store)
     deletions = _DeletionSteps(store, boundary, can_reuse_ids, ended_ms)
     times_ms: list[int] = []
     size = 0
@@ -150,17 +148,17 @@ def next_prunable_range(
         times_ms.append(record.header.time_ms)
         size += len(value)
         next_height += 1
-    if next_height == first:
+    if next_height == first_height:
         return None
     span_ms = times_ms[-1] - times_ms[0]
     return PrunableRange(
-        final_height,
-        first,
-        next_height - 1,
-        rows,
-        deletions.finish(),
-        span_ms,
-        size >= SEGMENT_BYTES,
+        read_at_height=final_height,
+        first=first_height,
+        last=next_height - 1,
+        rows=rows,
+        steps=deletions.finish(),
+        span_ms=span_ms,
+        is_full=size >= SEGMENT_BYTES,
     )
 
 
@@ -183,21 +181,22 @@ def next_window_deletions(store: Store, genesis: Genesis) -> list[Pairs]:
     start_ms, row_number = first_stored_window_row(store)
     if not start_ms:
         start_ms = window_start(genesis.created_ms, window_ms)
-    steps: list[Pairs] = []
-    while start_ms + window_ms <= end_ms and len(steps) < WINDOW_STEPS:
-        pairs: Pairs = {}
+    batches: list[Pairs] = []
+    while start_ms + window_ms <= end_ms and len(batches) < WINDOW_STEPS:
+        batch: Pairs = {}
         for _ in range(STEP_ROWS):
             key = schema.consumed_row_key(start_ms, row_number)
             if store.get(key) is not None:
-                pairs[key] = None
+                batch[key] = None
                 row_number += 1
                 continue
-            start_ms, row_number = start_ms + window_ms, 0
+            start_ms += window_ms  # this window has no more rows
+            row_number = 0
             if start_ms + window_ms > end_ms:
                 break
-        pairs[schema.WINDOWS_FROM] = schema.pack_window_row(start_ms, row_number)
-        steps.append(pairs)
-    return steps
+        batch[schema.WINDOWS_FROM] = schema.pack_window_row(start_ms, row_number)
+        batches.append(batch)
+    return batches
 
 
 def prune(
@@ -210,19 +209,19 @@ def prune(
     """Move all prunable blocks to the archive and return the result. On `OperationalError`, the
     progress made so far is kept.
     """
-    initial_first = first_stored_height(store)
+    old_first_height = first_stored_height(store)
     file_count = 0
     while (block_range := next_prunable_range(store, genesis, keep_ms)) is not None:
         archive.write_segment(block_range.first, block_range.last, block_range.rows)
         file_count += 1
-        for pairs in block_range.steps:
-            store.write([pairs])
+        for batch in block_range.steps:
+            store.write([batch])
         progress("archive", block_range.last, 0)
-    while steps := next_window_deletions(store, genesis):
-        for pairs in steps:
-            store.write([pairs])
-    first = first_stored_height(store)
-    return PruneResult(first, first - initial_first, file_count)
+    while batches := next_window_deletions(store, genesis):
+        for batch in batches:
+            store.write([batch])
+    first_height = first_stored_height(store)
+    return PruneResult(first_height, first_height - old_first_height, file_count)
 
 
 class _DeletionSteps:
@@ -239,13 +238,13 @@ class _DeletionSteps:
     ) -> None:
         """Start at `boundary`. Carry over the held payments that did not end before `ended_ms`."""
         self._ended_ms = ended_ms
-        self._carried: Pairs = {}
+        self._carried_rows: Pairs = {}
         self._store = store
         self._can_reuse_ids = can_reuse_ids
         self._boundary = boundary
         self._steps: list[Pairs] = []
         self._pairs: Pairs = {}
-        self._links = [] if boundary is not None else [_require_link(store, 0)]
+        self._block_hashes = [] if boundary is not None else [_require_link(store, 0)]
         self._last_record: BlockRecord | None = None
 
     def add_block(self, record: BlockRecord, outcomes: Sequence[Outcome]) -> None:
@@ -254,7 +253,7 @@ class _DeletionSteps:
         `outcomes` are the block's decoded transaction outcomes.
         """
         height = record.header.height
-        self._links.append(_require_link(self._store, height))
+        self._block_hashes.append(_require_link(self._store, height))
         self._pairs.update(dict.fromkeys(self._iter_block_keys(record, outcomes)))
         self._carry_over_held_payments(record, outcomes)
         self._last_record = record
@@ -269,11 +268,11 @@ class _DeletionSteps:
     def _finish_step(self) -> None:
         last_record = require_present(self._last_record, "pruning step contains no block")
         self._boundary = advance_boundary(
-            self._boundary, last_record.header, last_record.result, self._links
+            self._boundary, last_record.header, last_record.result, self._block_hashes
         )
         self._pairs[schema.HORIZON] = HORIZON.encode(self._boundary)
         self._steps.append(self._pairs)
-        self._pairs, self._links = {}, []
+        self._pairs, self._block_hashes = {}, []
 
     def _iter_block_keys(self, record: BlockRecord, outcomes: Sequence[Outcome]) -> Iterator[bytes]:
         """Yield the keys of all ledger rows that belong only to this block."""
@@ -299,13 +298,17 @@ class _DeletionSteps:
         """Keep the block's held payments that their payers may still look up, and delete the rows
         of those that the block ended.
         """
-        for outcome in [candidate for candidate in outcomes if candidate.kind == _PAYMENT_KIND]:
+        for outcome in outcomes:
+            if outcome.kind != _PAYMENT_KIND:
+                continue
             key = schema.CARRIED + outcome.account + outcome.id
             if outcome.cause != Cause.TRANSACTION:
-                stored = self._carried[key] if key in self._carried else self._store.get(key)
+                stored = (
+                    self._carried_rows[key] if key in self._carried_rows else self._store.get(key)
+                )
                 # A later payment can have reused the id.
                 if stored and PENDING_RECORD.decode_trusted(stored).digest == outcome.digest:
-                    self._pairs[key] = self._carried[key] = None
+                    self._pairs[key] = self._carried_rows[key] = None
             elif not (
                 outcome.final or _has_ended_before(self._store, outcome.digest, self._ended_ms)
             ):
@@ -321,7 +324,7 @@ class _DeletionSteps:
                     capturer=NO_ACCOUNT,
                     reason=outcome.reason,
                 )
-                self._pairs[key] = self._carried[key] = PENDING_RECORD.encode(pending_record)
+                self._pairs[key] = self._carried_rows[key] = PENDING_RECORD.encode(pending_record)
 
     def _is_id_indexed_at(self, key: bytes, height: int) -> bool:
         """Return whether the index entry for a payment id still points to the block being pruned. A

@@ -69,51 +69,51 @@ def restore_blocks(
     The result's `lacking` lists blocks that are still missing and files that are damaged, missing
     or encrypted with another key. Raises `OperationalError` if the folder cannot be read.
     """
-    initial_first = first_stored_height(store)
+    old_first_height = first_stored_height(store)
     file_count = 0
     read_errors: dict[Path, str] = {}
     for file in archive.list_files():
-        first = first_stored_height(store)
-        if file.first >= first or file.last < first - 1:
+        first_height = first_stored_height(store)
+        if file.first >= first_height or file.last < first_height - 1:
             continue  # already present, or there is a gap above it
         try:
-            pairs = build_restore_rows(store, genesis, file, archive.rows(file), check_vote)
+            rows = build_restore_rows(store, genesis, file, archive.rows(file), check_vote)
         except OperationalError as error:
             read_errors[file.path] = str(error)
             continue  # another file may have its blocks, too
-        store.write([pairs])
+        store.write([rows])
         file_count += 1
-        progress("put back", initial_first - file.first, initial_first)
-    first = first_stored_height(store)
-    archived = ArchivedBlocks(archive)
-    incomplete_heights = fill_missing_transactions(store, archived.find_records, progress)
+        progress("put back", old_first_height - file.first, old_first_height)
+    first_height = first_stored_height(store)
+    archived_blocks = ArchivedBlocks(archive)
+    incomplete_heights = fill_missing_transactions(store, archived_blocks.find_records, progress)
     restore_windows(store, genesis)
-    read_errors |= find_unreadable_files(archive, first, read_errors) | archived.read_errors
-    problems = [*read_errors.values(), *describe_gaps(archive, first, read_errors)]
-    if first > 1:
-        archive_first = min(
+    read_errors |= (
+        find_unreadable_files(archive, first_height, read_errors) | archived_blocks.read_errors
+    )
+    problems = [*read_errors.values(), *describe_gaps(archive, first_height, read_errors)]
+    if first_height > 1:
+        first_archived_height = min(
             (file.first for file in archive.list_files() if file.path not in read_errors),
-            default=first,
+            default=first_height,
         )
-        last_missing = min(first, archive_first) - 1
-        problems += (
-            [describe_heights(1, last_missing, f"not in any file of {archive.folder}")]
-            if last_missing
-            else []
-        )
+        last_missing = min(first_height, first_archived_height) - 1
+        if last_missing:
+            description = f"not in any file of {archive.folder}"
+            problems.append(describe_heights(1, last_missing, description))
     problems += describe_missing_transactions(incomplete_heights, archive)
-    return PruneResult(first, initial_first - first, file_count, tuple(problems))
+    return PruneResult(first_height, old_first_height - first_height, file_count, tuple(problems))
 
 
 def find_unreadable_files(
-    archive: Archive, first: int, skipped_paths: Container[Path]
+    archive: Archive, first_height: int, skipped_paths: Container[Path]
 ) -> dict[Path, str]:
     """Return an error message for each unreadable archive file that holds blocks older than the
     ledger's first block, so that all can be reported together.
     """
     errors: dict[Path, str] = {}
     for file in archive.list_files():
-        if file.first < first and file.path not in skipped_paths:
+        if file.first < first_height and file.path not in skipped_paths:
             try:
                 parse_archive_rows(file, archive.rows(file))
             except OperationalError as error:
@@ -124,21 +124,23 @@ def find_unreadable_files(
     return errors
 
 
-def describe_gaps(archive: Archive, first: int, read_errors: Container[Path]) -> Iterator[str]:
+def describe_gaps(
+    archive: Archive, first_height: int, read_errors: Container[Path]
+) -> Iterator[str]:
     """Yield a message for each gap in the archive: a range of blocks that no readable file
     contains.
 
-    Only heights between the lowest archive file and `first`, the ledger's first block, are
+    Only heights between the lowest archive file and `first_height`, the ledger's first block, are
     considered.
     """
     for file in sorted(archive.list_files(), key=lambda file: file.last, reverse=True):
-        if file.path in read_errors or file.first >= first:
+        if file.path in read_errors or file.first >= first_height:
             continue
-        if file.last < first - 1:
+        if file.last < first_height - 1:
             yield describe_heights(
-                file.last + 1, first - 1, f"not in any readable file of {archive.folder}"
+                file.last + 1, first_height - 1, f"not in any readable file of {archive.folder}"
             )
-        first = file.first
+        first_height = file.first
 
 
 def describe_missing_transactions(heights: Sequence[int], archive: Archive) -> Iterator[str]:
@@ -171,33 +173,30 @@ def build_restore_rows(
     unless its blocks are certified by a quorum and lead up to the ledger's first block.
     """
     path = file.path
-    first = first_stored_height(store)
+    first_height = first_stored_height(store)
     try:
         boundary, records = parse_archive_rows(file, rows)
-        records = [record for record in records if record.header.height < first]
-        parent_link = require_present(
+        records = [record for record in records if record.header.height < first_height]
+        ledger_boundary = require_present(
             load_boundary(store), "pruned ledger has no pruning boundary"
-        ).link
-        if compute_link(records[-1].header, records[-1].result) != parent_link:
-            raise Damaged(f"block {first - 1} is not the parent of this ledger's first block")
-        pairs = {key: row for record in records for key, row in _build_block_rows(record).items()}
-        _verify_blocks(
-            store,
-            genesis,
-            boundary,
-            [*records, *_iter_certifying_blocks(store, records)],
-            check_vote,
         )
+        if compute_link(records[-1].header, records[-1].result) != ledger_boundary.link:
+            raise Damaged(
+                f"block {first_height - 1} is not the parent of this ledger's first block"
+            )
+        pairs = {key: row for record in records for key, row in _build_block_rows(record).items()}
+        chain = [*records, *_iter_certifying_blocks(store, records)]
+        _verify_blocks(store, genesis, boundary, chain, check_vote)
     except Damaged as damage:
         raise OperationalError(f"{path}: {damage}") from None
     except Refused as refusal:
         raise OperationalError(f"{path}: {refusal.detail}") from None
-    pairs = {key: row for key, row in pairs.items() if not _is_id_reused(store, key, first)}
+    pairs = {key: row for key, row in pairs.items() if not _is_id_reused(store, key, first_height)}
     outline_heights = [record.header.height for record in records if not has_all_bodies(record)]
-    if outline_heights and int.from_bytes(store.get(schema.COMPLETE_FROM) or b"", "big") <= max(
-        outline_heights
-    ):
-        pairs[schema.COMPLETE_FROM] = (max(outline_heights) + 1).to_bytes(8, "big")
+    if outline_heights:
+        complete_from = int.from_bytes(store.get(schema.COMPLETE_FROM) or b"", "big")
+        if complete_from <= max(outline_heights):
+            pairs[schema.COMPLETE_FROM] = (max(outline_heights) + 1).to_bytes(8, "big")
     return pairs | {schema.HORIZON: None if boundary is None else HORIZON.encode(boundary)}
 
 
@@ -212,7 +211,8 @@ def parse_archive_rows(
         boundary = HORIZON.decode(rows[0][1])
         rows = rows[1:]
     heights = range(file.first, file.last + 1)
-    if len(rows) != len(heights) or (1 if boundary is None else boundary.first) != file.first:
+    first_height = 1 if boundary is None else boundary.first
+    if len(rows) != len(heights) or first_height != file.first:
         raise Damaged("the archive file's blocks do not match the range in its name")
     records = []
     for (key, value), height in zip(rows, heights, strict=True):
@@ -266,8 +266,9 @@ def _verify_blocks(
         scratch_store, genesis, Epochs(genesis, check_vote), findings, merkle=True
     )
     verifier.boundary = boundary
-    verifier.whole_from = records[-1].header.height + 1  # outlines may be among them
-    verifier.run(range(records[0].header.height, records[-1].header.height + 1), ignore_progress)
+    heights = range(records[0].header.height, records[-1].header.height + 1)
+    verifier.whole_from = heights.stop  # any of these blocks may lack its transactions
+    verifier.run(heights, ignore_progress)
     if findings.found:
         raise Damaged(findings.found[0].describe())
 
@@ -294,27 +295,29 @@ def restore_windows(store: WritableStore, genesis: Genesis) -> None:
     if (end_ms, deleted_count) <= (from_ms, 0):
         return
     window_ms = genesis.parameters.window_ms
-    end_ms += window_ms if deleted_count else 0
+    if deleted_count:
+        end_ms += window_ms  # include the partly deleted window
     if _lacks_deadlines(store, end_ms):
         return
-    stored = store.get(schema.RECORD + CONTROLS_FROM_KEY)
-    controls_from = None if stored is None else CONTROLS_FROM.decode(stored).height
-    row_numbers: dict[int, int] = {}
-    pairs: Pairs = {}
-    size = 0
+    controls_row = store.get(schema.RECORD + CONTROLS_FROM_KEY)
+    controls_from = None if controls_row is None else CONTROLS_FROM.decode(controls_row).height
+    row_counts: dict[int, int] = {}
+    batch: Pairs = {}
+    batch_bytes = 0
     height = first_stored_height(store)
     while (record := read_block(store, height)).header.time_ms < end_ms:
         for start_ms, entries in _build_window_entries(record, window_ms, controls_from).items():
             if from_ms <= start_ms < end_ms:
-                row_number = row_numbers[start_ms] = row_numbers.get(start_ms, -1) + 1
-                pairs[schema.consumed_row_key(start_ms, row_number)] = entries
-                size += len(entries)
-        if size >= SEGMENT_BYTES:
-            store.write([pairs])
-            pairs, size = {}, 0
+                row_number = row_counts.get(start_ms, 0)
+                row_counts[start_ms] = row_number + 1
+                batch[schema.consumed_row_key(start_ms, row_number)] = entries
+                batch_bytes += len(entries)
+        if batch_bytes >= SEGMENT_BYTES:
+            store.write([batch])
+            batch, batch_bytes = {}, 0
         height += 1
-    pairs[schema.WINDOWS_FROM] = schema.pack_window_row(from_ms, 0) if from_ms else None
-    store.write([pairs])
+    batch[schema.WINDOWS_FROM] = schema.pack_window_row(from_ms, 0) if from_ms else None
+    store.write([batch])
 
 
 def _lacks_deadlines(store: Store, end_ms: int) -> bool:
@@ -353,9 +356,9 @@ def _build_window_entries(
     The format is that of `contracts.replay_protection`.
     """
     entries: dict[int, bytes] = {}
-    for raw, encoded in zip(record.bodies, transaction_outcomes(record), strict=True):
-        outcome = OUTCOME.decode(encoded)
-        start_ms = window_start(decode(raw).valid_until_ms, window_ms)
+    for raw_body, raw_outcome in zip(record.bodies, transaction_outcomes(record), strict=True):
+        outcome = OUTCOME.decode(raw_outcome)
+        start_ms = window_start(decode(raw_body).valid_until_ms, window_ms)
         flag = get_entry_flag(outcome, controls_from)
         entry = outcome.account + outcome.id + outcome.digest + flag + outcome.body_id
         entries[start_ms] = entries.get(start_ms, b"") + entry

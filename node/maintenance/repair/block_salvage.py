@@ -8,6 +8,7 @@ archived. `pruner` archives blocks of intact ledgers.
 """
 
 from collections.abc import Iterator
+from contextlib import suppress
 
 import msgspec
 
@@ -32,57 +33,58 @@ def archive_intact_blocks(source: Store, archive: Archive, heights: range) -> se
     skipped.
     """
     archived_heights: set[int] = set()
-    try:
-        for first, last, rows in _iter_segments(source, heights):
-            archive.write_segment(first, last, rows)
-            archived_heights.update(range(first, last + 1))
-    except (Damaged, InvariantError):
-        return archived_heights  # the remaining blocks cannot be chained without their hashes
+    with suppress(Damaged, InvariantError):  # later blocks cannot be chained without their hashes
+        for first_height, last_height, rows in _iter_segments(source, heights):
+            archive.write_segment(first_height, last_height, rows)
+            archived_heights.update(range(first_height, last_height + 1))
     return archived_heights
 
 
 def _iter_segments(source: Store, heights: range) -> Iterator[tuple[int, int, list[Row]]]:
+    """Yield (first height, last height, rows) for each archive file of intact blocks."""
     boundary = read_horizon(source)
-    links = [_require_link(source, 0)] if boundary is None else []
-    """The block hashes above the pruning boundary `below`."""
-    rows: list[Row] = _build_horizon_rows(boundary)
-    first_height, size = heights.start, 0
-    last_record: BlockRecord | None = None
-    """The last block added to the current file, or None if it is empty."""
+    block_hashes = [_require_block_hash(source, 0)] if boundary is None else []  # above `boundary`
+    rows: list[Row] = _build_boundary_rows(boundary)
+    first_height = heights.start
+    size = 0
+    last_record: BlockRecord | None = None  # None while the current file is empty
     is_contiguous = True
     for height in heights:
         record = _read_full_block(source, height)
         if last_record is not None and (record is None or size >= SEGMENT_BYTES):
             yield first_height, height - 1, rows
-            boundary = advance_boundary(boundary, last_record.header, last_record.result, links)
-            links = []
-            rows = _build_horizon_rows(boundary)
+            boundary = advance_boundary(
+                boundary, last_record.header, last_record.result, block_hashes
+            )
+            block_hashes = []
+            rows = _build_boundary_rows(boundary)
             first_height = height
             size = 0
             last_record = None
-        links.append(_require_link(source, height))
+        block_hashes.append(_require_block_hash(source, height))
         if record is None:
             is_contiguous = False
         elif not is_contiguous:
-            boundary = advance_boundary(boundary, record.header, record.result, links)
-            links = []
+            # The first intact block after a gap only serves as the next file's boundary.
+            boundary = advance_boundary(boundary, record.header, record.result, block_hashes)
+            block_hashes = []
             is_contiguous = True
-            rows = _build_horizon_rows(boundary)
+            rows = _build_boundary_rows(boundary)
             first_height = height + 1
         else:
             row = _encode(record)
             rows.append((schema.height_key(schema.BLOCK, height), row))
-            size = size + len(row)
+            size += len(row)
             last_record = record
     if last_record is not None:
         yield first_height, heights.stop - 1, rows
 
 
-def _build_horizon_rows(boundary: PruningBoundary | None) -> list[Row]:
+def _build_boundary_rows(boundary: PruningBoundary | None) -> list[Row]:
     return [] if boundary is None else [(schema.HORIZON, HORIZON.encode(boundary))]
 
 
-def _require_link(source: Store, height: int) -> bytes:
+def _require_block_hash(source: Store, height: int) -> bytes:
     link = read(source, schema.height_key(schema.LINK, height))
     if link is None:
         raise Damaged(f"the block hash for height {height} is missing")

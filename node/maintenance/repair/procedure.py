@@ -139,7 +139,7 @@ async def repair_locked_folder(
     fetch_blocks: AskPeers | None,
     progress: Progress,
     rebuild: bool,
-    give_up_held: bool,
+    discard_pending: bool,
     check_vote: Verify,
     sources: SnapshotSources | None = None,
     snapshot: bool = False,
@@ -151,16 +151,24 @@ async def repair_locked_folder(
     source = _open_damaged_ledger(folder, node)
     try:
         findings: tuple[Finding, ...] = ()
-        commitments, min_height = Commitments({}), 0
+        commitments = Commitments({})
+        min_height = 0
         if source is not None:
             check_network(source, node.genesis)
             report = verify(source, node.genesis, Depth.MERKLE, progress, check_vote=check_vote)
             findings = report.findings
             if not (findings or rebuild):
                 staging.delete()
-                root, outline_heights = report.state_root, _find_outline_heights(source)
                 return RepairResult(
-                    (), report.height, report.link, root, False, (), None, (), outline_heights
+                    findings=(),
+                    height=report.height,
+                    link=report.link,
+                    state_root=report.state_root,
+                    rebuilt=False,
+                    fetched_heights=(),
+                    old_ledger_folder=None,
+                    lost_batches=(),
+                    without=_find_outline_heights(source),
                 )
             min_height = find_highest_height(source, report.height)
             if node.member and node.genesis.engine == "raft":
@@ -169,8 +177,10 @@ async def repair_locked_folder(
                 commitments = recover_commitments(
                     source, node.genesis.engine, min_height, node.guard_record
                 )
-        _check_lost_batches(commitments, give_up_held)
-        local_blocks, fetched_heights = LocalBlocks(source, _open_archived_blocks(node)), []
+        _check_lost_batches(commitments, discard_pending)
+
+        local_blocks = LocalBlocks(source, _open_archived_blocks(node))
+        fetched_heights: list[int] = []
         if sources is not None and (snapshot or _lacks_blocks(source)):
             fetched_heights = await _initialize_from_snapshot(
                 staging, local_blocks, node, sources, progress, check_vote
@@ -193,22 +203,22 @@ async def repair_locked_folder(
     staging.mark_ready()
     old_ledger_path = staging.swap_ledger()
     return RepairResult(
-        findings,
-        ledger.height,
-        ledger.link,
-        ledger.state.root,
-        True,
-        (*fetched_heights, *rebuilder.fetched_heights),
-        old_ledger_path,
-        commitments.lost_batches,
-        outline_heights,
-        unarchived_heights,
+        findings=findings,
+        height=ledger.height,
+        link=ledger.link,
+        state_root=ledger.state.root,
+        rebuilt=True,
+        fetched_heights=(*fetched_heights, *rebuilder.fetched_heights),
+        old_ledger_folder=old_ledger_path,
+        lost_batches=commitments.lost_batches,
+        without=outline_heights,
+        unarchived_heights=unarchived_heights,
     )
 
 
-def _check_lost_batches(commitments: Commitments, give_up_held: bool) -> None:
+def _check_lost_batches(commitments: Commitments, discard_pending: bool) -> None:
     """Refuse to discard payments that the node promised to store, unless the operator allows it."""
-    if commitments.lost_batches and not give_up_held:
+    if commitments.lost_batches and not discard_pending:
         raise OperationalError(
             f"{commitments.lost_batches[0]}. Repairing the ledger would discard this node's "
             "copies of these payments, which it had promised to store. Nothing was "
@@ -256,16 +266,16 @@ async def _initialize_from_snapshot(
     """
     target = staging.open()
     try:
-        return await _download_snapshot(
-            SnapshotFetcher(
-                node.genesis, target, sources, progress, check_vote, local_blocks=local_blocks
-            )
+        fetcher = SnapshotFetcher(
+            node.genesis, target, sources, progress, check_vote, local_blocks=local_blocks
         )
+        return await _download_snapshot(fetcher)
     except OperationalError:
         if not local_blocks.reaches_genesis:
             raise
     finally:
         target.close()
+    # The download failed, but the local blocks are enough to rebuild from genesis.
     staging.delete()
     return []
 
@@ -306,20 +316,18 @@ def _salvage_old_blocks(
     """
     if source is None:
         return ()
-    unarchived: list[int] = []
+    unarchived_heights: list[int] = []
     heights = range(find_lowest_height(source), first_stored_height(target))
-    archived = (
-        set[int]()
-        if archive is None or not heights
-        else archive_intact_blocks(source, archive, heights)
-    )
+    archived_heights: set[int] = set()
+    if archive is not None and heights:
+        archived_heights = archive_intact_blocks(source, archive, heights)
     for height in heights:
-        if height in archived:
+        if height in archived_heights:
             continue
         with suppress(Damaged):
             if has_all_bodies(read_block(source, height)):
-                unarchived.append(height)
-    return tuple(unarchived)
+                unarchived_heights.append(height)
+    return tuple(unarchived_heights)
 
 
 def _read_raft_final_height(source: Store) -> int:
@@ -357,7 +365,8 @@ def _copy_commitments(
     is dropped if the epoch has changed. Peers may have supplied the block that ends the epoch, and
     a view number has no meaning in the next validator set.
     """
-    commitment_rows, epoch = commitments.rows, ledger.members.epoch
+    commitment_rows = commitments.rows
+    epoch = ledger.members.epoch
     if epoch and ledger.get_epoch_step(epoch).header.height > min_height:
         commitment_rows = {key: row for key, row in commitment_rows.items() if key != schema.ENGINE}
     rows = sorted(commitment_rows.items())
@@ -388,12 +397,12 @@ def _verify_resumed_repair(
     finally:
         store.close()
     return RepairResult(
-        report.findings,
-        report.height,
-        report.link,
-        report.state_root,
-        True,
-        (),
-        old_ledger_path,
-        (),
+        findings=report.findings,
+        height=report.height,
+        link=report.link,
+        state_root=report.state_root,
+        rebuilt=True,
+        fetched_heights=(),
+        old_ledger_folder=old_ledger_path,
+        lost_batches=(),
     )

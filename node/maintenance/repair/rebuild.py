@@ -55,8 +55,8 @@ class LedgerRebuilder:
     fetched_heights: list[int] = field(default_factory=list)
     """Heights of the blocks that came from peers."""
 
-    async def run(self, floor: int, progress: Progress = ignore_progress) -> Ledger:
-        """Rebuild the ledger to at least height `floor` and return it.
+    async def run(self, min_height: int, progress: Progress = ignore_progress) -> Ledger:
+        """Rebuild the ledger to at least height `min_height` and return it.
 
         Raises `OperationalError` if a block is unavailable, and `InvariantError` if executing a
         certified block gives a different result.
@@ -64,18 +64,18 @@ class LedgerRebuilder:
         ledger = Ledger(self.genesis, self.target)
         self._write_rows(ledger)
         catch_up = CatchUp(ledger, self.verify)
-        check = BodyChecker(self.genesis).check
-        while ledger.height < floor:
+        check_body = BodyChecker(self.genesis).check
+        while ledger.height < min_height:
             first_height = ledger.height + 1
             bodies = self._read_local_blocks(catch_up, first_height)
             if bodies is None:
                 bodies = await self._fetch_peer_blocks(catch_up, first_height)
-                catch_up.on_checked(tuple([check(raw) for raw in bodies]))
+                catch_up.on_checked(tuple([check_body(raw) for raw in bodies]))
                 self.fetched_heights.extend(range(first_height, ledger.height + 1))
             else:
-                catch_up.on_checked(tuple([check(raw) for raw in bodies]))
+                catch_up.on_checked(tuple([check_body(raw) for raw in bodies]))
             self._write_rows(ledger)
-            progress("rebuild", ledger.height, floor)
+            progress("rebuild", ledger.height, min_height)
         return ledger
 
     def _write_rows(self, ledger: Ledger) -> None:
@@ -132,6 +132,7 @@ def read_local_block_range(local_blocks: LocalBlocks, first_height: int) -> Bloc
         record = next(filter(has_all_bodies, local_blocks.find_records(height)), None)
         if record is None:
             break  # damaged or only an outline, so fetch it from a peer
+        # Estimate the encoded size, with a fixed overhead per block and per transaction.
         size += 300 + sum(map(len, record.bodies)) + 3 * len(record.bodies)
         if size > RANGE_BYTES_MAX:
             break

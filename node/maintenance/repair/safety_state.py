@@ -79,9 +79,8 @@ def recover_commitments(
     batches, lost_batches = _read_intact_rows(store, schema.BATCH, "stored payments", engine)
     evidence, _ = _read_intact_rows(store, schema.EVIDENCE, "evidence", engine)
     checkpoints, _ = _read_intact_rows(store, schema.CHECKPOINT, "checkpoints", engine)
-    return Commitments(
-        rows | batches | evidence | checkpoints | _read_optional_rows(store, engine), lost_batches
-    )
+    optional_rows = _read_optional_rows(store, engine)
+    return Commitments(rows | batches | evidence | checkpoints | optional_rows, lost_batches)
 
 
 def _read_optional_rows(store: Store, engine: EngineName) -> dict[bytes, bytes]:
@@ -111,9 +110,9 @@ def _read_pending_blocks(store: Store, engine: EngineName, height: int) -> dict[
                 )
             if BLOCK_DATA.decode(value).header.height > height:
                 rows[key] = value
+    except VoteRecordLost:
+        raise
     except OperationalError as error:
-        if isinstance(error, VoteRecordLost):
-            raise
         raise VoteRecordLost(
             f"cannot read the pending blocks that this node saved in order to vote on them: {error}"
         ) from None

@@ -25,7 +25,7 @@ class CertifiedChain:
 
     def __init__(self, epochs: Epochs, height: int, link: bytes) -> None:
         """Start after the block with this height and hash."""
-        self._epochs, self._height, self._link = epochs, height, link
+        self._epochs, self._height, self._block_hash = epochs, height, link
         self._uncertified: list[tuple[str, BlockRecord]] = []
         self._last_verified_certificate: Certificate | None = None
 
@@ -34,19 +34,21 @@ class CertifiedChain:
 
         Raises `ProblemFound` if the block, its contents or its certificate are not authentic.
         """
-        header, height = record.header, self._height + 1
-        link = compute_link(header, record.result)
+        header = record.header
+        height = self._height + 1
+        block_hash = compute_link(header, record.result)
         certificate = record.certificate
         if header.height != height:
             raise _bad_block_error(height, f"is replaced by block {header.height}", source)
         self._check_certificate(height, source, record)
         is_certified = certificate.height == height
-        if is_certified and certificate.link != link:
+        if is_certified and certificate.link != block_hash:
             raise _bad_block_error(height, "is not the block that its certificate is for", source)
-        if header.parent_link != self._link:
+        if header.parent_link != self._block_hash:
             if self._uncertified and is_certified:
                 message = f"is not the parent of the certified block {height}"
-                raise _bad_block_error(height - 1, message, self._uncertified[-1][0])
+                parent_source, _ = self._uncertified[-1]
+                raise _bad_block_error(height - 1, message, parent_source)
             raise _bad_block_error(height, f"does not follow the stored block {height - 1}", source)
         if merkle_root(body_ids(list(record.bodies))) != header.tx_root:
             raise _bad_block_error(height, "has transactions that do not match its header", source)
@@ -54,26 +56,29 @@ class CertifiedChain:
             raise _bad_block_error(
                 height, "has outcomes that do not match its receipts root", source
             )
-        self._height, self._link = height, link
+
+        self._height = height
+        self._block_hash = block_hash
         self._uncertified.append((source, record))
         covering_certificates = [
-            held_record.certificate
-            for _, held_record in self._uncertified
-            if held_record.certificate.height == height
+            pending_record.certificate
+            for _, pending_record in self._uncertified
+            if pending_record.certificate.height == height
         ]
-        if any(candidate.link != link for candidate in covering_certificates):
+        if any(candidate.link != block_hash for candidate in covering_certificates):
             raise _bad_block_error(height, "is not the block that its certificate is for", source)
         if not covering_certificates:
             return []
-        released, self._uncertified = self._uncertified, []
-        return released
+        certified_blocks, self._uncertified = self._uncertified, []
+        return certified_blocks
 
     def _check_certificate(self, height: int, source: str, record: BlockRecord) -> None:
-        certificate, reason = record.certificate, None
-        ahead_max = CERTIFICATE_DISTANCE_MAX if record.result.next_epoch == NO_CHANGE else 0
+        certificate = record.certificate
+        reason = None
+        max_distance = CERTIFICATE_DISTANCE_MAX if record.result.next_epoch == NO_CHANGE else 0
         if not certificate.commits:
             reason = "it has prepare votes instead of commit votes"
-        elif not height <= certificate.height <= height + ahead_max:
+        elif not height <= certificate.height <= height + max_distance:
             reason = f"it is for block {certificate.height}"
         elif certificate.epoch != record.header.epoch:
             reason = f"it is for epoch {certificate.epoch}, not {record.header.epoch}"

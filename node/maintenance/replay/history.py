@@ -57,21 +57,21 @@ class _SourceRange:
     size_bytes: int | None = None
     """The size of an archive file."""
 
-    def estimate_bytes(self, first: int, last: int) -> int:
+    def estimate_bytes(self, first_height: int, last_height: int) -> int:
         """Estimate the size of the blocks that this source has between two heights."""
-        heights = range(max(first, self.first), min(last, self.last) + 1)
+        heights = range(max(first_height, self.first), min(last_height, self.last) + 1)
         if not heights:
             return 0
         if self.size_bytes is not None:
             return self.size_bytes * len(heights) // (self.last - self.first + 1)
-        step = -(-len(heights) // SIZE_SAMPLE_COUNT)
+        step = (len(heights) + SIZE_SAMPLE_COUNT - 1) // SIZE_SAMPLE_COUNT
         sample_heights = heights[step // 2 :: step]
         lookup = self.open()
-        size = 0
+        sample_bytes = 0
         for height in sample_heights:
             with _ignore_damage():
-                size += len(lookup(schema.height_key(schema.BLOCK, height)) or b"")
-        return size * len(heights) // len(sample_heights)
+                sample_bytes += len(lookup(schema.height_key(schema.BLOCK, height)) or b"")
+        return sample_bytes * len(heights) // len(sample_heights)
 
 
 @dataclass(slots=True)
@@ -97,13 +97,13 @@ class History:
         except OperationalError as error:
             raise OperationalError(f"{name}: {error}") from None
         try:
-            first = first_stored_height(store)
+            first_height = first_stored_height(store)
         except (OperationalError, Refused):
-            first = find_lowest_height(store)
-        height = find_last_final_block(store, first)[0]
-        if height:
-            self._ranges.append(_SourceRange(name, first, height, lambda: store.get))
-            self.states.append(StoredState(name, height, store))
+            first_height = find_lowest_height(store)
+        last_height, _, _ = find_last_final_block(store, first_height)
+        if last_height:
+            self._ranges.append(_SourceRange(name, first_height, last_height, lambda: store.get))
+            self.states.append(StoredState(name, last_height, store))
 
     def add_archive(self, archive: Archive) -> None:
         """Add an archive. Raises `OperationalError` if it belongs to another network or its key is
@@ -114,9 +114,10 @@ class History:
             return dict(archive.rows(file)).get
 
         files = archive.list_files()[::-1]
-        for file in files[:1]:
+        if files:
+            oldest_file = files[0]
             with _ignore_damage():
-                row = open_lookup(file)(schema.height_key(schema.BLOCK, file.first))
+                row = open_lookup(oldest_file)(schema.height_key(schema.BLOCK, oldest_file.first))
                 chain = decode_block_record(row or b"").header.chain
                 self._check_chain(str(archive.folder), chain)
         self._ranges += [
@@ -178,31 +179,36 @@ class History:
                 raise ProblemFound(problems[0] if problems else self._describe_gap(reader, height))
             yield block
 
-    def _describe_gap(self, reader: "_BlockReader", first: int) -> Problem:
-        """Describe the run of missing blocks that starts at `first`."""
+    def _describe_gap(self, reader: "_BlockReader", gap_start: int) -> Problem:
+        """Describe the run of missing blocks that starts at `gap_start`."""
         source_names = [
-            source.name for source in self._ranges if source.first <= first <= source.last
+            source.name for source in self._ranges if source.first <= gap_start <= source.last
         ]
-        end = first + 1
+        gap_end = gap_start + 1
         for _ in range(GAP_SCAN_MAX):
-            next_starts = [max(source.first, end) for source in self._ranges if source.last >= end]
+            next_starts = [
+                max(source.first, gap_end) for source in self._ranges if source.last >= gap_end
+            ]
             if not next_starts:
-                end = max(self.height + 1, first + 1)
+                gap_end = max(self.height + 1, gap_start + 1)
                 break
-            end = min(next_starts)
-            if any(reader.read(end)):
+            gap_end = min(next_starts)
+            block, problems = reader.read(gap_end)
+            if block or problems:
                 break
-            end += 1
-        message = f"blocks {first} to {end - 1} are" if end > first + 1 else f"block {first} is"
-        message += " missing"
+            gap_end += 1
+        if gap_end > gap_start + 1:
+            message = f"blocks {gap_start} to {gap_end - 1} are missing"
+        else:
+            message = f"block {gap_start} is missing"
         if source_names:
-            return Problem(ProblemKind.MISSING_BLOCKS, first, message, source_names[0])
-        preceding = [source for source in self._ranges if source.last == first - 1]
-        if preceding:
-            message += f": {preceding[0].name} ends at block {first - 1}"
-        elif first == 1:
+            return Problem(ProblemKind.MISSING_BLOCKS, gap_start, message, source_names[0])
+        preceding_sources = [source for source in self._ranges if source.last == gap_start - 1]
+        if preceding_sources:
+            message += f": {preceding_sources[0].name} ends at block {gap_start - 1}"
+        elif gap_start == 1:
             message += ": add the archive, or a backup that has them"
-        return Problem(ProblemKind.MISSING_BLOCKS, first, message)
+        return Problem(ProblemKind.MISSING_BLOCKS, gap_start, message)
 
 
 class _BlockReader:
@@ -210,19 +216,20 @@ class _BlockReader:
 
     def __init__(self, ranges: Sequence[_SourceRange], first: int) -> None:
         upcoming = [source for source in ranges if source.last >= first]
-        self._upcoming = deque(sorted(upcoming, key=lambda source: source.first))
-        self._current: list[_SourceRange] = []
+        self._upcoming_sources = deque(sorted(upcoming, key=lambda source: source.first))
+        self._active_sources: list[_SourceRange] = []
         self._lookups: dict[str, Callable[[bytes], bytes | None]] = {}
 
     def read(self, height: int) -> tuple[StoredBlock | None, list[Problem]]:
         """Return the block if a source has it, and the problems with the copies that were tried."""
-        while self._upcoming and self._upcoming[0].first <= height:
-            self._current.append(self._upcoming.popleft())
-        for exhausted in [candidate for candidate in self._current if candidate.last < height]:
-            self._current.remove(exhausted)
-            self._lookups.pop(exhausted.name, None)
+        while self._upcoming_sources and self._upcoming_sources[0].first <= height:
+            self._active_sources.append(self._upcoming_sources.popleft())
+        exhausted_sources = [source for source in self._active_sources if source.last < height]
+        for source in exhausted_sources:
+            self._active_sources.remove(source)
+            self._lookups.pop(source.name, None)
         problems = []
-        for source in self._current:
+        for source in self._active_sources:
             try:
                 if source.name not in self._lookups:
                     self._lookups[source.name] = source.open()

@@ -102,6 +102,7 @@ class ParallelReplay:
         pool_size = min(self.workers, len(plan))
         pool = WorkerPool(self.connect, pool_size)
         try:
+            # A wrong starting state changes the plan, so repeat until the plan is stable.
             while True:
                 pending_segments = self._sort_longest_first(
                     [candidate for candidate in plan if candidate not in self._results]
@@ -128,33 +129,31 @@ class ParallelReplay:
         problems += [position.problem for _, _, position in segments if position.problem]
         problems.sort(key=lambda problem: problem.height)
         written_paths = {path for segment in plan for path in self._results[segment].written}
-        for path in {
-            path for result in self._results.values() for path in result.written
-        } - written_paths:
+        all_paths = {path for result in self._results.values() for path in result.written}
+        for path in all_paths - written_paths:
             shutil.rmtree(path, ignore_errors=True)  # it may derive from a wrong state
         return ReplayReport(
             segments, tuple(problems), pool_size, self._workers_lost, tuple(sorted(written_paths))
         )
 
     def _plan_segments(self) -> list[Segment]:
-        last = self.last or self.history.height
-        if not last:
+        """Split the requested blocks at each state that is not known to be wrong."""
+        last_height = self.last or self.history.height
+        if not last_height:
             raise OperationalError("the sources contain no blocks")
-        if self.first > last:
-            raise OperationalError(f"--from is {self.first}, but the last block is {last}")
-        usable = [
-            candidate for candidate in self.history.states if candidate not in self._wrong_states
-        ]
-        starts: dict[int, State | None] = {0: None}
-        for state in usable:
-            if state.height < last:
-                starts.setdefault(state.height, state)
-        lowest = max(height for height in starts if height < self.first)
-        heights = sorted(height for height in starts if height >= lowest)
-        ends = [*heights[1:], last]
+        if self.first > last_height:
+            raise OperationalError(f"--from is {self.first}, but the last block is {last_height}")
+        usable_states = [state for state in self.history.states if state not in self._wrong_states]
+        states_by_height: dict[int, State | None] = {0: None}
+        for state in usable_states:
+            if state.height < last_height:
+                states_by_height.setdefault(state.height, state)
+        lowest_start = max(height for height in states_by_height if height < self.first)
+        start_heights = sorted(height for height in states_by_height if height >= lowest_start)
+        end_heights = [*start_heights[1:], last_height]
         return [
-            Segment(starts[start_height], end)
-            for start_height, end in zip(heights, ends, strict=True)
+            Segment(states_by_height[start_height], end_height)
+            for start_height, end_height in zip(start_heights, end_heights, strict=True)
         ]
 
     def _sort_longest_first(self, segments: list[Segment]) -> list[Segment]:
@@ -170,10 +169,10 @@ class ParallelReplay:
             state.height for state in self.history.states if isinstance(state, StoredState)
         }
         ranks = {
-            candidate: (candidate.last in ledger_heights, size)
-            for candidate, size in zip(segments, sizes, strict=True)
+            segment: (segment.last in ledger_heights, size)
+            for segment, size in zip(segments, sizes, strict=True)
         }
-        return sorted(segments, key=ranks.__getitem__, reverse=True)
+        return sorted(segments, key=lambda segment: ranks[segment], reverse=True)
 
     def _record_wrong_states(self, plan: list[Segment]) -> None:
         """Record the states that this round has shown to be wrong.
@@ -184,12 +183,14 @@ class ParallelReplay:
         """
         follows_wrong_state = False
         for segment in plan:
-            follows_wrong_state = follows_wrong_state or segment.start in self._wrong_states
+            if segment.start in self._wrong_states:
+                follows_wrong_state = True
             result = self._results[segment]
-            for state, problems in result.wrong_states.items():
-                if not follows_wrong_state:
+            if not follows_wrong_state:
+                for state, problems in result.wrong_states.items():
                     self._wrong_states.setdefault(state, problems)
-            follows_wrong_state = follows_wrong_state or result.position is None
+            if result.position is None:
+                follows_wrong_state = True
 
     def _iter_statuses(
         self, plan: list[Segment]

@@ -124,10 +124,12 @@ class SegmentExecutor:
     def begin(self, head: Head | None, height: int) -> str | None:
         """Start a segment after block `height`. `head` is None at genesis."""
         self.close()
-        self._cpu_s, self._transactions = time.process_time(), 0
+        self._start_cpu_s = time.process_time()
+        self._transactions = 0
         self._problem: Problem | None = None
         self._last_record: BlockRecord | None = None
-        self._store, self._head = self._create_scratch_store(), head
+        self._store = self._create_scratch_store()
+        self._head = head
         if head is None:
             self._epochs = Epochs(self._genesis, self._check_vote)
             return None
@@ -179,24 +181,23 @@ class SegmentExecutor:
         self._chain = CertifiedChain(self._epochs, ledger.height, ledger.link)
         findings = Findings()
         if self._head is not None:
-            self._store.write(
-                [{schema.WINDOWS_FROM: schema.pack_window_row(ledger.state.windows.oldest_ms, 0)}]
-            )
+            first_window_row = schema.pack_window_row(ledger.state.windows.oldest_ms, 0)
+            self._store.write([{schema.WINDOWS_FROM: first_window_row}])
             check_windows(self._store, 0, findings)
         return findings.found[0].describe() if findings.found else None
 
     # Blocks
 
-    def execute(self, blocks: Sequence[tuple[str, bytes]], last: int) -> ReplayPosition:
+    def execute(self, blocks: Sequence[tuple[str, bytes]], last_height: int) -> ReplayPosition:
         """Verify (source, stored block) pairs, and execute those that are certified up to height
-        `last`. Later blocks only serve to certify earlier ones.
+        `last_height`. Later blocks only serve to certify earlier ones.
         """
         try:
             for source, row in blocks:
-                if self._problem is not None or self._ledger.height >= last:
+                if self._problem is not None or self._ledger.height >= last_height:
                     break
                 for origin, record in self._chain.add(source, decode_block_record(row)):
-                    if record.header.height <= last:
+                    if record.header.height <= last_height:
                         self._execute_block(origin, record)
         except ProblemFound as error:
             self._problem = error.problem
@@ -206,15 +207,22 @@ class SegmentExecutor:
             [{key: row for key, row in pairs.items() if key[:1] not in WRITE_ONLY_TABLES}]
         )
         ledger.blocks.history.prune(ledger.height + 1)
-        cpu_s = time.process_time() - self._cpu_s
-        progress = ledger.height, ledger.link, ledger.state.root, ledger.time_ms
-        return ReplayPosition(*progress, self._transactions, cpu_s, self._problem)
+        cpu_s = time.process_time() - self._start_cpu_s
+        return ReplayPosition(
+            ledger.height,
+            ledger.link,
+            ledger.state.root,
+            ledger.time_ms,
+            self._transactions,
+            cpu_s,
+            self._problem,
+        )
 
     def _execute_block(self, source: str, record: BlockRecord) -> None:
         ledger = self._ledger
         height = record.header.height
-        raws = list(record.bodies)
-        bodies = self._checker.check_all(raws, body_ids(raws))
+        raw_bodies = list(record.bodies)
+        bodies = self._checker.check_all(raw_bodies, body_ids(raw_bodies))
         first_transaction = (
             bodies[0].transaction if bodies and isinstance(bodies[0], CheckedBody) else None
         )
@@ -230,12 +238,14 @@ class SegmentExecutor:
             raise ProblemFound(Problem(ProblemKind.DIVERGED, height, message, source)) from None
         if (next_members := layer.changes.next_members) is not None:
             self._epochs.add_validator_set(next_members, layer.result.next_epoch)
-        self._last_record = executed = require_present(layer.record, "a final block has no record")
-        self._transactions += len(raws)
+        replayed = require_present(layer.record, "a final block has no record")
+        self._last_record = replayed
+        self._transactions += len(raw_bodies)
         # These parts are optional in a stored block, and no root covers them directly.
-        if get_ended_payments(record) not in ((), get_ended_payments(executed)) or any(
-            get_findings(record, index) not in (b"", get_findings(executed, index))
-            for index in range(len(raws))
+        has_altered_payments = get_ended_payments(record) not in ((), get_ended_payments(replayed))
+        if has_altered_payments or any(
+            get_findings(record, index) not in (b"", get_findings(replayed, index))
+            for index in range(len(raw_bodies))
         ):
             message = f"block {height} has altered findings or ended payments"
             raise ProblemFound(Problem(ProblemKind.BAD_BLOCK, height, message, source))

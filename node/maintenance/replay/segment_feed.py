@@ -97,6 +97,7 @@ class SegmentFeed:
             raise _WrongState(error_message)
 
     async def _load_start_state(self) -> bool:
+        """Load the segment's starting state into the worker. Return False if it is invalid."""
         state = self.segment.start
         if state is None:
             await self._call_and_check("begin", None, 0)
@@ -124,12 +125,14 @@ class SegmentFeed:
 
     async def _execute_blocks(self) -> ReplayPosition:
         """Send the blocks, keeping one message queued so that the worker never waits."""
-        last, read_problem = self.segment.last, None
+        last_height = self.segment.last
+        read_problem = None
         calls: deque[asyncio.Task[Any]] = deque()
         try:
             for batch, takes_snapshot in self._iter_batches():
-                calls.append(self.worker.call("execute", batch, last))
-                while len(calls) > (0 if takes_snapshot else 1):
+                calls.append(self.worker.call("execute", batch, last_height))
+                max_queued = 0 if takes_snapshot else 1
+                while len(calls) > max_queued:
                     position: ReplayPosition = await calls.popleft()
                     self.on_height(position.height)
                     if position.problem is not None:
@@ -140,9 +143,9 @@ class SegmentFeed:
             read_problem = error.problem
         for call in calls:
             await call
-        position = await self.worker.call("execute", [], last)
+        position = await self.worker.call("execute", [], last_height)
         self.on_height(position.height)
-        if position.problem is not None or position.height == last or read_problem is None:
+        if position.problem is not None or position.height == last_height or read_problem is None:
             return position
         if read_problem.height > position.height + 1:
             message = f"{read_problem.what}; blocks from {position.height + 1} need its certificate"
@@ -156,25 +159,27 @@ class SegmentFeed:
         """
         batch: list[tuple[str, bytes]] = []
         size = 0
-        last = self.segment.last
-        due_ms = None
-        certified_at = set[int]()
+        last_height = self.segment.last
+        next_snapshot_ms = None
+        certificate_heights = set[int]()
         try:
             blocks = self.history.blocks(self.segment.first_height)
             for height, (source, row, record) in enumerate(blocks, self.segment.first_height):
                 batch.append((source, row))
                 size += len(row)
-                certified_at.add(record.certificate.height)
-                if height in certified_at:
-                    certified_at.clear()
-                    if height >= last:
+                certificate_heights.add(record.certificate.height)
+                if height in certificate_heights:
+                    certificate_heights.clear()
+                    if height >= last_height:
                         break
                 takes_snapshot = False
                 if self.output is not None:
-                    time_ms, interval_ms = record.header.time_ms, self.output.interval_ms
-                    due_ms = due_ms or time_ms + interval_ms
-                    if time_ms >= due_ms and record.certificate.height == height:
-                        takes_snapshot, due_ms = True, time_ms + interval_ms
+                    time_ms = record.header.time_ms
+                    interval_ms = self.output.interval_ms
+                    next_snapshot_ms = next_snapshot_ms or time_ms + interval_ms
+                    if time_ms >= next_snapshot_ms and record.certificate.height == height:
+                        takes_snapshot = True
+                        next_snapshot_ms = time_ms + interval_ms
                 if takes_snapshot or size >= BATCH_BYTES:
                     yield batch, takes_snapshot
                     batch, size = [], 0

@@ -81,13 +81,13 @@ class SnapshotKeeper:
             await self._task
 
     async def _run(self) -> None:
-        last_ms = await asyncio.to_thread(self._read_newest_snapshot_ms)
+        last_snapshot_ms = await asyncio.to_thread(self._read_newest_snapshot_ms)
         while not self._stopping.is_set():
             pause_s = POLL_S
-            if self._ledger.time_ms >= last_ms + self._policy.interval_ms:
+            if self._ledger.time_ms >= last_snapshot_ms + self._policy.interval_ms:
                 try:
                     if (header := await self.write_snapshot()) is not None:
-                        last_ms = header.time_ms
+                        last_snapshot_ms = header.time_ms
                         _log.info("snapshot written", height=header.height)
                 except Exception as error:  # noqa: BLE001  # the observer must keep following
                     _log.error("snapshot not written", error=str(error))
@@ -136,11 +136,12 @@ class SnapshotKeeper:
         """
         live_filter = LiveRowFilter()
         parameters = self._ledger.genesis.parameters
-        cpu_s = time.thread_time()
+        start_cpu_s = time.thread_time()
         for chunk in self._store.export((schema.FINAL, *TABLES), WIRE_CHUNK_BYTES):
             for key, value in chunk:
                 if key == schema.FINAL:
-                    if not (height := decode_final_row(value)[0]):
+                    height, _ = decode_final_row(value)
+                    if not height:
                         return
                     records.append(read_block(self._store, height))
                     continue
@@ -150,9 +151,10 @@ class SnapshotKeeper:
                     )
                 if live_filter.is_live(key, value):
                     yield key, value
-            if self._stopping.wait(PAUSE_FACTOR * (time.thread_time() - cpu_s)):
+            pause_s = PAUSE_FACTOR * (time.thread_time() - start_cpu_s)
+            if self._stopping.wait(pause_s):
                 return
-            cpu_s = time.thread_time()
+            start_cpu_s = time.thread_time()
 
 
 def thin_snapshots(folder: Path, bytes_max: int) -> None:
@@ -163,10 +165,9 @@ def thin_snapshots(folder: Path, bytes_max: int) -> None:
     snapshots = [(snapshot, snapshot.size_bytes()) for snapshot in list_snapshots(folder)]
     while len(snapshots) > 1 and sum(size for _, size in snapshots) > bytes_max:
         heights = [0, *(snapshot.height for snapshot, _ in snapshots)]
-        _, index = min(
-            (heights[position + 2] - heights[position], position)
-            for position in range(len(snapshots) - 1)
-        )
+        # The gap that each snapshot would leave between its neighbours.
+        gaps = [above - below for below, above in zip(heights, heights[2:], strict=False)]
+        snapshot, _ = snapshots.pop(gaps.index(min(gaps)))
         # Rename first, so that a crash cannot leave a partial snapshot.
         shutil.rmtree(folder / "draft", ignore_errors=True)
-        shutil.rmtree(snapshots.pop(index)[0].path.rename(folder / "draft"))
+        shutil.rmtree(snapshot.path.rename(folder / "draft"))

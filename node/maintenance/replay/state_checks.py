@@ -26,9 +26,8 @@ def verify_head(genesis: Genesis, head: Head, height: int, check_vote: Verify) -
     if boundary.header.height != height:
         raise Damaged(f"it contains the state of block {boundary.header.height}")
     epoch_numbers = [step.members.epoch for step in head.epochs]
-    if len(epoch_numbers) != boundary.epoch or epoch_numbers != list(
-        range(1, len(epoch_numbers) + 1)
-    ):
+    is_consecutive = epoch_numbers == list(range(1, len(epoch_numbers) + 1))
+    if len(epoch_numbers) != boundary.epoch or not is_consecutive:
         raise Damaged("its list of validator sets is incomplete")
     certified_fields = certificate.commits, certificate.epoch, certificate.height, certificate.link
     if certified_fields != (True, boundary.header.epoch, height, boundary.link):
@@ -37,7 +36,7 @@ def verify_head(genesis: Genesis, head: Head, height: int, check_vote: Verify) -
         for step in head.epochs:
             epochs.apply_epoch_step(step)
         epochs.check(certificate)
-        Peaks(boundary.first, boundary.peaks)
+        Peaks(boundary.first, boundary.peaks)  # the constructor validates them
     except Refused as error:
         raise Damaged(f"it has an invalid certificate: {error.detail}") from None
     except InvariantError:
@@ -45,11 +44,13 @@ def verify_head(genesis: Genesis, head: Head, height: int, check_vote: Verify) -
     return epochs
 
 
-def describe_differences(claimed: Store, executed: Store, live: LiveRowFilter) -> Iterator[str]:
+def describe_differences(
+    claimed: Store, executed: Store, live_filter: LiveRowFilter
+) -> Iterator[str]:
     """Yield a description of each live row in which a claimed state differs from the true one."""
     for table in TABLES:
         for key, claimed_value, executed_value in iter_differing_rows(claimed, executed, table):
-            if executed_value is not None and not live.is_live(key, executed_value):
+            if executed_value is not None and not live_filter.is_live(key, executed_value):
                 if claimed_value is None:
                     continue
                 executed_value = None
@@ -58,23 +59,26 @@ def describe_differences(claimed: Store, executed: Store, live: LiveRowFilter) -
             elif executed_value is None:
                 yield f"{_describe_key(key)} is stored, but re-execution does not produce it"
             else:
-                yield f"{_describe_key(key)} {_describe_difference(key, claimed_value, executed_value)}"
+                difference = _describe_difference(key, claimed_value, executed_value)
+                yield f"{_describe_key(key)} {difference}"
 
 
 def _describe_key(key: bytes) -> str:
+    """Describe a database key for an error message."""
     table, name = key[:1], key[1:]
     if table == schema.ACCOUNT:
         return f"account {name.hex()}"
     if table == schema.TAKEN:
-        return f"the used id {name[20:].hex()} of account {name[:20].hex()}"
+        account_id, used_id = name[:20], name[20:]
+        return f"the used id {used_id.hex()} of account {account_id.hex()}"
     if table == schema.REJECTED:
         return f"the rejected transaction {name.hex()}"
     if table == schema.CONSUMED and len(name) == 16:
         start_ms, number = schema.unpack_window_row(name)
         return f"row {number} of the expiry window at {start_ms} ms"
-    kind, slash, rest = name.partition(b"/")
+    kind, slash, record_id = name.partition(b"/")
     if kind.replace(b"-", b"").isalpha():
-        return f"the record {(kind + slash).decode()}{rest.hex()}"
+        return f"the record {(kind + slash).decode()}{record_id.hex()}"
     return f"the record {name.hex()}"
 
 

@@ -86,32 +86,33 @@ class ChainVerifier:
     def run(self, heights: range, progress: Progress) -> None:
         """Verify the blocks in `heights`, which ends at the last final block."""
         last_height = heights.stop - 1
+        stage = "merkle" if self.merkle else "headers"
         self._start_at_genesis()
         for height in heights:
             self._verify_block(height)
             if height % _PROGRESS_BLOCKS == 0:
-                progress("merkle" if self.merkle else "headers", height, last_height)
+                progress(stage, height, last_height)
         for height, record in self._awaiting_certificate:
             self._report_block_error(
                 height,
                 f"its certificate is for height {record.certificate.height}, above the last final "
                 "block",
             )
-        progress("merkle" if self.merkle else "headers", last_height, last_height)
+        progress(stage, last_height, last_height)
 
     def _start_at_genesis(self) -> None:
         self._time_ms = self.genesis.created_ms
         genesis_ledger = Ledger(self.genesis, MemoryStore())
         self.link = genesis_ledger.link
-        if self._read_stored_link(0) != self.link:
+        if self._read_stored_hash(0) != self.link:
             key = schema.height_key(schema.LINK, 0)
             self.findings.add(Depth.HEADERS, key, "does not match the genesis block hash", 0)
         self.state_root = genesis_ledger.state.root
         self._history.append(tree_leaf(self.link))
         if self.boundary is not None:
-            self._start_at_horizon(self.boundary)
+            self._start_at_boundary(self.boundary)
 
-    def _start_at_horizon(self, boundary: PruningBoundary) -> None:
+    def _start_at_boundary(self, boundary: PruningBoundary) -> None:
         """Start at the pruning boundary, after verifying each validator set change from genesis."""
         for epoch in range(1, boundary.epoch + 1):
             self._verify_validator_set(epoch, None)
@@ -125,7 +126,7 @@ class ChainVerifier:
                 Depth.HEADERS, schema.HORIZON, "its history tree peaks do not match its height"
             )
 
-    def _read_stored_link(self, height: int) -> bytes:
+    def _read_stored_hash(self, height: int) -> bytes:
         """Return the stored block hash for `height`, or zeros if it is missing. The row checks
         report a missing hash separately.
         """
@@ -141,29 +142,29 @@ class ChainVerifier:
     # Headers and certificates
 
     def _verify_block(self, height: int) -> None:
-        stored_link = self._read_stored_link(height)
+        stored_hash = self._read_stored_hash(height)
         try:
             record = read_block(self.store, height)
         except Damaged:
             # Depth 1 has reported this block. Check the next one against the stored block hash.
-            self._advance(stored_link)
+            self._advance(stored_hash)
             return
         self.blocks += 1
-        link = compute_link(record.header, record.result)
+        block_hash = compute_link(record.header, record.result)
         for message in self._find_header_errors(record):
             self._report_block_error(height, message)
-        if link != stored_link:
+        if block_hash != stored_hash:
             key = schema.height_key(schema.LINK, height)
             self.findings.add(
                 Depth.HEADERS, key, "does not match the hash of the stored block", height
             )
-        self._verify_certificates(height, link, record)
+        self._verify_certificates(height, block_hash, record)
         if self.merkle:
             self._verify_contents(height, record)
         self._verify_epoch_end(height, record)
         self.state_root = record.result.state_root
         self._time_ms = record.header.time_ms
-        self._advance(link)
+        self._advance(block_hash)
 
     def _advance(self, link: bytes) -> None:
         self.link = link
@@ -182,7 +183,7 @@ class ChainVerifier:
         )
         return [message for is_valid, message in checks if not is_valid]
 
-    def _verify_certificates(self, height: int, link: bytes, record: BlockRecord) -> None:
+    def _verify_certificates(self, height: int, block_hash: bytes, record: BlockRecord) -> None:
         """Verify every stored quorum certificate for this block. Earlier blocks that have no
         certificate of their own may each store one for it.
 
@@ -200,23 +201,23 @@ class ChainVerifier:
         else:
             self._awaiting_certificate.append((height, record))
         covered_blocks = [
-            (block_height, pending)
-            for block_height, pending in self._awaiting_certificate
-            if pending.certificate.height == height
+            (block_height, block)
+            for block_height, block in self._awaiting_certificate
+            if block.certificate.height == height
         ]
         self._awaiting_certificate = [
-            pending
-            for pending in self._awaiting_certificate
-            if pending[1].certificate.height != height
+            (block_height, block)
+            for block_height, block in self._awaiting_certificate
+            if block.certificate.height != height
         ]
-        errors_by_certificate: dict[Certificate, str | None] = {}
-        for block_height, pending in covered_blocks:
-            attached = pending.certificate
-            if attached not in errors_by_certificate:
-                errors_by_certificate[attached] = self._find_certificate_error(
-                    attached, link, record
+        errors: dict[Certificate, str | None] = {}
+        for block_height, block in covered_blocks:
+            stored_certificate = block.certificate
+            if stored_certificate not in errors:
+                errors[stored_certificate] = self._find_certificate_error(
+                    stored_certificate, block_hash, record
                 )
-            if (error := errors_by_certificate[attached]) is not None:
+            if (error := errors[stored_certificate]) is not None:
                 self._report_block_error(block_height, error)
 
     def _find_certificate_error(
@@ -249,10 +250,10 @@ class ChainVerifier:
         key = schema.height_key(schema.EPOCH, epoch)
         height = None if closing_block is None else closing_block.header.height
         try:
-            stored = read(self.store, key)
-            if stored is None:
+            row = read(self.store, key)
+            if row is None:
                 raise Damaged("is missing")
-            step = EPOCH_STEP.decode(stored)
+            step = EPOCH_STEP.decode(row)
             if closing_block is not None and step != _build_epoch_step(closing_block, step.members):
                 raise Damaged(f"does not match block {height}")
             self.epochs.apply_epoch_step(step)
@@ -269,15 +270,14 @@ class ChainVerifier:
             self._report_block_error(
                 height, "its transactions do not match its transaction root", Depth.MERKLE
             )
-        if (
-            merkle_root([tree_leaf(encoded_outcome) for encoded_outcome in outcomes])
-            != record.result.receipts_root
-        ):
+        outcome_leaves = [tree_leaf(encoded) for encoded in outcomes]
+        if merkle_root(outcome_leaves) != record.result.receipts_root:
             self._report_block_error(
                 height, "its outcomes do not match its receipts root", Depth.MERKLE
             )
         with suppress(Refused):  # a malformed outcome is reported below
-            if (ended := get_ended_payments(record)) and not matches_ended_outcomes(ended, record):
+            ended_payments = get_ended_payments(record)
+            if ended_payments and not matches_ended_outcomes(ended_payments, record):
                 self._report_block_error(
                     height, "its ended payments do not match its outcomes", Depth.MERKLE
                 )
@@ -334,42 +334,43 @@ class ChainVerifier:
         try:
             row = read(self.store, key)
         except Damaged as error:
-            return self.findings.add(Depth.MERKLE, key, str(error), height)
+            self.findings.add(Depth.MERKLE, key, str(error), height)
+            return
         if row is None:
-            return self.findings.add(
-                Depth.MERKLE, key, f"transaction {index} has no index row", height
-            )
-        position = (
-            schema.unpack_position(row, len(digest)) if len(row) == len(digest) + 20 else (0, 0, 0)
-        )
+            self.findings.add(Depth.MERKLE, key, f"transaction {index} has no index row", height)
+            return
+        row_height = row_index = row_time_ms = 0
+        if len(row) == len(digest) + 20:  # the digest, then a packed position
+            row_height, row_index, row_time_ms = schema.unpack_position(row, len(digest))
         reusable_ms = time_ms + id_reservation_ms(self.genesis.parameters)
-        if uses_id and position[0] > height and position[2] > reusable_ms:
-            return None  # a later block reused the id, and the row is checked there
-        self.used_id_count += uses_id
-        self.rejected += not uses_id
-        if (row[: len(digest)], position[:2]) != (digest, (height, index)) or (
-            uses_id and position[2] != time_ms
-        ):
+        if uses_id and row_height > height and row_time_ms > reusable_ms:
+            return  # a later block reused the id, and the row is checked there
+        if uses_id:
+            self.used_id_count += 1
+        else:
+            self.rejected += 1
+        is_same_transaction = row.startswith(digest) and (row_height, row_index) == (height, index)
+        if not is_same_transaction or (uses_id and row_time_ms != time_ms):
             self.findings.add(
                 Depth.MERKLE, key, f"does not match the position of transaction {index}", height
             )
-        return None
 
     def _verify_ended_index(self, record: BlockRecord, index: int, outcome: Outcome) -> None:
         """Verify the index entry that points to the final outcome of a payment that was held for
         manual review.
         """
-        height, key = record.header.height, schema.ENDED + outcome.digest
+        height = record.header.height
+        key = schema.ENDED + outcome.digest
         self.ended_count += 1
         try:
             row = read(self.store, key)
         except Damaged as error:
-            return self.findings.add(Depth.MERKLE, key, str(error), height)
+            self.findings.add(Depth.MERKLE, key, str(error), height)
+            return
         if row != schema.pack_position(height, index, record.header.time_ms):
             self.findings.add(
                 Depth.MERKLE, key, f"does not match the position of outcome {index}", height
             )
-        return None
 
 
 def _build_epoch_step(closing_block: BlockRecord, members: EpochMembers) -> EpochStep:

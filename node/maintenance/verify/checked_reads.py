@@ -103,17 +103,18 @@ def find_last_final_block(store: Store, first_height: int = 1) -> tuple[int, byt
     scanning up to the first gap.
     """
     try:
-        height, link = decode_final_row(read(store, schema.FINAL))
+        height, block_hash = decode_final_row(read(store, schema.FINAL))
         if _has_row(store, schema.height_key(schema.LINK, height)):
-            return height, link, None
+            return height, block_hash, None
         problem = f"refers to block {height}, which has no stored block hash"
     except Damaged as error:
         problem = str(error)
     height = find_highest_height(store, first_height - 1)
     try:
-        return height, read(store, schema.height_key(schema.LINK, height)) or b"", problem
+        block_hash = read(store, schema.height_key(schema.LINK, height)) or b""
     except Damaged:
-        return height, b"", problem
+        block_hash = b""
+    return height, block_hash, problem
 
 
 def find_lowest_height(store: Store) -> int:
@@ -132,7 +133,8 @@ def find_highest_height(store: Store, height: int) -> int:
 
     After `UNREADABLE_HEIGHTS_MAX` unreadable heights in a row, returns the last readable one.
     """
-    last_readable, current_height = height, height
+    last_readable = current_height = height
+    # `exists` is None for a height whose rows are unreadable.
     while (exists := _block_exists(store, current_height + 1)) is not False:
         current_height += 1
         if exists:
@@ -149,13 +151,14 @@ def _block_exists(store: Store, height: int) -> bool | None:
     unreadable, the failed checksum may or may not hide a row.
     """
     unreadable_count = 0
-    for table in (schema.LINK, schema.BLOCK):
+    tables = (schema.LINK, schema.BLOCK)
+    for table in tables:
         try:
             if read(store, schema.height_key(table, height)) is not None:
                 return True
         except Damaged:
             unreadable_count += 1
-    return None if unreadable_count == 2 else False
+    return None if unreadable_count == len(tables) else False
 
 
 def _has_row(store: Store, key: bytes) -> bool:

@@ -199,10 +199,10 @@ def compare(
     ledger_b: ComparedLedger,
     genesis: Genesis,
     progress: Progress = ignore_progress,
-    scratch: Callable[[], WritableStore] = MemoryStore,
+    open_scratch: Callable[[], WritableStore] = MemoryStore,
 ) -> Difference:
-    """Find where ledgers `ledger_a` and `ledger_b` diverge, without modifying either. `scratch`
-    opens an empty database for re-execution.
+    """Find where ledgers `ledger_a` and `ledger_b` diverge, without modifying either.
+    `open_scratch` opens an empty database for re-execution.
     """
     common_height = min(ledger_a.height, ledger_b.height)
     low = max(ledger_a.first, ledger_b.first) - 1
@@ -228,36 +228,28 @@ def compare(
             low = middle
         else:
             high = middle
-    return _diagnose_divergence(ledger_a, ledger_b, high, genesis, progress, scratch)
+    return _diagnose_divergence(ledger_a, ledger_b, high, genesis, progress, open_scratch)
 
 
 def _compare_same_chain(
     ledger_a: ComparedLedger, ledger_b: ComparedLedger, common_height: int
 ) -> Difference:
-    height_note = (
-        ""
-        if ledger_a.height == ledger_b.height
-        else f"; A has {ledger_a.height} blocks and B {ledger_b.height}"
-    )
-    if (
-        ledger_a.store is not None
-        and ledger_b.store is not None
-        and ledger_a.height == ledger_b.height
-    ):
-        keys = _find_differing_rows(
-            ledger_a.store,
-            ledger_b.store,
-            DERIVED_TABLES if ledger_a.first == ledger_b.first == 1 else STATE_TABLES,
-        )
-        if keys:
+    """Compare the stored rows of two ledgers whose block hashes agree."""
+    has_same_height = ledger_a.height == ledger_b.height
+    if ledger_a.store is not None and ledger_b.store is not None and has_same_height:
+        tables = DERIVED_TABLES if ledger_a.first == ledger_b.first == 1 else STATE_TABLES
+        differing_rows = _find_differing_rows(ledger_a.store, ledger_b.store, tables)
+        if differing_rows:
+            first_key, _, _ = differing_rows[0]
             message = (
-                f"the same chain of {common_height} blocks, but the stored rows differ, starting at "
-                f"{_format_key(keys[0][0])}"
+                f"the same chain of {common_height} blocks, but the stored rows differ, "
+                f"starting at {_format_key(first_key)}"
             )
-            return Difference("rows", common_height, message, keys=keys)
-    return Difference(
-        "same", common_height, f"the same chain up to block {common_height}{height_note}"
-    )
+            return Difference("rows", common_height, message, keys=differing_rows)
+    message = f"the same chain up to block {common_height}"
+    if not has_same_height:
+        message += f"; A has {ledger_a.height} blocks and B {ledger_b.height}"
+    return Difference("same", common_height, message)
 
 
 def _find_differing_rows(
@@ -278,8 +270,9 @@ def _diagnose_divergence(
     height: int,
     genesis: Genesis,
     progress: Progress,
-    scratch: Callable[[], WritableStore],
+    open_scratch: Callable[[], WritableStore],
 ) -> Difference:
+    """Explain how the two blocks at `height` differ: in their order or in their results."""
     block_a = ledger_a.block(height)
     block_b = ledger_b.block(height)
     block_a, block_b = (
@@ -304,7 +297,7 @@ def _diagnose_divergence(
     first_index = _first_differing_index(block_a.outcomes, block_b.outcomes)
     difference = Difference("result", height, "", result_fields, first_index, evidence=evidence)
     local_layer = _reexecute_block(
-        ledger_a, ledger_b, height, block_a, block_b, genesis, progress, scratch
+        ledger_a, ledger_b, height, block_a, block_b, genesis, progress, open_scratch
     )
     if local_layer is not None:
         _add_execution_result(difference, local_layer, ledger_a, ledger_b, block_a, block_b)
@@ -345,29 +338,24 @@ def _reexecute_block(
     block_b: ComparedBlock,
     genesis: Genesis,
     progress: Progress,
-    scratch: Callable[[], WritableStore],
+    open_scratch: Callable[[], WritableStore],
 ) -> Layer | None:
     """Re-execute the block with this release. Return None if neither side has all blocks up to
     it.
     """
-    source = next(
-        (
-            store
-            for store in (ledger_a.store, ledger_b.store)
-            if store and first_complete_height(store) == 1
-        ),
-        None,
-    )
+    stores = (ledger_a.store, ledger_b.store)
+    complete_stores = (store for store in stores if store and first_complete_height(store) == 1)
+    source = next(complete_stores, None)
     bodies = block_a.bodies if block_a.bodies is not None else block_b.bodies
     if source is None or bodies is None:
         return None
-    scratch_store = scratch()
+    scratch_store = open_scratch()
     try:
         ledger = Replay(source, genesis, scratch_store, Findings()).run(height - 1, progress)
         if ledger.height != height - 1:
             return None
-        check = BodyChecker(genesis).check
-        checked_bodies = [body for raw in bodies if isinstance(body := check(raw), CheckedBody)]
+        results = map(BodyChecker(genesis).check, bodies)
+        checked_bodies = [result for result in results if isinstance(result, CheckedBody)]
         header = block_a.header
         return ledger.execute(ledger.link, header.time_ms, NodeId(header.proposer), checked_bodies)
     except (InvariantError, Refused):
@@ -387,13 +375,12 @@ def _add_execution_result(
     """Record which of the two compared ledgers agrees with this process's re-execution of the
     block, and which state keys differ between them.
     """
-    difference.agreeing_side = (
-        "A"
-        if local_layer.result == block_a.result
-        else "B"
-        if local_layer.result == block_b.result
-        else ""
-    )
+    if local_layer.result == block_a.result:
+        difference.agreeing_side = "A"
+    elif local_layer.result == block_b.result:
+        difference.agreeing_side = "B"
+    else:
+        difference.agreeing_side = ""
     if difference.transaction is None:
         local_outcomes = tuple(local_layer.changes.outcomes)
         first_indexes = [
@@ -427,12 +414,12 @@ def _describe_difference(difference: Difference) -> str:
     if difference.transaction is not None:
         parts.append(f"transaction {difference.transaction} is the first with a different outcome")
     if difference.keys:
-        parts.append(f"{_format_key(difference.keys[0][0])} is the first key that differs")
-    parts.append(
-        f"this release's own execution agrees with {difference.agreeing_side}"
-        if difference.agreeing_side
-        else "this release's own execution agrees with neither side or was not possible"
-    )
+        first_key, _, _ = difference.keys[0]
+        parts.append(f"{_format_key(first_key)} is the first key that differs")
+    if difference.agreeing_side:
+        parts.append(f"this release's own execution agrees with {difference.agreeing_side}")
+    else:
+        parts.append("this release's own execution agrees with neither side or was not possible")
     return "; ".join(parts)
 
 

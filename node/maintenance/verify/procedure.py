@@ -58,27 +58,30 @@ def verify(
     except Damaged as error:
         findings.add(Depth.RECORDS, schema.HORIZON, str(error))
         # Without the pruning boundary, the first block's parent is unknown.
-        boundary, first_height, depth = None, find_lowest_height(store), Depth.RECORDS
-    height, link, final_error = find_last_final_block(store, first_height)
+        boundary = None
+        first_height = find_lowest_height(store)
+        depth = Depth.RECORDS
+    height, block_hash, final_error = find_last_final_block(store, first_height)
     if final_error is not None:
         findings.add(Depth.RECORDS, schema.FINAL, final_error)
     full_blocks_from = _find_first_full_height(store, depth, height, findings)
     heights = range(first_height, height + 1)
     counts = check_rows(store, genesis.engine, heights, findings, progress)
     chain_verifier = ChainVerifier(
-        store, genesis, Epochs(genesis, check_vote), findings, depth >= Depth.MERKLE
+        store, genesis, Epochs(genesis, check_vote), findings, merkle=depth >= Depth.MERKLE
     )
-    chain_verifier.whole_from, chain_verifier.boundary = full_blocks_from, boundary
-    root = b""
+    chain_verifier.whole_from = full_blocks_from
+    chain_verifier.boundary = boundary
+    state_root = b""
     if depth >= Depth.HEADERS:
         chain_verifier.run(heights, progress)
-        if not findings.found and chain_verifier.link != link:
+        if not findings.found and chain_verifier.link != block_hash:
             findings.add(
                 Depth.HEADERS, schema.FINAL, "does not match the hash of the last block", height
             )
     if depth >= Depth.MERKLE:
         progress("state", 0, 0)
-        root = check_state(store, height, chain_verifier.state_root, findings)
+        state_root = check_state(store, height, chain_verifier.state_root, findings)
         if chain_verifier.blocks == len(heights):
             _check_row_count(schema.TAKEN, chain_verifier.used_id_count, counts.by_table, findings)
             _check_row_count(schema.REJECTED, chain_verifier.rejected, counts.by_table, findings)
@@ -89,8 +92,8 @@ def verify(
     return Report(
         depth,
         height,
-        link,
-        root,
+        block_hash,
+        state_root,
         counts.rows,
         chain_verifier.blocks,
         chain_verifier.transactions,
@@ -108,22 +111,19 @@ def _find_first_full_height(store: Store, depth: Depth, height: int, findings: F
     one finding. Raises `OperationalError` if re-execution from genesis is requested but the early
     blocks are unavailable.
     """
+    problem = None
     try:
         first_height = first_complete_height(store)
-        problem = (
-            f"refers to block {first_height}, above the last final block"
-            if first_height > height + 1
-            else None
-        )
+        if first_height > height + 1:
+            problem = f"refers to block {first_height}, above the last final block"
     except (OperationalError, Refused) as error:
-        first_height, problem = height + 1, str(error)
+        problem = str(error)
     if problem is not None:
         findings.add(Depth.RECORDS, schema.COMPLETE_FROM, problem)
         first_height = height + 1
     if depth >= Depth.EXECUTE and first_height > 1:
-        reason = (
-            problem
-            or "this ledger was pruned or joined from a snapshot, and has no full blocks below "
+        reason = problem or (
+            "this ledger was pruned or joined from a snapshot, and has no full blocks below "
             f"{first_height}"
         )
         raise OperationalError(
@@ -151,9 +151,9 @@ def _verify_by_reexecution(
     height: int,
     findings: Findings,
     progress: Progress,
-    scratch: Callable[[], WritableStore],
+    open_scratch: Callable[[], WritableStore],
 ) -> None:
-    scratch_store = scratch()
+    scratch_store = open_scratch()
     try:
         ledger = Replay(store, genesis, scratch_store, findings).run(height, progress)
         if ledger.height == height:

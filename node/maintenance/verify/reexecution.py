@@ -55,7 +55,7 @@ class Replay:
         resulting ledger.
         """
         ledger = Ledger(self.genesis, self.scratch)
-        check = BodyChecker(self.genesis).check
+        check_body = BodyChecker(self.genesis).check
         for block_height in range(1, height + 1):
             try:
                 record = read_block(self.source, block_height)
@@ -64,7 +64,7 @@ class Replay:
                     block_height, "execution cannot continue past this block", diverged=False
                 )
                 break
-            bodies = [check(raw) for raw in record.bodies]
+            bodies = [check_body(raw) for raw in record.bodies]
             try:
                 layer = reexecute(ledger, record, bodies)
             except NotReproduced as error:
@@ -116,7 +116,8 @@ def reexecute(ledger: Ledger, record: BlockRecord, bodies: Sequence[object]) -> 
     except (InvariantError, Refused) as error:
         raise NotReproduced(f"failed to execute: {error}", diverged=True) from None
     if layer.header != header or layer.result != record.result:
-        raise NotReproduced(describe_difference(layer, record), diverged=layer.header == header)
+        has_same_header = layer.header == header
+        raise NotReproduced(describe_difference(layer, record), diverged=has_same_header)
     return layer
 
 
@@ -126,9 +127,8 @@ def describe_difference(layer: Layer, record: BlockRecord) -> str:
     for name in ("version", "chain", "lane", "epoch", "height", "history_root", "tx_root"):
         if getattr(computed_header, name) != getattr(record.header, name):
             return f"its header's {name} does not match its contents"
-    for index, (computed, stored) in enumerate(
-        zip(layer.changes.outcomes, record.outcomes, strict=False)
-    ):
+    outcome_pairs = zip(layer.changes.outcomes, record.outcomes, strict=False)
+    for index, (computed, stored) in enumerate(outcome_pairs):
         if computed != stored:
             outcome = OUTCOME.decode(computed)
             return f"re-execution differs from transaction {index} on ({outcome.digest.hex()})"

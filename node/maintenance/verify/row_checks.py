@@ -105,11 +105,14 @@ _RECORD_CODECS = (
 
 
 def _check_meta_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
+    """Return what is wrong with a metadata row, or None. Decoding errors propagate."""
     match key:
         case schema.FINAL:
             decode_final_row(value)
+        case schema.ENGINE if engine == "pbft":
+            PBFT_RECORD.decode(value)
         case schema.ENGINE:
-            (PBFT_RECORD if engine == "pbft" else RAFT_RECORD).decode(value)
+            RAFT_RECORD.decode(value)
         case schema.GUARD:
             GUARD_RECORD.decode(value)
         case schema.PEER_STATEMENTS:
@@ -137,6 +140,7 @@ def _check_account_row(key: bytes, value: bytes, engine: EngineName) -> RowError
 
 
 def _check_record_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
+    """Decode a state record with the codec for its key, which raises if it is malformed."""
     record_key = key[1:]
     if record_key == MEMBERS_KEY:
         MEMBERSHIP.decode(value)
@@ -281,13 +285,15 @@ def check_rows(
     """
     counts = RowCounts()
     for table in sorted({*_CHECKS, *_iter_unknown_tables(store)}):
-        last_key, row_count = table, 0
+        last_key = table
+        row_count = 0
         try:
             for key, value in store.scan(table):
                 row_error = find_row_error(key, value, engine)
                 if row_error is not None:
                     findings.add(Depth.RECORDS, key, row_error, parse_height_from_key(key))
-                last_key, row_count = key, row_count + 1
+                last_key = key
+                row_count += 1
                 if row_count % _PROGRESS_ROWS == 0:
                     progress("records", counts.rows + row_count, 0)
         except OperationalError as error:
@@ -299,11 +305,10 @@ def check_rows(
             )
         counts.by_table[table] = row_count
         counts.rows += row_count
-    for table, extra_rows in (
-        (schema.BLOCK, 0),
-        (schema.LINK, 1),
-    ):  # the genesis hash is never pruned
-        if counts.by_table[table] != len(heights) + extra_rows:
+    # There is one more hash than blocks, because the genesis hash is never pruned.
+    expected_counts = {schema.BLOCK: len(heights), schema.LINK: len(heights) + 1}
+    for table, expected_count in expected_counts.items():
+        if counts.by_table[table] != expected_count:
             _check_heights_complete(store, table, heights, findings)
     progress("records", counts.rows, counts.rows)
     return counts

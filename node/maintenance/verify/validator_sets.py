@@ -39,10 +39,12 @@ class Epochs:
         """Verify an epoch change and add the new validator set. Raises `Refused` unless the
         previous epoch's validators are known and certified the change.
         """
-        header, certificate = step.header, step.certificate
+        header = step.header
+        certificate = step.certificate
+        block_hash = compute_link(header, step.result)
         if (
-            (certificate.height, certificate.link)
-            != (header.height, compute_link(header, step.result))
+            certificate.height != header.height
+            or certificate.link != block_hash
             or certificate.epoch != header.epoch
             or step.members.epoch != header.epoch + 1
             or not certificate.commits

@@ -34,9 +34,11 @@ def check_windows(store: Store, row_count: int, findings: Findings) -> None:
     checked_rows = 0
     try:
         start_ms, pruned_count = first_stored_window_row(store)
-        oldest_key = window_key(start_ms + (pruned_count > 0))
+        # Skip the oldest window if it is partly pruned.
+        oldest_key = window_key(start_ms + 1 if pruned_count > 0 else start_ms)
         for key, value in store.scan(_RECORDS):
-            if len(key) == len(_RECORDS) + 8 and key[1:] >= oldest_key:
+            is_window_key = len(key) == len(_RECORDS) + 8  # the prefix, then the start time
+            if is_window_key and key[1:] >= oldest_key:
                 checked_rows += _check_window(store, key, value, findings)
     except OperationalError:
         return  # reported by the full scan
@@ -51,7 +53,8 @@ def _check_window(store: Store, key: bytes, value: bytes, findings: Findings) ->
     """
     try:
         record = decode_window_record(value)
-        entries = _read_window_entries(store, int.from_bytes(key[-8:], "big"), record.count)
+        start_ms = int.from_bytes(key[-8:], "big")
+        entries = _read_window_entries(store, start_ms, record.count)
     except (Damaged, Refused) as error:
         findings.add(Depth.MERKLE, key, error.detail if isinstance(error, Refused) else str(error))
         return 0
