@@ -73,7 +73,9 @@ def load_settings(
         ConfigError: The file is unreadable or invalid. The error lists every problem.
     """
     reader = _SettingsReader(settings_type, path.parent, expected or {}, empty_paths)
-    settings: T = reader.read_table(settings_type, normalize(_read_document(path)), "", fixed or {})
+    document = normalize(_read_document(path))
+    settings: T = reader.read_table(settings_type, document, header="", fixed=fixed or {})
+    # Skip validation errors that mention a setting that is already reported as invalid.
     errors = reader.errors + [
         error
         for error in validate(settings)
@@ -138,25 +140,25 @@ class _SettingsReader:
         }
         for name in document:
             if name not in fields_by_name:
-                self.errors.append(
-                    f"{prefix}{name}: {self._explain_unknown_setting(name, header, list(fields_by_name))}"
-                )
+                explanation = self._explain_unknown_setting(name, header, list(fields_by_name))
+                self.errors.append(f"{prefix}{name}: {explanation}")
         values = dict(fixed)
         for name, setting in fields_by_name.items():
-            required = setting.default is MISSING and setting.default_factory is MISSING
+            is_required = setting.default is MISSING and setting.default_factory is MISSING
             value = None
             if name in document:
                 value = self._read_value(
                     _strip_optional(hints[name]), document[name], prefix + name
                 )
-            elif required:
+            elif is_required:
                 self.errors.append(f"{prefix}{name}: is missing")
             if value is not None:
                 values[name] = value
                 continue
-            if required or name in document:
+            if is_required or name in document:
                 self.invalid_names.add(name)
-            if required:
+            if is_required:
+                # Use an empty placeholder, so that the other settings can still be validated.
                 empty_type = Path if hints[name] == KeySource else hints[name]
                 values[name] = (get_origin(empty_type) or empty_type)()
             elif isinstance(setting.default, Path):
@@ -167,13 +169,14 @@ class _SettingsReader:
         """Convert one setting, or record an error and return None."""
         if is_dataclass(hint):
             if isinstance(value, dict):
-                return self.read_table(hint, value, name, {})
+                return self.read_table(hint, value, name, fixed={})
             error = f"expected a [{name}] table"
-        elif get_origin(hint) is tuple and is_dataclass(row_type := get_args(hint)[0]):
+        elif get_origin(hint) is tuple and is_dataclass(get_args(hint)[0]):
+            row_type = get_args(hint)[0]
             if isinstance(value, list) and all(isinstance(item, dict) for item in value):
                 error_count = len(self.errors)
                 rows = [
-                    self.read_table(row_type, row, f"{name}[{index}]", {})
+                    self.read_table(row_type, row, f"{name}[{index}]", fixed={})
                     for index, row in enumerate(value)
                 ]
                 return tuple(rows) if len(self.errors) == error_count else None
@@ -219,16 +222,16 @@ class _SettingsReader:
             table, is_array, _ = header.partition("[")
             table_header = f"[[{table}]]" if is_array else f"[{table}]"
             return (
-                f"is a top-level setting, but it appears inside {table_header}: move it above the first "
-                "table header"
+                f"is a top-level setting, but it appears inside {table_header}: move it above the "
+                "first table header"
             )
         for table, hint in get_type_hints(self.root).items():
             if is_dataclass(hint) and name in _field_names(hint):
                 return f"belongs in the [{table}] table"
-        suggestions = get_close_matches(name.lower(), known_names, 1)
-        return "unknown setting" + "".join(
-            f" (did you mean {suggestion!r}?)" for suggestion in suggestions
-        )
+        suggestions = get_close_matches(name.lower(), known_names, n=1)
+        if suggestions:
+            return f"unknown setting (did you mean {suggestions[0]!r}?)"
+        return "unknown setting"
 
 
 def _convert(hint: Any, value: object) -> object:

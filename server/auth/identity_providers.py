@@ -122,8 +122,8 @@ def load_issuers(path: Path) -> tuple[IdentityProviderConfig, ...]:
 def _parse_provider(
     entry: Mapping[str, object], folder: Path, context: str
 ) -> IdentityProviderConfig:
-    if unknown := set(entry) - _FIELDS:
-        raise ValueError(f"{context}: unknown field {min(unknown)}")
+    if unknown_fields := set(entry) - _FIELDS:
+        raise ValueError(f"{context}: unknown field {min(unknown_fields)}")
     name = _require_string(entry, "name", context)
     if not name.isprintable() or len(name) > 64:
         raise ValueError(f"{context}: name must be 1 to 64 printable characters")
@@ -137,28 +137,27 @@ def _parse_provider(
     participant = _parse_participant(entry.get("participant"), context)
     if participant is not None and Scope.READ_ACCOUNTS in scopes:
         raise ValueError(
-            f'{context}: read:accounts requires participant = "{ANY_PARTICIPANT}", because an account id '
-            "does not identify its bank and this provider could grant access to other banks' "
-            "accounts"
+            f'{context}: read:accounts requires participant = "{ANY_PARTICIPANT}", because an '
+            "account id does not identify its bank and this provider could grant access to other "
+            "banks' accounts"
         )
-    login_table = entry.get("people")
+    url = _require_string(entry, "url", context)
+    permissions = ProviderPermissions(parse_known_scopes(scopes), participant)
+    authority = _parse_file_path(entry, "authority", folder, context)
+    certificates = _parse_file_path(entry, "certificates", folder, context)
+    login = None
+    if (login_table := entry.get("people")) is not None:
+        login = _parse_login_settings(login_table, folder, f"{context}: people")
+    audience = _require_string(entry, "audience", context) if "audience" in entry else ""
+    scope_claims = _parse_string_list(
+        entry.get("scope_claims", list(SCOPE_CLAIMS)), f"{context}: scope_claims"
+    )
+    fixed_keys = _parse_fixed_keys(entry, context) if "keys" in entry else ""
     provider = IdentityProviderConfig(
-        name,
-        _require_string(entry, "url", context),
-        ProviderPermissions(parse_known_scopes(scopes), participant),
-        _parse_file_path(entry, "authority", folder, context),
-        _parse_file_path(entry, "certificates", folder, context),
-        None
-        if login_table is None
-        else _parse_login_settings(login_table, folder, f"{context}: people"),
-        _require_string(entry, "audience", context) if "audience" in entry else "",
-        _parse_string_list(
-            entry.get("scope_claims", list(SCOPE_CLAIMS)), f"{context}: scope_claims"
-        ),
-        _parse_fixed_keys(entry, context) if "keys" in entry else "",
+        name, url, permissions, authority, certificates, login, audience, scope_claims, fixed_keys
     )
     try:
-        provider.client()
+        provider.client()  # creating a client validates the settings
     except OperationalError as error:
         raise ValueError(f"{context}: {error}") from None
     return provider
@@ -189,16 +188,15 @@ def _parse_participant(value: object, context: str) -> ParticipantId | None:
 def _parse_login_settings(table: object, folder: Path, context: str) -> LoginSettings:
     if not isinstance(table, dict):
         raise ValueError(f"{context}: must be an [issuer.people] table")
-    if unknown := set(table) - _LOGIN_FIELDS:
-        raise ValueError(f"{context}: unknown field {min(unknown)}")
-    secret = _parse_file_path(table, "secret", folder, context)
-    if secret is None:
+    if unknown_fields := set(table) - _LOGIN_FIELDS:
+        raise ValueError(f"{context}: unknown field {min(unknown_fields)}")
+    secret_path = _parse_file_path(table, "secret", folder, context)
+    if secret_path is None:
         raise ValueError(
             f"{context}: secret is missing; set it to the file that contains the client secret"
         )
-    acr, amr = (
-        _parse_string_set(table.get(name, []), f"{context}: {name}") for name in ("acr", "amr")
-    )
+    acr = _parse_string_set(table.get("acr", []), f"{context}: acr")
+    amr = _parse_string_set(table.get("amr", []), f"{context}: amr")
     if not acr and not amr:
         raise ValueError(
             f"{context}: set acr or amr to the values that prove a second factor, such as amr = "
@@ -206,7 +204,7 @@ def _parse_login_settings(table: object, folder: Path, context: str) -> LoginSet
         )
     requested_scopes = _require_string(table, "scope", context).split() if "scope" in table else []
     scope = " ".join(dict.fromkeys(["openid", *requested_scopes]))
-    return LoginSettings(_require_string(table, "client", context), secret, acr, amr, scope)
+    return LoginSettings(_require_string(table, "client", context), secret_path, acr, amr, scope)
 
 
 def _require_string(entry: Mapping[str, object], field: str, context: str) -> str:

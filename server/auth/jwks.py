@@ -127,9 +127,8 @@ def _allowed_algorithms(entry: Mapping[str, object]) -> tuple[str, ...]:
     """
     key_type = entry.get("kty")
     curve = entry.get("crv")
-    algorithms = _ALGORITHMS_BY_KEY_TYPE.get(
-        (str(key_type), None if key_type == "RSA" else str(curve))
-    )
+    curve_name = None if key_type == "RSA" else str(curve)
+    algorithms = _ALGORITHMS_BY_KEY_TYPE.get((str(key_type), curve_name))
     if algorithms is None:
         raise _UnusableKey(f"has the unsupported type {key_type} {curve or ''}".rstrip())
     if entry.get("use", "sig") != "sig":

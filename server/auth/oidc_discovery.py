@@ -61,7 +61,9 @@ class ProviderKeyCache:
         reachable.
         """
         self._endpoints: ProviderEndpoints | None = None
-        self._cache_file, self._on_change, self._clock_s = cache_file, on_change, clock_s
+        self._cache_file = cache_file
+        self._on_change = on_change
+        self._clock_s = clock_s
         self._document = b""
         self._has_clock_skew = False
         self._last_refresh_s = float("-inf")
@@ -164,7 +166,7 @@ class ProviderKeyCache:
             outage_s = round(time.time() - self.unreachable_since_s)
             log.warning("issuer answers again", issuer=self.name, was_silent_s=outage_s)
             self.unreachable_since_s = None
-        if issuer is self.issuer:
+        if issuer is self.issuer:  # not reconfigured during the request
             self._endpoints = issuer.endpoints
         self._check_clock_skew()
         if document != self._document:
@@ -234,7 +236,8 @@ class IdentityProviders:
         `cache_folder` is the folder in which the providers' keys are cached.
         """
         self.by_url: dict[str, ProviderKeyCache] = {}
-        self._cache_folder, self._on_change = cache_folder, on_change
+        self._cache_folder = cache_folder
+        self._on_change = on_change
         self._outage_gauge = Gauge(
             "tallystick_issuer_silent_seconds",
             "Seconds for which an identity provider has been unreachable; 0 while it is reachable.",
@@ -250,17 +253,17 @@ class IdentityProviders:
 
     def replace_providers(self, configs: Iterable[IdentityProviderConfig]) -> None:
         """Replace the configured providers, keeping the cached keys of those that remain."""
-        previous = dict(self.by_url)
+        previous_caches = dict(self.by_url)
         self.by_url.clear()
         for config in configs:
-            cache = previous.pop(config.url, None)
+            cache = previous_caches.pop(config.url, None)
             if cache is None:
                 cache_file = self._cache_folder / f"{quote(config.name, safe='')}.json"
                 cache = ProviderKeyCache(config, cache_file, self._on_change)
             elif cache.entry != config:
                 cache.reconfigure(config)
             self.by_url[config.url] = cache
-        for removed_cache in previous.values():
+        for removed_cache in previous_caches.values():
             removed_cache.close()
         self._outage_gauge.clear()
         self._key_count_gauge.clear()

@@ -159,15 +159,15 @@ def verify_jws(token: str, keys: Mapping[str, IssuerKey]) -> bytes:
         raise _unauthenticated_error(
             "The token is corrupted or truncated. Check that you copied all of it."
         )
-    issuer_key, algorithm = _select_key(_decode_json_segment(_decode_base64url(parts[0])), keys)
-    if not _is_signature_valid(
-        token.rpartition(".")[0].encode(), _decode_base64url(parts[2]), issuer_key, algorithm
-    ):
+    header, payload, signature = parts
+    issuer_key, algorithm = _select_key(_decode_json_segment(_decode_base64url(header)), keys)
+    signing_input = f"{header}.{payload}".encode()
+    if not _is_signature_valid(signing_input, _decode_base64url(signature), issuer_key, algorithm):
         raise _unauthenticated_error(
             "The token's signature is invalid: it was modified or was not issued by this "
             "network's identity provider. Request a new token."
         )
-    return _decode_base64url(parts[1])
+    return _decode_base64url(payload)
 
 
 def verify_and_decode_claims(token: str, keys: Mapping[str, IssuerKey]) -> dict[str, object]:
@@ -290,7 +290,10 @@ class TokenVerifier:
         Use this only for a token from the server's own configuration, which may have expired.
         Returns None if the text is not a JWT with a subject.
         """
-        if not _TOKEN.fullmatch(token) or not _is_canonical(payload := token.split(".")[1]):
+        if not _TOKEN.fullmatch(token):
+            return None
+        _, payload, _ = token.split(".")
+        if not _is_canonical(payload):
             return None
         try:
             subject = _decode_json_segment(_decode_base64url(payload)).get("sub")
@@ -319,8 +322,11 @@ class TokenVerifier:
                 "The token is not valid yet according to this server's clock."
             )
         audience = claims.get("aud")
-        expected_audience = self._audience if issuer is None else issuer.audience or self._audience
-        if expected_audience not in (audience if isinstance(audience, list) else [audience]):
+        audiences = audience if isinstance(audience, list) else [audience]
+        expected_audience = self._audience
+        if issuer is not None and issuer.audience:
+            expected_audience = issuer.audience
+        if expected_audience not in audiences:
             raise _unauthenticated_error(
                 "The token is for another audience. The identity provider must include "
                 f"{expected_audience} in the aud claim (in Keycloak, add an audience mapper)."
@@ -363,9 +369,10 @@ def _restrict_to_provider(principal: Principal, issuer: KnownIssuer, issuer_url:
     scopes = principal.scopes & issuer.permissions.scopes
     if principal.accounts and Scope.READ_ACCOUNTS not in scopes:
         scopes -= {Scope.READ_OWN, Scope.READ_ALL}
+    _, _, subject = principal.name.partition(":")
     return replace(
         principal,
-        name=_principal_name(principal.name.partition(":")[2], issuer),
+        name=_principal_name(subject, issuer),
         scopes=scopes,
         participant=principal.participant if bank is None else bank,
         issuer=issuer_url,
@@ -399,10 +406,9 @@ def _principal_from_claims(
             "The token's participant claim must be a non-negative integer below 2**32."
         )
     account_claim = claims.get("accounts")
+    account_ids = [account_claim] if isinstance(account_claim, str) else account_claim
     try:
-        accounts = parse_readable_accounts(
-            [account_claim] if isinstance(account_claim, str) else account_claim, scopes
-        )
+        accounts = parse_readable_accounts(account_ids, scopes)
     except ValueError as error:
         raise _unauthenticated_error(f"The token {error}.") from None
     bank = None if participant is None else ParticipantId(participant)

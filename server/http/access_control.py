@@ -76,15 +76,9 @@ def load_principals(path: Path) -> tuple[CertifiedPrincipal, ...]:
 def _parse_certified_principal(
     entry: Mapping[str, object], folder: Path, context: str
 ) -> CertifiedPrincipal:
-    if unknown := set(entry) - {
-        "name",
-        "certificate",
-        "key_hash",
-        "scopes",
-        "participant",
-        "accounts",
-    }:
-        raise ValueError(f"{context}: unknown field {min(unknown)}")
+    known_fields = {"name", "certificate", "key_hash", "scopes", "participant", "accounts"}
+    if unknown_fields := set(entry) - known_fields:
+        raise ValueError(f"{context}: unknown field {min(unknown_fields)}")
     name = entry.get("name")
     scopes = entry.get("scopes")
     participant = entry.get("participant")
@@ -100,7 +94,8 @@ def _parse_certified_principal(
     key_hash = spki_hash(pem.encode())
     if str(entry.get("key_hash")).lower().removeprefix("0x") != key_hash.hex():
         raise ValueError(
-            f"{context}: key_hash does not match the certificate, whose key hash is {key_hash.hex()}"
+            f"{context}: key_hash does not match the certificate, "
+            f"whose key hash is {key_hash.hex()}"
         )
     bank = None if participant is None else ParticipantId(participant)
     try:
@@ -202,10 +197,10 @@ class AccessControl:
                     "configured to accept tokens.",
                 )
             return self._tokens.authenticate(token.strip(), _get_peer_certificate(request))
-        der = _get_peer_certificate(request)
-        principal = (
-            None if der is None else self._principals_by_key_hash.get(self._get_key_hash(der))
-        )
+        certificate_der = _get_peer_certificate(request)
+        principal = None
+        if certificate_der is not None:
+            principal = self._principals_by_key_hash.get(self._get_key_hash(certificate_der))
         if principal is None:
             raise Refused(
                 RejectReason.UNAUTHENTICATED,

@@ -110,6 +110,7 @@ class ClientLevels:
         key = (principal.name[: bounds.CLIENT_SUBJECT_LENGTH_MAX], level)
         last_seen = bank_clients.last_seen_ms
         if key not in last_seen and len(last_seen) == bounds.OUTDATED_CLIENTS_PER_BANK_MAX:
+            # The oldest entry is about to be evicted, so remember when it was last seen.
             bank_clients.evicted_ms = next(iter(last_seen.values()))
         last_seen.put(key, self._now_ms(), refresh=True)
 
@@ -124,30 +125,31 @@ class ClientLevels:
         if principal.accounts:
             raise Refused(RejectReason.FORBIDDEN, "This request requires a bank's own token.")
         if principal.participant is None:
-            sees_all = not principal.scopes.isdisjoint({Scope.READ_ALL, Scope.OPERATE})
-            visible = dict(self._banks) if sees_all else {}
+            can_see_all = not principal.scopes.isdisjoint({Scope.READ_ALL, Scope.OPERATE})
+            visible_banks = dict(self._banks) if can_see_all else {}
         elif principal.participant == governor_bank:
-            visible = dict(self._banks)
+            visible_banks = dict(self._banks)
         else:
-            own = self._banks.get(principal.participant)
-            visible = {} if own is None else {principal.participant: own}
+            own_clients = self._banks.get(principal.participant)
+            visible_banks = {} if own_clients is None else {principal.participant: own_clients}
         since_ms = max(self._started_ms, self._now_ms() - bounds.OUTDATED_CLIENT_AGE_MS_MAX)
-        ranked = [
+        # Interleave the banks by rank, so that no single bank can fill the response.
+        ranked_clients = [
             (rank, participant, key, seen_ms)
-            for participant, bank in visible.items()
+            for participant, bank in visible_banks.items()
             for rank, (key, seen_ms) in enumerate(reversed(bank.last_seen_ms.items()))
             if seen_ms >= since_ms
         ]
-        ranked.sort(key=lambda entry: entry[0])
-        listed = ranked[: bounds.OUTDATED_CLIENTS_PER_ANSWER_MAX]
-        has_evicted = any(bank.evicted_ms >= since_ms for bank in visible.values())
+        ranked_clients.sort(key=lambda entry: entry[0])
+        listed_clients = ranked_clients[: bounds.OUTDATED_CLIENTS_PER_ANSWER_MAX]
+        has_evicted = any(bank.evicted_ms >= since_ms for bank in visible_banks.values())
         return OutdatedClientsResponse(
             level_newest=CLIENT_LEVEL,
             since_ms=since_ms,
-            complete=len(listed) == len(ranked) and not has_evicted,
+            complete=len(listed_clients) == len(ranked_clients) and not has_evicted,
             clients=[
                 OutdatedClient(subject=subject, participant=bank, level=level, last_seen_ms=seen_ms)
-                for _, bank, (subject, level), seen_ms in listed
+                for _, bank, (subject, level), seen_ms in listed_clients
             ],
         )
 

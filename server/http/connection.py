@@ -37,17 +37,17 @@ class Connection(web.RequestHandler):
     def __init__(
         self,
         server: web.Server,
-        answered: Callable[[int], None],
+        on_response: Callable[[int], None],
         error_style: ErrorStyle = NODE_ERROR_STYLE,
         **settings: Any,
     ) -> None:
         """Create the handler for one client connection.
 
-        Some errors, such as a malformed request, are answered before routing. `answered` is called
-        with the status of each such response, and `error_style` provides their messages.
+        Some errors, such as a malformed request, are answered before routing. `on_response` is
+        called with the status of each such response, and `error_style` provides their messages.
         """
         super().__init__(server, loop=asyncio.get_running_loop(), **settings)
-        self._on_response = answered
+        self._on_response = on_response
         self._error_style = error_style
         self.principal: str | None = None
         """Name of the connection's principal, or None before authentication."""
@@ -72,7 +72,8 @@ class Connection(web.RequestHandler):
         try:
             return await super().finish_response(request, resp, start_time)
         finally:
-            self.is_busy, self.last_used_s = False, time.monotonic()
+            self.is_busy = False
+            self.last_used_s = time.monotonic()
 
     def handle_error(
         self,

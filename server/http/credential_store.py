@@ -62,7 +62,9 @@ class CredentialStore:
         Fetched keys are cached under `writable_folder`, which defaults to the folder of `issuers`.
         Raises `OperationalError` if a file is unreadable or invalid.
         """
-        self._jwks, self._principals, self._issuers_file = jwks, principals, issuers
+        self._jwks_file = jwks
+        self._principals_file = principals
+        self._issuers_file = issuers
         self._context: ssl.SSLContext | None = None
         paths = (jwks, principals, issuers)
         self._file_versions = {path: _read_file_version(path) for path in paths if path is not None}
@@ -90,11 +92,8 @@ class CredentialStore:
         """The identity providers' key caches, by URL."""
         self._providers: IdentityProviders | None = None
         if issuers is not None:
-            self._providers = IdentityProviders(
-                (writable_folder or issuers.parent) / KEY_CACHE_FOLDER,
-                self._clear_token_cache,
-                registry,
-            )
+            cache_folder = (writable_folder or issuers.parent) / KEY_CACHE_FOLDER
+            self._providers = IdentityProviders(cache_folder, self._clear_token_cache, registry)
             self.issuers = self._providers.by_url
         self.tokens: TokenVerifier | None = None
         if keys is not None or issuers is not None:
@@ -104,9 +103,8 @@ class CredentialStore:
         self.certified: dict[bytes, Principal] = {
             client.key_hash: client.principal for client in certified_principals
         }
-        self._trusted_certificates = {
-            client.certificate_pem for client in certified_principals
-        } | authorities
+        client_certificates = {client.certificate_pem for client in certified_principals}
+        self._trusted_certificates = client_certificates | authorities
 
     def create_access_control(self, metrics_open_on_loopback: bool = False) -> AccessControl:
         """Return an `AccessControl` that authenticates requests with these credentials."""
@@ -147,14 +145,15 @@ class CredentialStore:
             if version == previous_version:
                 continue
             try:
-                if path == self._jwks:
+                if path == self._jwks_file:
                     self._apply_keys(await asyncio.to_thread(_load_jwks_file, path))
-                if path == self._principals:
+                if path == self._principals_file:
                     self._apply_principals(await asyncio.to_thread(load_principals, path))
                 if path == self._issuers_file:
-                    self._apply_issuers(
-                        *await asyncio.to_thread(_load_issuers_and_authorities, path)
+                    providers, authorities = await asyncio.to_thread(
+                        _load_issuers_and_authorities, path
                     )
+                    self._apply_issuers(providers, authorities)
             except (OSError, ValueError) as error:
                 self._usable_gauge.labels(path.name).set(0)
                 if self._last_errors.get(path) != str(error):

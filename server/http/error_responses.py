@@ -158,10 +158,16 @@ def problem_from_http_error(
             response.headers[hdrs.ALLOW] = ", ".join(sorted(error.allowed_methods))
             return response
         case web.HTTPRequestEntityTooLarge():
-            detail = f"The request body exceeds {bounds.BODY_BYTES_MAX} bytes. {error_style.no_effect_note}"
+            detail = (
+                f"The request body exceeds {bounds.BODY_BYTES_MAX} bytes. "
+                f"{error_style.no_effect_note}"
+            )
             return problem(RejectReason.OVERSIZED, detail, status=413)
         case web.HTTPRequestTimeout():
-            detail = f"The body did not arrive within {bounds.BODY_READ_S:.0f} s. {error_style.no_effect_note}"
+            detail = (
+                f"The body did not arrive within {bounds.BODY_READ_S:.0f} s. "
+                f"{error_style.no_effect_note}"
+            )
             return problem(RejectReason.BAD_REQUEST, detail, status=408)
         case _:
             return problem(RejectReason.BAD_REQUEST, error.reason, status=error.status)

@@ -177,7 +177,7 @@ def _find_route(request: web.Request) -> Route | None:
 @web.middleware
 async def _handle_request(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Run a request through the pipeline, count it, and return its response or error document."""
-    started = time.perf_counter()
+    started_s = time.perf_counter()
     request_ids.assign_id(request.headers)
     if isinstance(connection := request.protocol, Connection):
         connection.begin()
@@ -189,12 +189,12 @@ async def _handle_request(request: web.Request, handler: Handler) -> web.StreamR
         response = _error_response(request, error, parts.error_style)
     route_name = route.name if route else "none"
     status = response.status
-    seconds = time.perf_counter() - started
+    elapsed_s = time.perf_counter() - started_s
     parts.meters.request_series(route_name, status).inc()
     if not (route and route.is_streaming):
-        parts.meters.latency_series(route_name).observe(seconds)
+        parts.meters.latency_series(route_name).observe(elapsed_s)
     if status >= 400:  # logging is costly even when filtered out
-        log.debug("refused", route=route_name, status=status, seconds=round(seconds, 4))
+        log.debug("refused", route=route_name, status=status, seconds=round(elapsed_s, 4))
     if route and route.is_streaming and status in (429, 503):
         response = _to_event_source_error(request, response)
     body = getattr(response, "body", None)  # a streamed response has none
@@ -230,17 +230,17 @@ async def _stream_large_response(
     principal = request.get(PRINCIPAL)
     stream = web.StreamResponse(status=response.status, headers=response.headers)
     stream.content_length = len(body)
+    principal_name = principal.name if principal else ""
+    parts = request.app[MIDDLEWARE]
     try:
-        with request.app[MIDDLEWARE].quotas.response_bytes.reserve(
-            principal.name if principal else "", len(body)
-        ):
+        with parts.quotas.response_bytes.reserve(principal_name, len(body)):
             async with asyncio.timeout(bounds.ANSWER_READ_S):
                 await stream.prepare(request)
                 for offset in range(0, len(body), _CHUNK_BYTES):
                     await stream.write(body[offset : offset + _CHUNK_BYTES])
                 await stream.write_eof()
     except Refused:
-        return unread_responses_problem(request.app[MIDDLEWARE].error_style)
+        return unread_responses_problem(parts.error_style)
     except (TimeoutError, ConnectionError):
         if request.transport is not None:
             request.transport.abort()

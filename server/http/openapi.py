@@ -47,9 +47,8 @@ def build_openapi_document(
     """Return the OpenAPI document for `routes`."""
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
-        paths.setdefault(route.path, {})[route.method.lower()] = _build_operation(
-            route, description
-        )
+        operations = paths.setdefault(route.path, {})
+        operations[route.method.lower()] = _build_operation(route, description)
     return {
         "openapi": "3.1.0",
         "info": {
@@ -79,12 +78,12 @@ def _build_operation(route: Route, description: ApiDescription) -> dict[str, Any
         operation["security"] = []
     else:
         scope_names = " or ".join(sorted(scope.value for scope in route.scopes))
-        payer_note = (
-            ", or both submit and read:accounts for payments that involve the token's accounts"
-        )
-        operation["description"] = (
-            f"Requires the scope {scope_names}{payer_note * route.for_payer}."
-        )
+        requirement = f"Requires the scope {scope_names}"
+        if route.for_payer:
+            requirement += (
+                ", or both submit and read:accounts for payments that involve the token's accounts"
+            )
+        operation["description"] = f"{requirement}."
         operation["security"] = [{"bearer": []}, {"certificate": []}]
     if route.request is not None:
         # Released documents list msgpack for every request body, so it stays in the document.
@@ -132,15 +131,15 @@ def _build_responses(route: Route) -> dict[str, Any]:
             media_type: _build_success_schema(route, media_type) for media_type in route.kinds
         },
     }
-    codes: dict[int, list[str]] = {500: ["INTERNAL"], 503: ["UNAVAILABLE"]}
+    codes_by_status: dict[int, list[str]] = {500: ["INTERNAL"], 503: ["UNAVAILABLE"]}
     for reason in dict.fromkeys(route.possible_refusals()):
-        codes.setdefault(http_status_for(reason), []).append(reason.code)
+        codes_by_status.setdefault(http_status_for(reason), []).append(reason.code)
     if route.request is not None:
-        codes |= _BODY_ERROR_CODES
+        codes_by_status |= _BODY_ERROR_CODES
     responses: dict[str, Any] = {"200": success}
-    for status, status_codes in sorted(codes.items()):
+    for status, reason_codes in sorted(codes_by_status.items()):
         responses[str(status)] = {
-            "description": ", ".join(status_codes),
+            "description": ", ".join(reason_codes),
             "content": {CONTENT_TYPE: {"schema": _schema_ref(schemas.Problem)}},
         }
     if route.name == "readyz":
@@ -152,15 +151,12 @@ def _build_responses(route: Route) -> dict[str, Any]:
 def _build_success_schema(route: Route, media_type: str) -> dict[str, Any]:
     """Return the schema of a route's successful response for the media type `media_type`."""
     if media_type == "application/json":
-        if route.response is not None and route.short_response is not None:
-            return {
-                "schema": {
-                    "anyOf": [_schema_ref(route.response), _schema_ref(route.short_response)]
-                }
-            }
-        return {
-            "schema": {"type": "object"} if route.response is None else _schema_ref(route.response)
-        }
+        if route.response is None:
+            return {"schema": {"type": "object"}}
+        if route.short_response is None:
+            return {"schema": _schema_ref(route.response)}
+        alternatives = [_schema_ref(route.response), _schema_ref(route.short_response)]
+        return {"schema": {"anyOf": alternatives}}
     schema = {"type": "string"}
     if media_type == _MSGPACK:
         schema |= {"format": "binary", "description": route.msgpack_response}

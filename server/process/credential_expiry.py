@@ -99,9 +99,8 @@ def read_expiry(
     The code that uses the file reports such errors. `parse_expiry` overrides the default parser for
     `kind`.
     """
-    parse_expiry = parse_expiry or (
-        token_expiry if kind is CredentialKind.TOKEN else certificate_expiry
-    )
+    if parse_expiry is None:
+        parse_expiry = token_expiry if kind is CredentialKind.TOKEN else certificate_expiry
     try:
         with path.open("rb") as file:
             yield Expiry(kind, name, parse_expiry(file.read(FILE_BYTES_MAX)))

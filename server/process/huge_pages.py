@@ -26,15 +26,15 @@ def use_large_pages() -> int:
     """
     madvise = ctypes.CDLL(None).madvise
     madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
-    granted = 0
-    for start, end in parse_anonymous_mappings(
-        Path("/proc/self/maps").read_text("utf-8", "replace")
-    ):
+    granted_count = 0
+    maps = Path("/proc/self/maps").read_text("utf-8", "replace")
+    for start, end in parse_anonymous_mappings(maps):
         madvise(start, end - start, _HUGEPAGE)
-        first_page = -(-start // PAGE_BYTES) * PAGE_BYTES
+        first_page = (start + PAGE_BYTES - 1) // PAGE_BYTES * PAGE_BYTES
         for page in range(first_page, end - PAGE_BYTES + 1, PAGE_BYTES):
-            granted += madvise(page, PAGE_BYTES, _COLLAPSE) == 0
-    return granted
+            if madvise(page, PAGE_BYTES, _COLLAPSE) == 0:
+                granted_count += 1
+    return granted_count
 
 
 def parse_anonymous_mappings(maps: str) -> Iterator[tuple[int, int]]:

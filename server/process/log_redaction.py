@@ -96,7 +96,7 @@ def _are_names_safe(*names: object) -> bool:
 
 
 def sanitize_fields(pairs: Mapping[Any, object], depth: int = DEPTH_MAX) -> dict[str, object]:
-    """Apply `plain` to a mapping, and redact the fields with secret-like names."""
+    """Apply `sanitize` to a mapping, and redact the fields with secret-like names."""
     if len(pairs) > ITEMS_MAX or not _are_names_safe(*pairs):
         return dict(_sanitize_field(*pair, depth) for pair in islice(pairs.items(), ITEMS_MAX))
     sanitized = dict(pairs)

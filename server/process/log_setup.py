@@ -68,12 +68,12 @@ def _install_exception_hooks() -> None:
     log = structlog.get_logger("python")
 
     def log_uncaught(
-        kind: type[BaseException], error: BaseException, traceback: TracebackType | None
+        exc_type: type[BaseException], error: BaseException, traceback: TracebackType | None
     ) -> None:
-        if not issubclass(kind, Exception):
-            sys.__excepthook__(kind, error, traceback)
+        if not issubclass(exc_type, Exception):
+            sys.__excepthook__(exc_type, error, traceback)
             return
-        log.critical("not caught", exc_info=(kind, error, traceback))
+        log.critical("not caught", exc_info=(exc_type, error, traceback))
         LOG.drain()
 
     def log_uncaught_in_thread(args: threading.ExceptHookArgs) -> None:
@@ -85,11 +85,9 @@ def _install_exception_hooks() -> None:
         exc_info = args.exc_type, args.exc_value, args.exc_traceback
         log.error(args.err_msg or "not raised", object=repr(args.object), exc_info=exc_info)
 
-    sys.excepthook, threading.excepthook, sys.unraisablehook = (
-        log_uncaught,
-        log_uncaught_in_thread,
-        log_unraisable,
-    )
+    sys.excepthook = log_uncaught
+    threading.excepthook = log_uncaught_in_thread
+    sys.unraisablehook = log_unraisable
 
 
 def _format_timestamp() -> str:

@@ -68,7 +68,7 @@ class LogOutput:
         """True if the last line was written only in part."""
         self.dropped = 0
         """Number of lines dropped so far."""
-        self._reported = 0
+        self._reported_drops = 0
         """Number of dropped lines already reported in the log."""
 
     def write(self, text: str) -> int:
@@ -104,7 +104,8 @@ class LogOutput:
             return self._changed.wait_for(lambda: self._is_idle, timeout_s)
 
     def _run(self) -> None:
-        second, count = 0, 0
+        """Write queued lines forever. Under load, pause so that lines share fewer writes."""
+        current_second = lines_this_second = 0
         while True:
             lines = self._next_lines()
             lost_count = self._write_lines(lines)
@@ -113,9 +114,12 @@ class LogOutput:
                 self._is_idle = not self._queue
                 is_backlogged = self._queued_bytes >= CHUNK_BYTES
                 self._changed.notify_all()
-            now = int(time.monotonic())
-            second, count = now, len(lines) + (count if now == second else 0)
-            if count > BUSY_LINES_PER_S and not is_backlogged:
+            now_s = int(time.monotonic())
+            if now_s != current_second:
+                current_second = now_s
+                lines_this_second = 0
+            lines_this_second += len(lines)
+            if lines_this_second > BUSY_LINES_PER_S and not is_backlogged:
                 time.sleep(GROUP_SECONDS)
 
     def _next_lines(self) -> list[bytes]:
@@ -134,21 +138,21 @@ class LogOutput:
         """Write the lines, preceded by a count of any previously dropped lines. Return how many of
         `lines` were lost.
         """
-        unreported = self.dropped - self._reported
-        drop_notice = (
-            _DROPPED_TEMPLATE.format(unreported, self._now()).encode() if unreported else b""
-        )
-        data = b"\n" * self._is_torn + drop_notice + b"".join(lines)
-        written = 0
+        unreported_drops = self.dropped - self._reported_drops
+        prefix = b"\n" if self._is_torn else b""
+        if unreported_drops:
+            prefix += _DROPPED_TEMPLATE.format(unreported_drops, self._now()).encode()
+        data = prefix + b"".join(lines)
+        bytes_written = 0
         try:
-            while written < len(data):
-                written += self._write(data[written:])
+            while bytes_written < len(data):
+                bytes_written += self._write(data[bytes_written:])
         except OSError:
-            return min(len(lines), data.count(b"\n", written))
+            return min(len(lines), data.count(b"\n", bytes_written))
         finally:
-            if written:
-                self._is_torn = data[written - 1] != _NEWLINE
-        self._reported += unreported
+            if bytes_written:
+                self._is_torn = data[bytes_written - 1] != _NEWLINE
+        self._reported_drops += unreported_drops
         return 0
 
 

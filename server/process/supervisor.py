@@ -128,14 +128,15 @@ class Supervisor:
         async with self._run_components():
             with self._handle_signals():  # immediately, because the API is already serving
                 tune_garbage_collector()
-                _log.info("large pages", got=await asyncio.to_thread(use_large_pages))
+                page_count = await asyncio.to_thread(use_large_pages)
+                _log.info("large pages", got=page_count)
                 ready()
                 notify_service_manager("READY=1")
-                code = await self._wait_for_exit_code()
+                exit_code = await self._wait_for_exit_code()
                 notify_service_manager("STOPPING=1")
                 if _Process.ending is not None:
-                    _Process.ending.put(code)
-                return code
+                    _Process.ending.put(exit_code)
+                return exit_code
 
     async def run_task(
         self,
@@ -151,7 +152,7 @@ class Supervisor:
         The block follower is a child process: it inherits its parent's notification socket, and
         may get a signal from both its parent and the terminal.
         """
-        with self._handle_signals(second_kills=False):
+        with self._handle_signals(second_signal_kills=False):
             async with self._run_components():
                 task = asyncio.create_task(work(self._stop_requested))
                 stop_waiter = asyncio.create_task(self._stop_requested.wait())
@@ -204,10 +205,11 @@ class Supervisor:
         self.request_stop()
 
     @contextlib.contextmanager
-    def _handle_signals(self, second_kills: bool = True) -> Iterator[None]:
+    def _handle_signals(self, second_signal_kills: bool = True) -> Iterator[None]:
+        """Stop on SIGTERM or SIGINT. On SIGHUP, reload, or stop if the terminal has closed."""
         loop = asyncio.get_running_loop()
         stop_signals = (signal.SIGTERM, signal.SIGINT)
-        terminal_fds = [signum for signum in (0, 1, 2) if os.isatty(signum)]
+        terminal_fds = [fd for fd in (0, 1, 2) if os.isatty(fd)]
 
         def on_hangup() -> None:
             if terminal_fds and not any(map(os.isatty, terminal_fds)):
@@ -215,15 +217,15 @@ class Supervisor:
             else:
                 self._reload()
 
-        def on_stop_signal(number: signal.Signals) -> None:
-            _log.info("stopping", signal=number.name)
-            if second_kills:
+        def on_stop_signal(signum: signal.Signals) -> None:
+            _log.info("stopping", signal=signum.name)
+            if second_signal_kills:
                 for stop_signal in stop_signals:
                     loop.remove_signal_handler(stop_signal)
             self.request_stop()
 
-        for fd in stop_signals:
-            loop.add_signal_handler(fd, on_stop_signal, fd)
+        for stop_signal in stop_signals:
+            loop.add_signal_handler(stop_signal, on_stop_signal, stop_signal)
         loop.add_signal_handler(signal.SIGHUP, on_hangup)
         try:
             yield
@@ -251,8 +253,8 @@ def run_process(
     """Build a node, run it on uvloop and return its exit code. The process is killed if shutdown
     takes longer than `end_seconds_max`.
     """
-
-    exit_codes = _Process.ending = SimpleQueue[int | None]()
+    exit_codes = SimpleQueue[int | None]()
+    _Process.ending = exit_codes
 
     def force_exit_after_timeout() -> None:
         code = exit_codes.get()

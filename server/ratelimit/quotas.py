@@ -148,7 +148,7 @@ class ConcurrencyLimit:
         per_principal_max: int,
         total_max: int,
         description: str,
-        nothing_done: str = NOTHING_ACCEPTED,
+        no_effect_note: str = NOTHING_ACCEPTED,
     ) -> None:
         """Create a concurrency limit with a maximum per client and a maximum in total.
 
@@ -156,7 +156,7 @@ class ConcurrencyLimit:
         """
         self._per_principal_max = per_principal_max
         self._total_max = total_max
-        self._error_message = f"Too many {description}. {nothing_done}"
+        self._error_message = f"Too many {description}. {no_effect_note}"
         self._usage: dict[str, int] = {}
         self._total = 0
 
@@ -170,7 +170,7 @@ class ConcurrencyLimit:
         return _Reservation(self, principal, size)
 
     def acquire(self, principal: str, size: int) -> None:
-        """Reserve `size` units, or raise `Refused(OVERLOADED)`. Prefer `of`."""
+        """Reserve `size` units, or raise `Refused(OVERLOADED)`. Prefer `reserve`."""
         used = self._usage.get(principal, 0)
         if (used and used + size > self._per_principal_max) or (
             self._total and self._total + size > self._total_max
@@ -230,7 +230,7 @@ class Quotas:
         transactions_per_s: int,
         participant_transactions_per_s: int,
         now_s: Callable[[], float],
-        nothing_done: str = NOTHING_ACCEPTED,
+        no_effect_note: str = NOTHING_ACCEPTED,
         rules: RequestRules | None = None,
         leases: QuotaLeases | None = None,
     ) -> None:
@@ -239,44 +239,46 @@ class Quotas:
         `no_effect_note` is appended to each error message to explain what happened to the request.
         `leases` shares the rate limits with other servers.
         """
-        self._nothing_done = nothing_done
+        self._no_effect_note = no_effect_note
         self._limiter = MovingWindowRateLimiter(WindowStore(now_s, leases=leases))
         rules = rules or RequestRules()
-        self._bank = _optional_rate_limit(rules.bank_per_s, "banks")
-        self._routes = {
+        self._bank_limit = _optional_rate_limit(rules.bank_per_s, "banks")
+        self._route_limits = {
             route: _optional_rate_limit(per_s, f"routes/{route}")
             for route, per_s in rules.route_per_s.items()
         }
-        self._requests = _PerSecond(requests_per_s, namespace="requests")
+        self._request_limit = _PerSecond(requests_per_s, namespace="requests")
         self._transactions = _PerSecond(transactions_per_s, namespace="transactions")
-        self._participants = _PerSecond(participant_transactions_per_s, namespace="participants")
+        self._participant_limit = _PerSecond(
+            participant_transactions_per_s, namespace="participants"
+        )
         lookups_per_s = min(transactions_per_s, bounds.LOOKUPS_PER_S_MAX)
         self._lookups = _PerSecond(lookups_per_s, namespace="looks")
         self.waiting = ConcurrencyLimit(
             bounds.WAITING_PER_PRINCIPAL_MAX,
             bounds.WAITING_MAX,
             "submissions are waiting for a result",
-            nothing_done,
+            no_effect_note,
         )
         self.in_flight = ConcurrencyLimit(
             bounds.REQUESTS_PER_PRINCIPAL_MAX,
             bounds.CONNECTIONS_MAX,
             "requests are in progress",
-            nothing_done,
+            no_effect_note,
         )
         """Requests that have not been answered yet."""
         self.request_bytes = ConcurrencyLimit(
             bounds.READING_BYTES_PER_PRINCIPAL_MAX,
             bounds.READING_BYTES_MAX,
             "request bodies are being processed",
-            nothing_done,
+            no_effect_note,
         )
         """Bytes of request bodies that are being read or processed."""
         self.response_bytes = ConcurrencyLimit(
             bounds.ANSWERING_BYTES_PER_PRINCIPAL_MAX,
             bounds.ANSWERING_BYTES_MAX,
             "responses are waiting to be read",
-            nothing_done,
+            no_effect_note,
         )
         """Bytes of responses that clients have not read yet."""
 
@@ -286,10 +288,10 @@ class Quotas:
         """Count one request. Raises `Refused(QUOTA_SPENT)` if it exceeds the per-principal,
         per-bank or per-route rate limit.
         """
-        if not self._limiter.hit(self._requests, principal):
-            self._raise_quota_spent(self._requests, "The quota")
-        bank_limit = self._bank
-        route_limit = self._routes.get(route)
+        if not self._limiter.hit(self._request_limit, principal):
+            self._raise_quota_spent(self._request_limit, "The quota")
+        bank_limit = self._bank_limit
+        route_limit = self._route_limits.get(route)
         if bank_limit is None and route_limit is None:
             return
         key = principal if participant is None else f"bank {participant}"
@@ -318,7 +320,7 @@ class Quotas:
     ) -> None:
         raise Refused(
             RejectReason.QUOTA_SPENT,
-            f"{quota_name} is {quota.amount} {unit} per second. {self._nothing_done}",
+            f"{quota_name} is {quota.amount} {unit} per second. {self._no_effect_note}",
         )
 
     def transactions_per_request_max(self, participant: ParticipantId | None) -> int:
@@ -327,7 +329,9 @@ class Quotas:
         """
         principal_max = self._transactions.amount
         return (
-            principal_max if participant is None else min(principal_max, self._participants.amount)
+            principal_max
+            if participant is None
+            else min(principal_max, self._participant_limit.amount)
         )
 
     def consume_transactions(
@@ -380,5 +384,5 @@ class Quotas:
             (self._transactions, principal, "The quota")
         ]
         if participant is not None:
-            limits.append((self._participants, str(participant), "The participant's quota"))
+            limits.append((self._participant_limit, str(participant), "The participant's quota"))
         return limits

@@ -82,19 +82,23 @@ class QuotaLeases:
         now_s = self._now_s()
         lease = self._leases.get_or_put(key, _Lease())
         if now_s >= lease.expires_s and lease.remaining:
-            lease.remaining, lease.size = 0, max(1, lease.size // 2)
+            # The lease expired before it was used up, so the next one is smaller.
+            lease.remaining = 0
+            lease.size = max(1, lease.size // 2)
         if lease.remaining >= amount:
             lease.remaining -= amount
             return True
         if now_s < lease.exhausted_until_s:
             return False
         shortfall = amount - lease.remaining
-        for requested in sorted({shortfall, max(shortfall, lease.size)}, reverse=True):
-            granted = self._counter.take(key, limit, window_s, requested)
-            if granted is None:
-                return True
-            if granted:
-                lease.remaining += requested - amount
+        # Request a whole lease first, and then only what is needed.
+        request_sizes = (lease.size, shortfall) if lease.size > shortfall else (shortfall,)
+        for request_size in request_sizes:
+            is_granted = self._counter.take(key, limit, window_s, request_size)
+            if is_granted is None:
+                return True  # the shared counter is unavailable, so only local limits apply
+            if is_granted:
+                lease.remaining += request_size - amount
                 lease.expires_s = now_s + LEASE_S
                 lease.size = min(2 * lease.size, max(1, limit // SLICES_PER_QUOTA))
                 return True

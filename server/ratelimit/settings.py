@@ -45,7 +45,8 @@ def build_limits(
     Raises `OperationalError` naming the invalid setting.
     """
     route_limits = parse_route_limits(settings.route_requests_per_s)
-    if known_routes and (unknown_routes := sorted(route_limits.keys() - set(known_routes))):
+    unknown_routes = sorted(route_limits.keys() - set(known_routes))
+    if known_routes and unknown_routes:
         raise OperationalError(
             f"route_requests_per_s: unknown route {unknown_routes[0]!r}; the routes are "
             f"{', '.join(sorted(known_routes))}"
