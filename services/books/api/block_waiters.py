@@ -61,45 +61,50 @@ class BlockWatcher:
 
     async def run_query_at_height(
         self,
-        least: int,
-        work: Callable[Concatenate[ReadSnapshot, P], T],
+        min_height: int,
+        query_function: Callable[Concatenate[ReadSnapshot, P], T],
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> T:
         """Wait until a given block is indexed, then run a query function on a database snapshot and
         return its result.
 
-        `least` is the height of that block. Raises `Refused(NOT_READY)` if it is not indexed within
-        `WAIT_S`.
+        `min_height` is the height of that block. Raises `Refused(NOT_READY)` if it is not
+        indexed within `WAIT_S`.
         """
 
         def run_if_indexed(snapshot: ReadSnapshot) -> tuple[T] | None:
-            return (work(snapshot, *args, **kwargs),) if snapshot.as_of.height >= least else None
+            if snapshot.as_of.height < min_height:
+                return None
+            return (
+                query_function(snapshot, *args, **kwargs),
+            )  # wrapped, because the result may be None
 
         try:
             async with asyncio.timeout(WAIT_S):
                 while (result := await self._books.ask(run_if_indexed)) is None:
-                    with self.wait(lambda accounts: True, least - 1) as waiter:
+                    with self.wait(lambda accounts: True, min_height - 1) as waiter:
                         await waiter.wakeup.wait()
-                    await asyncio.sleep(
-                        self._poll_interval_s
-                    )  # the next read may hit a replica that lags the one polled
+                    # The next read may hit a replica that lags behind the one that was polled.
+                    await asyncio.sleep(self._poll_interval_s)
         except TimeoutError:
             raise Refused(
                 RejectReason.NOT_READY,
-                f"The books service has not indexed block {least} yet. Try again in a moment.",
+                f"The books service has not indexed block {min_height} yet. Try again in a moment.",
             ) from None
         return result[0]
 
     @contextmanager
-    def wait(self, is_relevant: Callable[[frozenset[bytes]], bool], level: int) -> Iterator[Waiter]:
+    def wait(
+        self, is_relevant: Callable[[frozenset[bytes]], bool], seen_height: int
+    ) -> Iterator[Waiter]:
         """Register a request to be woken by new blocks, for the duration of the `with` block.
 
-        The waiter's `wakeup` event is set when blocks above height `level` may contain events for
+        The waiter's `wakeup` event is set when blocks above `seen_height` may contain events for
         it.
         """
-        waiter = Waiter(is_relevant, level)
-        if self.height > level:
+        waiter = Waiter(is_relevant, seen_height)
+        if self.height > seen_height:
             waiter.wakeup.set()
         self._waiters.add(waiter)
         if self._poll_task is None:

@@ -82,7 +82,8 @@ def retry_unknown_if_behind(deps: BooksDependencies, required_height: int) -> It
     except UnknownAccount as error:
         height = error.as_of.height
         age_ms = deps.now_ms() - error.as_of.time_ms
-        if height >= max(1, required_height) and age_ms <= deps.ready_lag_ms:
+        is_up_to_date = height >= max(1, required_height) and age_ms <= deps.ready_lag_ms
+        if is_up_to_date:
             raise
         raise Refused(
             RejectReason.NOT_READY,

@@ -36,9 +36,8 @@ def etag_response(request: web.Request, model: BaseModel | Struct, as_of: AsOf) 
         response = web.Response(status=304)
     else:
         as_of_json = as_of_document(as_of).model_dump_json()
-        response = web.Response(
-            text=f'{text[:-1]},"as_of":{as_of_json}}}', content_type="application/json"
-        )
+        body = f'{text[:-1]},"as_of":{as_of_json}}}'  # append the field without encoding again
+        response = web.Response(text=body, content_type="application/json")
     response.etag = tag
     set_freshness_headers(response, as_of)
     return response

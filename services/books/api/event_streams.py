@@ -89,11 +89,8 @@ class StreamRegistry:
         """Return the page of events after `after`. Subscribers with the same access and position
         share one database read.
         """
-        cache_key = (
-            replace(subscription, viewer=replace(subscription.viewer, name="")),
-            after,
-            self.watcher.height,
-        )
+        anonymous_viewer = replace(subscription.viewer, name="")
+        cache_key = (replace(subscription, viewer=anonymous_viewer), after, self.watcher.height)
         page_task = self._pages.get(cache_key)
         if page_task is None:
             query = self.watcher.run_query_at_height(0, encode_event_page, subscription, *after)
@@ -191,10 +188,11 @@ def _find_start_cursor(
     Raise `Refused` if the client may not see the account. If this server is behind the client, it
     may not know the account yet, so the stream reports that error later.
     """
-    newest = Place(max(snapshot.as_of.height, required_height), INDEX_MAX)
-    start = after or Cursor(newest)
+    tip = Place(max(snapshot.as_of.height, required_height), INDEX_MAX)
+    start = after or Cursor(tip)
     if start.place.height <= snapshot.as_of.height:
-        read_events_after(snapshot, subscription.viewer, subscription.account, newest, 1)
+        # Read once, so that an access error is raised before the stream starts.
+        read_events_after(snapshot, subscription.viewer, subscription.account, tip, limit=1)
     return start
 
 
@@ -216,7 +214,8 @@ class _Subscriber:
         try:
             while not self.streams.closing:
                 self.waiting.wakeup.clear()
-                if await self._send_page():
+                is_caught_up = await self._send_page()
+                if is_caught_up:
                     await self._wait_for_events(heartbeat_at_s)
                 if time.monotonic() >= heartbeat_at_s:
                     viewer = build_viewer(reauthorize(self.request))
@@ -234,8 +233,8 @@ class _Subscriber:
         """Send the next page of events. Return True if the subscriber has caught up."""
         try:
             page = await self.streams.read(self.about, self.cursor)
-        # keep the connection and resume when the database is back
         except OperationalError as error:
+            # Keep the connection, and resume when the database is back.
             log.debug("stream is waiting for the database", why=str(error))
             await asyncio.sleep(DATABASE_RETRY_S)
             return False

@@ -84,7 +84,8 @@ def read_subscribed_events(
     snapshot: ReadSnapshot, subscription: StreamSubscription, after: Place, limit: int
 ) -> Page[Line | PendingEvent]:
     """Return the next page of a subscription's events of all its kinds, in ledger order."""
-    viewer, account = subscription.viewer, subscription.account
+    viewer = subscription.viewer
+    account = subscription.account
     if PAYMENT in subscription.kinds:
         payment_page = read_events_after(snapshot, viewer, account, after, limit)
     else:
@@ -93,16 +94,18 @@ def read_subscribed_events(
             require_viewer(snapshot, viewer)
         else:
             require_readable_account(snapshot, viewer, account)
-    is_party = (
+    party_filter = (
         party_condition(snapshot, viewer)
         if account is None
         else snapshot.tables.pending.parties.c.account == account
     )
-    until = payment_page.next or Place(snapshot.as_of.height, INDEX_MAX)
-    span = PositionSpan(after.position + 1, until.position)
-    pending_page = list_pending_events(snapshot, is_party, subscription.kinds, span, limit)
-    until = pending_page.next or until
-    events: list[Line | PendingEvent] = [line for line in payment_page.lines if line.place <= until]
+    page_end = payment_page.next or Place(snapshot.as_of.height, INDEX_MAX)
+    span = PositionSpan(after.position + 1, page_end.position)
+    pending_page = list_pending_events(snapshot, party_filter, subscription.kinds, span, limit)
+    page_end = pending_page.next or page_end
+    events: list[Line | PendingEvent] = [
+        line for line in payment_page.lines if line.place <= page_end
+    ]
     if pending_page.lines:
         events = sorted([*events, *pending_page.lines], key=attrgetter("cursor"))
     return Page(tuple(events), snapshot.as_of, pending_page.next or payment_page.next)
@@ -120,7 +123,7 @@ def encode_event_page(
     page = read_subscribed_events(snapshot, subscription, start.last_complete, limit)
     events = [event for event in page.lines if event.cursor > start]
     receipts = ReceiptBuilder(snapshot.connection)
-    parts = list[str]()
+    parts: list[str] = []
     for event, next_event in zip_longest(events, events[1:]):
         position = event.cursor.place
         is_last = next_event is None or next_event.cursor.place != position
@@ -132,15 +135,12 @@ def encode_event_page(
             event_field = ""
             text = json_text(serialize_line(event))
             is_known = event.status is not UnknownStatus.UNKNOWN
-        include_receipt = subscription.receipts and is_known
-        receipt = (
-            redact_receipt(snapshot, subscription.viewer, receipts.at(position))
-            if include_receipt
-            else None
-        )
+        receipt = None
+        if subscription.receipts and is_known:
+            receipt = redact_receipt(snapshot, subscription.viewer, receipts.at(position))
         if receipt is not None:
-            document = receipt_to_document(receipt)
-            text = f'{text[:-1]},"receipt":{msgspec.json.encode(document).decode()}}}'
+            receipt_json = msgspec.json.encode(receipt_to_document(receipt)).decode()
+            text = f'{text[:-1]},"receipt":{receipt_json}}}'  # append a field to the JSON object
         parts.append(f"{event_field}{_format_id_line(event, is_last)}data: {text}\n\n")
     end = Cursor(page.next or Place(page.as_of.height, INDEX_MAX))
     caught_up_height = page.as_of.height if page.next is None else None

@@ -105,11 +105,8 @@ def resolve_period_heights(
 
     If the period contains no block, the range is empty: the last height is one less than the first.
     """
-    used_forms = [
-        names
-        for names in (("period",), ("since", "until"), ("first_height", "last_height"))
-        if any(name in query for name in names)
-    ]
+    period_forms = (("period",), ("since", "until"), ("first_height", "last_height"))
+    used_forms = [names for names in period_forms if any(name in query for name in names)]
     if len(used_forms) > 1:
         raise _bad_request(
             "Specify the period in only one way: with `period`, with `since` and `until`, or "
@@ -119,7 +116,7 @@ def resolve_period_heights(
     if "period" in query:
         period = parse_named_period(snapshot, query["period"], zone)
         return period.first_height, period.last_height
-    if used_forms and used_forms[0][0] == "since":
+    if "since" in query or "until" in query:
         start_ms = parse_time_parameter(query["since"], "since", zone) if "since" in query else 0
         if "until" not in query:
             return find_height_at(snapshot, start_ms - 1) + 1, latest_height
@@ -129,9 +126,8 @@ def resolve_period_heights(
         time_period = resolve_period(snapshot, start_ms, end_ms)
         return time_period.first_height, time_period.last_height
     first_height = parse_height_param(query.get("first_height", "1"), "first_height")
-    return first_height, parse_height_param(
-        query.get("last_height", str(latest_height)), "last_height"
-    )
+    last_height = parse_height_param(query.get("last_height", str(latest_height)), "last_height")
+    return first_height, last_height
 
 
 def parse_stream_position(text: str) -> Cursor:
@@ -167,15 +163,17 @@ def parse_time_parameter(text: str, name: str, zone: ZoneInfo) -> int:
     """Parse a date, a time or Unix milliseconds into Unix milliseconds. Values without a UTC offset
     are interpreted in `zone`.
     """
-    if _NUMBER.fullmatch(text) and len(text) > 4:
+    if _NUMBER.fullmatch(text) and len(text) > 4:  # a shorter number may be meant as a year
         return int(text)
     match = _TIMESTAMP.fullmatch(text)
     try:
         if match is not None:
-            moment = datetime.fromisoformat(match[1] + (match[2] or "").replace(" ", "+"))
+            utc_offset = (match[2] or "").replace(" ", "+")  # URL decoding turns "+" into a space
+            moment = datetime.fromisoformat(match[1] + utc_offset)
         else:
             moment = datetime.combine(date.fromisoformat(text), time())
-        moment = moment if moment.tzinfo else moment.replace(tzinfo=zone)
+        if moment.tzinfo is None:
+            moment = moment.replace(tzinfo=zone)
         return round(moment.timestamp() * 1000)
     except (ValueError, OverflowError):
         raise _bad_request(

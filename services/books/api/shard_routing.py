@@ -66,16 +66,11 @@ def with_shard_check(
     routes: Sequence[Route], handlers: Mapping[str, Handler]
 ) -> Mapping[str, Handler]:
     """Wrap the API's handlers so that a shard first checks whether it can answer."""
-    guarded_routes = [
-        route for route in routes if _depends_on_bank(route) and route.name in handlers
-    ]
-    return {
-        **handlers,
-        **{
-            route.name: _wrap_with_shard_check(route, handlers[route.name])
-            for route in guarded_routes
-        },
-    }
+    checked_handlers = dict(handlers)
+    for route in routes:
+        if _depends_on_bank(route) and route.name in handlers:
+            checked_handlers[route.name] = _wrap_with_shard_check(route, handlers[route.name])
+    return checked_handlers
 
 
 async def require_page_on_shard(books: Books, request: web.Request, viewer: Viewer) -> None:
@@ -95,11 +90,14 @@ def _depends_on_bank(route: Route) -> bool:
 
 
 def _wrap_with_shard_check(route: Route, handler: Handler) -> Handler:
+    """Return a handler that first refuses requests for data that this shard does not have."""
+
     async def handle(request: web.Request) -> web.StreamResponse:
         deps = request.app[BOOKS]
         if not deps.books.is_full:
             viewer = get_viewer(request)
-            if not (viewer.everything and route.path.startswith(_INSTANCE_LOCAL_PATHS)):
+            is_exempt = viewer.everything and route.path.startswith(_INSTANCE_LOCAL_PATHS)
+            if not is_exempt:
                 subject = _parse_subject(route, request)
                 if subject.place is not None:
                     await deps.watch.run_query_at_height(

@@ -38,7 +38,9 @@ def derive_model(declaration: type) -> type[Model]:
         if name.startswith("_"):
             continue
         is_optional = UnsetType in get_args(annotation)
-        fields[name] = _convert_type(annotation), optional_field() if is_optional else ...
+        field_type = _convert_type(annotation)
+        default = optional_field() if is_optional else ...  # an ellipsis marks a required field
+        fields[name] = (field_type, default)
     return create_model(
         declaration.__name__,
         __base__=Model,

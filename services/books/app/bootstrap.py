@@ -60,12 +60,14 @@ def create_books_folder(plan: BooksPlan) -> dict[str, object]:
     key_hash = create_identity(
         plan.name, keys_folder / "tls.key", keys_folder / "tls.crt", _certificate_hosts(plan.host)
     )
-    setting, trusted = ("jwks", plan.jwks) if plan.issuers is None else ("issuers", plan.issuers)
+    auth_setting, auth_file = (
+        ("jwks", plan.jwks) if plan.issuers is None else ("issuers", plan.issuers)
+    )
     text = _CONFIG_TEMPLATE.format(
         name=plan.name,
         network=_relative_path(plan.folder, plan.network),
         token=_relative_path(plan.folder, plan.token),
-        trust=f'{setting} = "{_relative_path(plan.folder, trusted)}"',
+        trust=f'{auth_setting} = "{_relative_path(plan.folder, auth_file)}"',
         host=plan.host,
         port=plan.port,
         scope="read:own" if plan.follows_feed else "read:all",
@@ -76,13 +78,15 @@ def create_books_folder(plan: BooksPlan) -> dict[str, object]:
         text += 'source = "feed"                 # only the outcomes of this bank\n'
     (plan.folder / "books.toml").write_text(text, "utf-8")
     host = format_url_host(plan.host)
-    return {
+    entry: dict[str, object] = {
         "name": plan.name,
         "url": f"https://{host}:{plan.port}",
         "tls_key_hash": key_hash.hex(),
         "certificate": _relative_path(plan.network.parent, keys_folder / "tls.crt"),
-        **({"banks": list(plan.banks)} if plan.banks else {}),
     }
+    if plan.banks:
+        entry["banks"] = list(plan.banks)
+    return entry
 
 
 def _certificate_hosts(host: str) -> tuple[str, ...]:

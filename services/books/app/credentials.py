@@ -10,9 +10,9 @@ from tallystick.services.books.config import BooksConfig
 
 
 def load_credentials(
-    config: BooksConfig, source: Path, chain: int, registry: CollectorRegistry
+    config: BooksConfig, config_path: Path, chain: int, registry: CollectorRegistry
 ) -> CredentialStore:
-    """Load the authentication files named in the configuration at `source`.
+    """Load the authentication files named in the configuration at `config_path`.
 
     `chain` is the audience that tokens must have. Raises `OperationalError` naming any file that
     cannot be used.
@@ -20,9 +20,9 @@ def load_credentials(
     return CredentialStore(
         config.jwks,
         config.principals,
-        str(chain),
-        unix_ms,
-        registry,
-        config.issuers,
-        source.parent,
+        audience=str(chain),
+        now_ms=unix_ms,
+        registry=registry,
+        issuers=config.issuers,
+        writable_folder=config_path.parent,
     )

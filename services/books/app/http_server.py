@@ -130,6 +130,7 @@ async def build_books_server(
     await prepare_databases(Books(database, genesis, vault=vault))
     await check_at_startup(Books(database, genesis, vault=vault))
     await database.purge_deleted_data()
+
     registry = CollectorRegistry()
     ProcessMetrics(registry)
     chain = chain_of(genesis_hash(genesis))
@@ -145,7 +146,13 @@ async def build_books_server(
     middleware_parts = MiddlewareParts(
         credentials.create_access_control(config.metrics_open),
         Quotas(
-            config.requests_per_s, 1, 1, time.monotonic, RETRY_ADVICE, limits.rules, limits.leases
+            config.requests_per_s,
+            transactions_per_s=1,
+            participant_transactions_per_s=1,
+            now_s=time.monotonic,
+            no_effect_note=RETRY_ADVICE,
+            rules=limits.rules,
+            leases=limits.leases,
         ),
         RequestMetrics(registry),
         credentials,
@@ -165,10 +172,11 @@ async def build_books_server(
     app = make_books_app(deps, middleware_parts, routes, handlers)
     app.cleanup_ctx.append(_run_alert_filing)
     install_expiry_monitor(app, registry, lambda: iter_books_expiries(config))
+
     sign_in = TokenSignIn(credentials.tokens, build_viewer)
-    tokens, issuers = credentials.tokens, None
-    if tokens is not None:
-        issuers = IssuerSignIn(credentials.issuers, tokens, build_viewer, unix_ms)
+    issuers = None
+    if credentials.tokens is not None:
+        issuers = IssuerSignIn(credentials.issuers, credentials.tokens, build_viewer, unix_ms)
     submitter = PaymentSubmitter(network)
     add_pages(app, books, sign_in, secret, config.time_zone, submitter=submitter, issuers=issuers)
     app[SIGNING_RULES] = submitter

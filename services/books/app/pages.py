@@ -208,41 +208,27 @@ def add_pages(
 
 def _build_signing_routes() -> list[tuple[str, str, Handler]]:
     """Return the routes of the pages that sign and submit transactions."""
+    pages = (
+        (hdrs.METH_GET, "/pay", payment_form.show_payment_form),
+        (hdrs.METH_POST, "/pay", payment_form.prepare_payment),
+        (hdrs.METH_GET, "/pay/send", payment_form.show_payment_form),
+        (hdrs.METH_POST, "/pay/send", payment_form.submit_payment),
+        (hdrs.METH_POST, "/waiting/{digest}", hold_review.prepare_decision),
+        (hdrs.METH_GET, "/waiting/{digest}/send", hold_review.show_case_page),
+        (hdrs.METH_POST, "/waiting/{digest}/send", hold_review.submit_decision),
+        (hdrs.METH_GET, "/pay/request", payment_form.show_payment_form),
+        (hdrs.METH_POST, "/pay/request", payment_requests.show_payment_request),
+        (hdrs.METH_GET, "/pay/request/sign", payment_form.show_payment_form),
+        (hdrs.METH_POST, "/pay/request/sign", payment_requests.prepare_request_payment),
+    )
     routes: list[tuple[str, str, Handler]] = [
-        (hdrs.METH_GET, "/pay", require_sign_in(payment_form.show_payment_form)),
-        (hdrs.METH_POST, "/pay", require_sign_in(payment_form.prepare_payment)),
-        (hdrs.METH_GET, "/pay/send", require_sign_in(payment_form.show_payment_form)),
-        (hdrs.METH_POST, "/pay/send", require_sign_in(payment_form.submit_payment)),
-        (hdrs.METH_POST, "/waiting/{digest}", require_sign_in(hold_review.prepare_decision)),
-        (hdrs.METH_GET, "/waiting/{digest}/send", require_sign_in(hold_review.show_case_page)),
-        (
-            hdrs.METH_POST,
-            "/waiting/{digest}/send",
-            require_sign_in(hold_review.submit_decision),
-        ),
-        (hdrs.METH_GET, "/pay/request", require_sign_in(payment_form.show_payment_form)),
-        (
-            hdrs.METH_POST,
-            "/pay/request",
-            require_sign_in(payment_requests.show_payment_request),
-        ),
-        (hdrs.METH_GET, "/pay/request/sign", require_sign_in(payment_form.show_payment_form)),
-        (
-            hdrs.METH_POST,
-            "/pay/request/sign",
-            require_sign_in(payment_requests.prepare_request_payment),
-        ),
+        (method, path, require_sign_in(page)) for method, path, page in pages
     ]
     for path, show, submit in _SIGNING_FORMS:
         routes.append((hdrs.METH_GET, path, require_sign_in(show)))
         routes.append((hdrs.METH_POST, path, require_sign_in(submit)))
-    routes.append(
-        (
-            hdrs.METH_POST,
-            "/pending/{digest}",
-            require_sign_in(pending_payments.prepare_pending_action),
-        )
-    )
+    pending_handler = require_sign_in(pending_payments.prepare_pending_action)
+    routes.append((hdrs.METH_POST, "/pending/{digest}", pending_handler))
     routes += [(hdrs.METH_POST, path, require_sign_in(page)) for path, page in _CONTROL_FORMS]
     return routes
 
@@ -257,9 +243,8 @@ async def _render_not_found(request: web.Request, handler: Handler) -> web.Strea
         if page == "/pay" and fragment:  # an email client has percent-encoded the link's "#"
             location = f"/pay#{quote(fragment, safe=':', errors='replace')}"
             return web.Response(status=303, headers={**SECURITY_HEADERS, hdrs.LOCATION: location})
-        if "text/html" not in request.headers.get(hdrs.ACCEPT, "") or request.path.startswith(
-            "/v1/"
-        ):
+        accepts_html = "text/html" in request.headers.get(hdrs.ACCEPT, "")
+        if not accepts_html or request.path.startswith("/v1/"):
             raise
         dependencies = request.app[WEB_DEPENDENCIES]
         identity = dependencies.sessions.get_identity(request, dependencies.now_ms())

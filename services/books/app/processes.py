@@ -106,7 +106,8 @@ def run_follower(config: BooksConfig, config_path: Path, exit_on_stdin_close: bo
 
     async def follow_until_stopped(stop: asyncio.Event) -> None:
         if exit_on_stdin_close:
-            asyncio.get_running_loop().add_reader(0, stop.set)
+            stdin_fd = 0
+            asyncio.get_running_loop().add_reader(stdin_fd, stop.set)
         database = open_books(config, config_path)
         proof_task = start_background_task(
             run_proof_jobs(config_path, database), "proofs of the past"
@@ -142,7 +143,7 @@ def run_proof_generation(
 
     configure_logging(config.name, config.log_level)
 
-    async def live() -> int:
+    async def generate_pending_proofs() -> int:
         database = open_books(config, config_path)
         genesis = NetworkFile.load(config.network).genesis
         try:
@@ -164,7 +165,7 @@ def run_proof_generation(
             await database.close()
 
     try:
-        return asyncio.run(live())
+        return asyncio.run(generate_pending_proofs())
     finally:
         LOG.drain()
 
@@ -231,6 +232,7 @@ class FollowerProcess:
             await process.wait()
 
     async def _supervise(self) -> None:
+        """Run the follower process, and restart it with exponential backoff when it exits."""
         delay_s = RESTART_DELAY_S
         while True:
             started_s = time.monotonic()
@@ -244,11 +246,10 @@ class FollowerProcess:
             )
             exit_code = await self._process.wait()
             uptime_s = time.monotonic() - started_s
-            delay_s = (
-                RESTART_DELAY_S
-                if uptime_s > RESTART_DELAY_S_MAX
-                else min(RESTART_DELAY_S_MAX, 2 * delay_s)
-            )
+            if uptime_s > RESTART_DELAY_S_MAX:
+                delay_s = RESTART_DELAY_S
+            else:
+                delay_s = min(RESTART_DELAY_S_MAX, 2 * delay_s)
             log.warning(
                 "the follower exited and will be restarted", code=exit_code, again_in_s=delay_s
             )

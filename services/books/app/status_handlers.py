@@ -216,7 +216,8 @@ async def readyz(request: web.Request) -> web.Response:
     deps = request.app[BOOKS]
     try:
         as_of = await deps.books.ask(_read_as_of)
-        reasons, lag_ms = find_not_ready_reasons(deps, as_of), max(0, deps.now_ms() - as_of.time_ms)
+        reasons = find_not_ready_reasons(deps, as_of)
+        lag_ms = max(0, deps.now_ms() - as_of.time_ms)
     except (OperationalError, Refused) as error:
         reasons = [str(error)]
         lag_ms = None
@@ -230,7 +231,8 @@ async def readyz(request: web.Request) -> web.Response:
 
 async def get_metrics(request: web.Request) -> web.Response:
     """Update the gauges and return the Prometheus metrics."""
-    deps, gauges = request.app[BOOKS], request.app[GAUGES]
+    deps = request.app[BOOKS]
+    gauges = request.app[GAUGES]
     try:
         next_day_ms = next_business_day_ms(deps.now_ms(), deps.zone)
         as_of, alerts, abandoned_count, expiring_count = await deps.books.ask(

@@ -63,28 +63,27 @@ class Web3Server:
         ProcessMetrics(registry)
         chain = chain_of(genesis_hash(genesis))
         self._credentials = load_credentials(config, source, chain, registry)
-        context = self._credentials.create_tls_context(config.tls_certificate, config.tls_key)
+        tls_context = self._credentials.create_tls_context(config.tls_certificate, config.tls_key)
         limits = build_limits(config, source.parent, chain, registry=registry)
         middleware = MiddlewareParts(
             self._credentials.create_access_control(config.metrics_open),
             Quotas(
                 bounds.REQUESTS_PER_S_MAX,
-                1,
-                1,
-                time.monotonic,
-                RETRY_ADVICE,
-                limits.rules,
-                limits.leases,
+                transactions_per_s=1,
+                participant_transactions_per_s=1,
+                now_s=time.monotonic,
+                no_effect_note=RETRY_ADVICE,
+                rules=limits.rules,
+                leases=limits.leases,
             ),
             RequestMetrics(registry),
             self._credentials,
             ERROR_STYLE,
         )
         self._block_watcher = BlockWatcher(books)
-        app = make_app(
-            middleware, RpcHandler(books, self._block_watcher, installed_version()), registry
-        )
-        self._server = ApiServer(app, context, CONNECTIONS_MAX)
+        rpc_handler = RpcHandler(books, self._block_watcher, installed_version())
+        app = make_app(middleware, rpc_handler, registry)
+        self._server = ApiServer(app, tls_context, CONNECTIONS_MAX)
         self._address = host, port
         self._credentials_task: asyncio.Task[None] | None = None
 
@@ -101,14 +100,14 @@ class Web3Server:
 
 
 def run_web3_server(
-    config: BooksConfig, source: Path, host: str, port: int, on_ready: Callable[[str], None]
+    config: BooksConfig, config_path: Path, host: str, port: int, on_ready: Callable[[str], None]
 ) -> int:
     """Run the web3 server until SIGTERM and return the exit code."""
     configure_logging("web3", config.log_level)
 
     async def build_supervisor() -> Supervisor:
-        database = open_books(config, source)
-        server = Web3Server(config, source, database, host, port)
+        database = open_books(config, config_path)
+        server = Web3Server(config, config_path, database, host, port)
         components = [
             Component("database", no_op, database.close),
             Component("server", server.start, server.stop),

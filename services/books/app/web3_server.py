@@ -76,16 +76,17 @@ def authenticate_rpc_caller(request: web.Request) -> Principal:
     middleware = request.app[MIDDLEWARE]
     token = request.match_info.get("token")
     if token is None:
-        return middleware.gate.authorize(request, ETHEREUM) or _raise_unauthenticated()
-    tokens = None if middleware.credentials is None else middleware.credentials.tokens
-    principal = _raise_unauthenticated() if tokens is None else tokens.authenticate(token)
-    if not principal.scopes & (ETHEREUM.scopes or frozenset()):
+        principal = middleware.gate.authorize(request, ETHEREUM)
+        if principal is None:
+            raise Refused(RejectReason.UNAUTHENTICATED)
+        return principal
+    credentials = middleware.credentials
+    if credentials is None or credentials.tokens is None:
+        raise Refused(RejectReason.UNAUTHENTICATED)
+    principal = credentials.tokens.authenticate(token)
+    if principal.scopes.isdisjoint(ETHEREUM.scopes or ()):
         raise Refused(RejectReason.FORBIDDEN, "This token has no read scope.")
     return principal
-
-
-def _raise_unauthenticated() -> Principal:
-    raise Refused(RejectReason.UNAUTHENTICATED)
 
 
 async def _get_metrics(request: web.Request) -> web.Response:

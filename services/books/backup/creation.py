@@ -56,7 +56,8 @@ def create_backup(
         raise OperationalError(missing_database_message(keys.where))
     now = datetime.now(UTC)
     name = f"{now:%Y%m%dT%H%M%SZ}-{token_hex(2)}"
-    folder, partial_folder = parent / f"books-{name}", parent / f".books-{name}.partial"
+    folder = parent / f"books-{name}"
+    partial_folder = parent / f".books-{name}.partial"
     keys_file = (keys_parent or partial_folder).absolute() / f"people-keys-{name}.sqlite"
     for directory in filter(None, (parent, keys_parent, partial_folder)):
         directory.mkdir(0o700, parents=True, exist_ok=True)
@@ -65,8 +66,10 @@ def create_backup(
         store_file.touch(0o600)
         store.copy_to(store_file)
         sync_file(store_file)
+        keys_location = None
         if secret is not None:
             _copy_keys(keys, keys_file, secret)
+            keys_location = str(keys_file) if keys_parent else keys_file.name
         backup_manifest = Manifest(
             format=manifest.FORMAT,
             created_at=now.isoformat(timespec="seconds"),
@@ -74,7 +77,7 @@ def create_backup(
             engine=store.engine,
             store_sha256=hash_file(store_file),
             store_secret=secret,
-            keys_file=None if secret is None else str(keys_file) if keys_parent else keys_file.name,
+            keys_file=keys_location,
             keys_sha256=None if secret is None else hash_file(keys_file),
         )
         write_output(partial_folder / manifest.FILE, manifest.encode(backup_manifest), private=True)
@@ -84,9 +87,7 @@ def create_backup(
         shutil.rmtree(partial_folder, ignore_errors=True)
         raise
     sync_folder(parent)
-    return BackupLocation(
-        folder, None if backup_manifest.keys_file is None else folder / backup_manifest.keys_file
-    )
+    return BackupLocation(folder, None if keys_location is None else folder / keys_location)
 
 
 def read_database_identity(connection: Connection) -> tuple[bytes | None, bytes | None]:

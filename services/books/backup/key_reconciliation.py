@@ -72,7 +72,8 @@ class KeyStoreDifferences:
         if self.unfinished:
             messages["erasures"] = (
                 "The store and the key database are from different moments, or an erasure was"
-                " interrupted: data of erased people is present. Run `tallystick personal-data repair`."
+                " interrupted: data of erased people is present. Run `tallystick personal-data"
+                " repair`."
             )
         if self.keyless:
             messages["missing keys"] = (
@@ -126,9 +127,9 @@ async def check_at_startup(books: Books) -> None:
     inconsistency.
     """
     for kind in SEARCHABLE_KINDS:
-        if kind.is_stale is not None and await books.database.write_durably(
-            kind.is_stale, books.keys
-        ):
+        if kind.is_stale is None:
+            continue
+        if await books.database.write_durably(kind.is_stale, books.keys):
             _log.warning("search tokens do not match the key database; rebuilding", kind=kind.name)
             await erasure.rebuild_tokens(books, [kind])
     for message in await _check_consistency(books):
@@ -147,7 +148,8 @@ async def _check_consistency(books: Books) -> list[str]:
         await asyncio.to_thread(vault.scrub)
     except OperationalError as error:
         messages["scrub"] = (
-            f"Deleted keys may still be on disk: {error}. Then run `tallystick personal-data repair`."
+            f"Deleted keys may still be on disk: {error}. "
+            "Then run `tallystick personal-data repair`."
         )
     await books.database.write_durably(_update_alerts, messages, unix_ms())
     return list(messages.values())
@@ -160,8 +162,8 @@ async def find_differences(books: Books) -> KeyStoreDifferences:
     vault = books.keys
     # Keys are created before their records, and an erasure is logged as its key is destroyed.
     # Reading in this order therefore never reports a key as missing because of a concurrent write.
-    keyless = await books.database.read(_read_referenced_ids)
-    keyless -= await asyncio.to_thread(vault.filter_not_erased, keyless)
+    ids_without_key = await books.database.read(_read_referenced_ids)
+    ids_without_key -= await asyncio.to_thread(vault.filter_not_erased, ids_without_key)
     logged_erasures = set(await asyncio.to_thread(vault.read_erasure_log))
     applied_erasures = await books.database.write_durably(tables.fetch_erased_ids)
     surviving_keys = await asyncio.to_thread(vault.filter_not_erased, logged_erasures)
@@ -171,11 +173,11 @@ async def find_differences(books: Books) -> KeyStoreDifferences:
     replaces_store = await asyncio.to_thread(
         vault.keys.read, lambda keys: keys.scalar(replaces_query)
     )
+    one_sided_erasures = logged_erasures ^ applied_erasures
+    surviving_records = ids_without_key & logged_erasures
     return KeyStoreDifferences(
-        frozenset(
-            (logged_erasures ^ applied_erasures) | surviving_keys | (keyless & logged_erasures)
-        ),
-        frozenset(keyless - logged_erasures - applied_erasures),
+        frozenset(one_sided_erasures | surviving_keys | surviving_records),
+        frozenset(ids_without_key - logged_erasures - applied_erasures),
         bool(replaces_store),
     )
 
@@ -203,17 +205,20 @@ async def repair(
     applied_erasures = await books.database.write_durably(tables.fetch_erased_ids)
     # Once the store has applied an erasure, records on its accounts are a returning customer's.
     marks_by_id = {
-        id_: marks for id_, marks in logged_erasures.items() if id_ not in applied_erasures
+        person_id: marks
+        for person_id, marks in logged_erasures.items()
+        if person_id not in applied_erasures
     }
     ids_to_erase = sorted(
         differences.unfinished | (differences.keyless if discard_unreadable else set())
     )
     record_count = 0
     for batch in batched(ids_to_erase):
-        marks = tuple(mark for id_ in batch for mark in marks_by_id.get(id_, ()))
-        for subject in dict.fromkeys(
-            [DataSubject(tuple(batch), marks), DataSubject(tuple(batch), ())]
-        ):
+        marks = tuple(mark for person_id in batch for mark in marks_by_id.get(person_id, ()))
+        subjects = [DataSubject(tuple(batch), marks)]
+        if marks:
+            subjects.append(DataSubject(tuple(batch), ()))
+        for subject in subjects:
             deleted_counts = await books.database.write_durably(
                 erasure.delete_records, kinds, subject
             )

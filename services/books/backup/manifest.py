@@ -45,12 +45,11 @@ def read_manifest(folder: Path) -> Manifest:
     path = folder / FILE
     if not path.is_file():
         nested_manifests = sorted(folder.glob(f"books-*/{FILE}"))
-        hint = (
-            f"; specify one of the backups inside it, such as {nested_manifests[-1].parent}"
-            if nested_manifests
-            else ""
-        )
-        raise OperationalError(f"{folder} is not a books backup: it has no {FILE}{hint}")
+        message = f"{folder} is not a books backup: it has no {FILE}"
+        if nested_manifests:
+            newest_backup = nested_manifests[-1].parent
+            message += f"; specify one of the backups inside it, such as {newest_backup}"
+        raise OperationalError(message)
     try:
         manifest = msgspec.json.decode(path.read_bytes(), type=Manifest)
     except msgspec.DecodeError as error:

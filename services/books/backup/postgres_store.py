@@ -69,7 +69,7 @@ class PostgresStore:
 
     def copy_to(self, path: Path) -> None:
         schema = self.try_read(_read_current_schema)
-        completed = subprocess.run(  # noqa: S603
+        result = subprocess.run(  # noqa: S603
             [
                 _find_program("pg_dump"),
                 "--format=custom",
@@ -83,17 +83,20 @@ class PostgresStore:
             capture_output=True,
             check=False,
         )
-        if completed.returncode:
-            raise OperationalError(f"pg_dump failed: {_format_output(completed.stderr)}")
+        if result.returncode:
+            raise OperationalError(f"pg_dump failed: {_format_output(result.stderr)}")
 
     @contextmanager
     def require_offline(self) -> Iterator[None]:
+        """Check that the client programs exist, and wait for other database sessions to end."""
+
+        def list_sessions(connection: Connection) -> list[str]:
+            return list(connection.scalars(_SESSIONS_QUERY).all())
+
         for name in ("pg_restore", "psql"):
             _find_program(name)
         deadline_s = time.monotonic() + IDLE_WAIT_S
-        while sessions := self.try_read(
-            lambda connection: connection.scalars(_SESSIONS_QUERY).all()
-        ):
+        while sessions := self.try_read(list_sessions):
             if time.monotonic() >= deadline_s:
                 raise OperationalError(
                     f"the database is in use ({sessions[0]}). Stop the books service, the ISO 20022"
@@ -103,6 +106,7 @@ class PostgresStore:
         yield
 
     def replace(self, path: Path) -> None:
+        """Replace the tables with the dump at `path`, committing only if all of it was read."""
         params = {"kept": list(_KEY_RELATIONS)}
         drop_statements = self.try_read(
             lambda connection: connection.scalars(_DROP_STATEMENTS_QUERY, params).all()
@@ -136,10 +140,10 @@ class PostgresStore:
             with suppress(BrokenPipeError), pipe:
                 pipe.write("\n".join(script).encode())
                 command = [*restore_command, "--file=-", str(path.resolve())]
-                if not subprocess.call(command, stdout=pipe, stderr=errors):  # noqa: S603
+                if subprocess.call(command, stdout=pipe, stderr=errors) == 0:  # noqa: S603
                     pipe.write(b"\nCOMMIT;\n")
                     is_complete = True
-            if session.wait() or not is_complete:
+            if session.wait() != 0 or not is_complete:
                 errors.seek(0)
                 raise OperationalError(
                     f"the books database was not restored: {_format_output(errors.read())}"
@@ -151,9 +155,8 @@ def build_client_settings(url: str) -> tuple[str, dict[str, str]]:
 
     The password moves into the environment, since command lines are visible to other users.
     """
-    scheme, user, password, location, query = require_present(
-        _URL_PATTERN.fullmatch(url), "a URL"
-    ).groups("")
+    match = require_present(_URL_PATTERN.fullmatch(url), "a URL")
+    scheme, user, password, location, query = match.groups(default="")
     params = dict(parse_qsl(query))
     environment = dict(os.environ)
     if secret := params.get("password", unquote(password)):

@@ -99,8 +99,8 @@ async def restore(
             kept_screening = await books.database.write_durably(
                 merge_screening_state, vault, current_screening
             )
-        repaired = await key_reconciliation.repair(books, kinds, wait_s=0)
-        return RestoreResult(repaired, previous_store, had_erasure_log, kept_screening)
+        repair_result = await key_reconciliation.repair(books, kinds, wait_s=0)
+        return RestoreResult(repair_result, previous_store, had_erasure_log, kept_screening)
     finally:
         await books.database.close()
 
@@ -117,7 +117,11 @@ def _read_current_screening(store: BackupStore, manifest: Manifest) -> Screening
 def _restore_files(
     store: BackupStore, vault: Vault, manifest: Manifest, source: RestoreSource
 ) -> tuple[Path | None, bool]:
-    secret, store_file = manifest.store_secret, source.folder / STORE_FILES[manifest.engine]
+    """Restore the keys and then the store. Return where the previous store was moved, if anywhere,
+    and whether a current erasure log was available.
+    """
+    secret = manifest.store_secret
+    store_file = source.folder / STORE_FILES[manifest.engine]
     if not source.keys_only:
         if manifest.engine != store.engine:
             raise OperationalError(
@@ -148,7 +152,8 @@ def _restore_files(
             vault.initialize(secret)
             key_reconciliation.log_erasures(vault, [*(logged_erasures or ()), *source.erased])
         previous_store = None if source.keys_only else store.replace(store_file)
-        return previous_store, is_paired or logged_erasures is not None
+        had_erasure_log = is_paired or logged_erasures is not None
+        return previous_store, had_erasure_log
 
 
 def _find_keys_file(manifest: Manifest, source: RestoreSource) -> Path | None:

@@ -64,76 +64,76 @@ def read_screening(connection: Connection) -> ScreeningState:
     def fetch_rows(query: Select[Any]) -> _Rows:
         return [row._asdict() for row in connection.execute(query)]
 
-    columns = (column for column in ALERTS.c if column.name not in ("number", "case_number"))
-    alerts = (
-        select(*columns).filter_by(source=AlertSource.SANCTIONS.value).order_by(ALERTS.c.number)
+    alert_columns = (column for column in ALERTS.c if column.name not in ("number", "case_number"))
+    alerts_query = (
+        select(*alert_columns)
+        .filter_by(source=AlertSource.SANCTIONS.value)
+        .order_by(ALERTS.c.number)
     )
-    stored = {column["name"] for column in inspect(connection).get_columns(HITS.name)}
-    hits = select(*(column for column in HITS.c if column.name in stored))
+    stored_columns = {column["name"] for column in inspect(connection).get_columns(HITS.name)}
+    hits_query = select(*(column for column in HITS.c if column.name in stored_columns))
     has_settings = inspect(connection).has_table(SETTINGS.name)
-    banks = select(SETTINGS.c.bank).filter_by(dual_clearing=True)
+    banks_query = select(SETTINGS.c.bank).filter_by(dual_clearing=True)
     return ScreeningState(
         tuple(lists),
-        fetch_rows(hits),
+        fetch_rows(hits_query),
         fetch_rows(select(BLOCKED)),
-        fetch_rows(alerts),
-        connection.scalars(banks).all() if has_settings else (),
+        fetch_rows(alerts_query),
+        connection.scalars(banks_query).all() if has_settings else (),
     )
 
 
 def merge_screening_state(
-    connection: Connection, vault: Vault, replaced: ScreeningState
+    connection: Connection, vault: Vault, old_state: ScreeningState
 ) -> KeptScreening:
     """Apply to a restored store the lists, hits and confirmations that are newer than its own.
 
     A hit that the backup has as open stays open, so that its case records the decision again.
     """
-    changed_ms = {
-        (version_row.bank, version_row.name): max(
-            version_row.imported_ms, version_row.checked_ms, version_row.ended_ms or 0
-        )
-        for version_row in list_versions(connection, ended=True)  # a list's last version comes last
+    changed_ms_by_list = {
+        (row.bank, row.name): max(row.imported_ms, row.checked_ms, row.ended_ms or 0)
+        for row in list_versions(connection, ended=True)  # a list's last version comes last
     }
     list_count = hit_count = 0
-    for version, content in replaced.lists:
+    for version, content in old_state.lists:
         latest_ms = max(version.imported_ms, version.checked_ms)
-        if latest_ms > changed_ms.get((version.bank, version.name), -1):
+        if latest_ms > changed_ms_by_list.get((version.bank, version.name), -1):
             activate_list(connection, version, content)
             list_count += 1
     require_imports(connection)
-    for hit in (candidate for candidate in replaced.hits if candidate["state"] == "confirmed"):
+    confirmed_hits = (hit for hit in old_state.hits if hit["state"] == "confirmed")
+    for hit in confirmed_hits:
         cleared_hit = update(HITS).filter_by(id=hit["id"], state="cleared")
         cleared_earlier = cleared_hit.where(HITS.c.decided_ms <= hit["decided_ms"])
-        hit_count += connection.execute(
-            cleared_earlier.values(state="confirmed", decided_ms=hit["decided_ms"])
-        ).rowcount
+        confirmation = cleared_earlier.values(state="confirmed", decided_ms=hit["decided_ms"])
+        hit_count += connection.execute(confirmation).rowcount
         # The ledger keeps the freeze, so clearing the hit later must still lift it.
         if (freeze_state := hit.get("freeze_state")) in ("due", "done"):
-            uncleared = update(HITS).filter_by(id=hit["id"]).where(HITS.c.state != "cleared")
-            connection.execute(uncleared.values(freeze_state=freeze_state))
-    for bank in replaced.dual_clearing_banks:
+            uncleared_hit = update(HITS).filter_by(id=hit["id"]).where(HITS.c.state != "cleared")
+            connection.execute(uncleared_hit.values(freeze_state=freeze_state))
+    for bank in old_state.dual_clearing_banks:
         connection.execute(delete(SETTINGS).filter_by(bank=bank))
         connection.execute(insert(SETTINGS).values(bank=bank, dual_clearing=True))
-    reopened_count = _reopen_later_hits(connection, vault, replaced)
+    reopened_count = _reopen_later_hits(connection, vault, old_state)
     return KeptScreening(list_count, hit_count, bool(list_versions(connection)), reopened_count)
 
 
-def _reopen_later_hits(connection: Connection, vault: Vault, replaced: ScreeningState) -> int:
+def _reopen_later_hits(connection: Connection, vault: Vault, old_state: ScreeningState) -> int:
     """Add the hits that the backup lacks as open, with their alerts, and return their number.
 
     Rescreening cannot find them again if their directory entries are newer than the backup too.
     Rows whose encryption keys are lost or erased are left out.
     """
     unerased_people = vault.filter_not_erased(
-        row["person"] for row in (*replaced.hits, *replaced.alerts)
+        row["person"] for row in (*old_state.hits, *old_state.alerts)
     )
-    undecided = {"state": "open", "decided_ms": None, "first_approver": None}
-    hits = [{**hit, **undecided} for hit in replaced.hits if hit["person"] in unerased_people]
+    reset_fields = {"state": "open", "decided_ms": None, "first_approver": None}
+    hits = [{**hit, **reset_fields} for hit in old_state.hits if hit["person"] in unerased_people]
     added_count = _insert_missing_rows(connection, HITS, ("id",), hits)
     hit_ids = {hit["id"] for hit in hits}
-    blocked = [row for row in replaced.blocked if row["hit"] in hit_ids]
-    _insert_missing_rows(connection, BLOCKED, ("hit", "digest"), blocked)
-    alerts = [alert for alert in replaced.alerts if alert["person"] in unerased_people]
+    blocked_rows = [row for row in old_state.blocked if row["hit"] in hit_ids]
+    _insert_missing_rows(connection, BLOCKED, ("hit", "digest"), blocked_rows)
+    alerts = [alert for alert in old_state.alerts if alert["person"] in unerased_people]
     _insert_missing_rows(connection, ALERTS, ("key",), alerts)
     return added_count
 

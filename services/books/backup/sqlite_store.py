@@ -78,6 +78,7 @@ class SqliteStore:
                     sync_folder(self._path.parent)
 
     def replace(self, path: Path) -> Path | None:
+        """Install the database at `path`, and return where the previous one was moved, if any."""
         temp_path = self._sibling_path(".draft")
         try:
             self._write_temp_copy(path, temp_path)
@@ -85,22 +86,22 @@ class SqliteStore:
             # path.
             suffix = self._marker.read_text() or f".replaced-{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}"
             self._write_marker(suffix)
-            already_moved = self._sibling_path(suffix).exists()
+            previous_store = self._sibling_path(suffix)
+            already_moved = previous_store.exists()
             for file_suffix in _SUFFIXES:
+                current_file = self._sibling_path(file_suffix)
                 with suppress(FileNotFoundError):
                     if already_moved:
-                        self._sibling_path(file_suffix).unlink()
+                        current_file.unlink()
                     else:
-                        self._sibling_path(file_suffix).rename(
-                            self._sibling_path(suffix + file_suffix)
-                        )
+                        current_file.rename(self._sibling_path(suffix + file_suffix))
             sync_folder(self._path.parent)
             temp_path.rename(self._path)
         finally:
             temp_path.unlink(missing_ok=True)
         sync_folder(self._path.parent)
         self._write_marker("")
-        return self._sibling_path(suffix) if self._sibling_path(suffix).exists() else None
+        return previous_store if previous_store.exists() else None
 
     def _require_idle(self) -> None:
         """Raise `OperationalError` if another process has the store open.
@@ -114,12 +115,13 @@ class SqliteStore:
                 store.execute("PRAGMA locking_mode=EXCLUSIVE")
                 store.execute("BEGIN EXCLUSIVE")
         except sqlite3.Error as error:
-            if _get_sqlite_error_name(error).startswith("SQLITE_BUSY"):
+            error_name = _get_sqlite_error_name(error)
+            if error_name.startswith("SQLITE_BUSY"):
                 raise OperationalError(
                     f"{self._path} is in use. Stop the books service, the ISO 20022 gateway, the"
                     " fraud service and the relay, then run the restore again"
                 ) from None
-            if not _get_sqlite_error_name(error).startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")):
+            if not error_name.startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")):
                 raise self._wrap_error(error) from None
 
     def _write_temp_copy(self, source: Path, temp_path: Path) -> None:

@@ -64,13 +64,15 @@ def parse_blocked_filters(
         for name in dict.fromkeys(query)
         if name not in _QUERY_PARAMETERS
     ]
-    code, bank_text, cursor_text = (
-        query.get(name, "").strip() for name in ("reason", "bank", "after")
-    )
-    reason = {option.code: option for option in REASONS}.get(code.upper())
+    code = query.get("reason", "").strip()
+    bank_text = query.get("bank", "").strip()
+    cursor_text = query.get("after", "").strip()
+    reasons_by_code = {option.code: option for option in REASONS}
+    reason = reasons_by_code.get(code.upper())
     if code and reason is None:
         errors.append(f"Unknown rule reason {code!r}.")
-    bank = {str(bank.id): int(bank.id) for bank in banks}.get(bank_text)
+    bank_ids = {str(bank.id): int(bank.id) for bank in banks}
+    bank = bank_ids.get(bank_text)
     if bank_text and bank is None:
         errors.append(f"Unknown bank {bank_text!r}.")
     try:
@@ -105,12 +107,10 @@ def fetch_blocked_payments(
     matches = sorted(
         (payment for page in pages for payment in page.lines), key=lambda payment: payment.place
     )
+    # The merged page is complete only up to the earliest end of any reason's page.
     page_ends = [page.next for page in pages if page.next is not None]
     if len(matches) > PAGE_SIZE:
         page_ends.append(matches[PAGE_SIZE - 1].place)
     end = min(page_ends, default=None)
-    return Page(
-        tuple(payment for payment in matches if end is None or payment.place <= end),
-        snapshot.as_of,
-        end,
-    )
+    payments = tuple(payment for payment in matches if end is None or payment.place <= end)
+    return Page(payments, snapshot.as_of, end)

@@ -92,7 +92,8 @@ def choose_csv_style(languages: str, decimal: str = "") -> CsvStyle:
     `decimal` ("comma" or "point") sets the decimal mark. If it is empty, the first of the browser's
     `languages` decides.
     """
-    locale = languages.split(",", maxsplit=1)[0].partition(";")[0].strip()
+    first_preference = languages.partition(",")[0]
+    locale = first_preference.partition(";")[0].strip()
     language, _, country = locale.replace("_", "-").partition("-")
     uses_comma = (
         language.lower() in _DECIMAL_COMMA_LANGUAGES

@@ -34,7 +34,7 @@ class Workbook:
     """Writes one table to an xlsx file. It blocks on disk I/O, so use it from a thread."""
 
     def __init__(self, file: Path, name: str, columns: Sequence[Column], zone: ZoneInfo) -> None:
-        from xlsxwriter import Workbook as File
+        from xlsxwriter import Workbook as XlsxWorkbook
 
         options = {
             "constant_memory": True,
@@ -43,11 +43,13 @@ class Workbook:
             "strings_to_numbers": False,
             "strings_to_urls": False,
         }
-        self._file = File(str(file), options)
-        self._name, self._columns, self._zone = name, columns, zone
-        self._header_format = self._file.add_format({"bold": True, "bottom": 1})
-        self._datetime_format = self._file.add_format({"num_format": "yyyy-mm-dd hh:mm:ss"})
-        self._long_amount_format = self._file.add_format({"align": "right"})
+        self._workbook = XlsxWorkbook(str(file), options)
+        self._name = name
+        self._columns = columns
+        self._zone = zone
+        self._header_format = self._workbook.add_format({"bold": True, "bottom": 1})
+        self._datetime_format = self._workbook.add_format({"num_format": "yyyy-mm-dd hh:mm:ss"})
+        self._long_amount_format = self._workbook.add_format({"align": "right"})
         self._amount_formats: dict[int, Format] = {}
         self._sheet_count = 0
         self._begin_sheet()
@@ -65,12 +67,12 @@ class Workbook:
     def close(self) -> None:
         """Finish and close the file."""
         self._end_sheet()
-        self._file.close()
+        self._workbook.close()
 
     def _begin_sheet(self) -> None:
         self._sheet_count += 1
         name = self._name if self._sheet_count == 1 else f"{self._name} {self._sheet_count}"
-        self._sheet: Worksheet = self._file.add_worksheet(name)
+        self._sheet: Worksheet = self._workbook.add_worksheet(name)
         for index, column in enumerate(self._columns):
             self._sheet.set_column(index, index, column.width)
             self._sheet.write_string(0, index, column.title, self._header_format)
@@ -108,7 +110,7 @@ class Workbook:
         """
         if exponent not in self._amount_formats:
             decimals = f".{'0' * exponent}" if exponent else ""
-            self._amount_formats[exponent] = self._file.add_format(
+            self._amount_formats[exponent] = self._workbook.add_format(
                 {"num_format": f"#,##0{decimals}"}
             )
         return self._amount_formats[exponent]

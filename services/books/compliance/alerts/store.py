@@ -91,17 +91,14 @@ def raise_alerts(
     insert = dialect.insert(ALERTS).on_conflict_do_nothing(index_elements=["key"])
     stored_count = 0
     for batch in batched(alerts):
-        alerts_by_key = {_derive_storage_key(alert): alert for alert in reversed(batch)}
-        existing_keys = set(
-            connection.scalars(select(ALERTS.c.key).where(ALERTS.c.key.in_(list(alerts_by_key))))
-        )
-        keys = [
-            key
-            for key in dict.fromkeys(map(_derive_storage_key, batch))
-            if key not in existing_keys
-        ]
-        if keys:
-            rows = [_build_alert_row(key, alerts_by_key[key], vault) for key in keys]
+        alerts_by_key: dict[bytes, NewAlert] = {}
+        for alert in batch:
+            alerts_by_key.setdefault(_derive_storage_key(alert), alert)
+        query = select(ALERTS.c.key).where(ALERTS.c.key.in_(list(alerts_by_key)))
+        existing_keys = set(connection.scalars(query))
+        new_keys = [key for key in alerts_by_key if key not in existing_keys]
+        if new_keys:
+            rows = [_build_alert_row(key, alerts_by_key[key], vault) for key in new_keys]
             stored_count += len(connection.execute(insert.returning(ALERTS.c.number), rows).all())
     return stored_count
 
@@ -110,15 +107,15 @@ def decrypt_alert_details(
     vault: Vault | None, rows: Sequence[Row[Any]]
 ) -> list[AlertDetails | None]:
     """Return the details of each alert row, or None where they cannot be decrypted any more."""
-    encrypted = [row for row in rows if row.person is not None]
-    decrypted: dict[bytes, bytes | None] = {}
-    if encrypted and vault is not None:
+    encrypted_rows = [row for row in rows if row.person is not None]
+    plaintexts: dict[bytes, bytes | None] = {}
+    if encrypted_rows and vault is not None:
         contents = vault.decrypt_many(
             ([PersonId(row.person)], row.details, alert_associated_data(row.key))
-            for row in encrypted
+            for row in encrypted_rows
         )
-        decrypted = {row.key: data for row, data in zip(encrypted, contents, strict=True)}
-    payloads = (row.details if row.person is None else decrypted.get(row.key) for row in rows)
+        plaintexts = {row.key: data for row, data in zip(encrypted_rows, contents, strict=True)}
+    payloads = (row.details if row.person is None else plaintexts.get(row.key) for row in rows)
     return [None if data is None else _DETAILS.decode(data) for data in payloads]
 
 
@@ -137,11 +134,14 @@ def _derive_storage_key(alert: NewAlert) -> bytes:
 
 
 def _build_alert_row(key: bytes, alert: NewAlert, vault: Vault | None) -> dict[str, object]:
+    """Return an alert's row, with its details encrypted if they identify a person."""
     details = msgspec.json.encode(alert.details)
     person = None
-    if (name := alert.details.screened_name) or alert.subject_marks:
+    screened_name = alert.details.screened_name
+    if screened_name or alert.subject_marks:
         required_vault = require_present(vault, "an alert with a screened name requires the vault")
-        person = required_vault.get_or_create_person(*(alert.subject_marks or (name_mark(name),)))
+        identifiers = alert.subject_marks or (name_mark(screened_name),)
+        person = required_vault.get_or_create_person(*identifiers)
         details = required_vault.encrypt([person], details, alert_associated_data(key))
     return {
         "key": key,

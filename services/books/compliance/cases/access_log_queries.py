@@ -139,18 +139,20 @@ def verify_log(
             RejectReason.BAD_REQUEST, "A head must be an entry number, a colon and 64 hex digits."
         )
     head = _read_head(connection, institution)
-    length = int(head.partition(":")[0])
+    entry_count = int(head.partition(":")[0])
     error = _find_chain_error(connection, vault, institution, head)
-    if error is None and head_match is not None and int(head_match[1]):
+    earlier_number = 0 if head_match is None else int(head_match[1])
+    if error is None and head_match is not None and earlier_number > 0:
+        number_text, earlier_hash = head_match[1], head_match[2]
         log = ACCESS_LOG.c
         stored_hash = connection.scalar(
-            select(log.hash).where(log.institution == institution, log.number == int(head_match[1]))
+            select(log.hash).where(log.institution == institution, log.number == earlier_number)
         )
         if stored_hash is None:
-            error = f"the log ends at entry {length}, before the given head"
-        elif stored_hash.hex() != head_match[2]:
-            error = f"entry {head_match[1]} does not match the given head; the log was rewritten"
-    return AccessLogVerification(length, head, error)
+            error = f"the log ends at entry {entry_count}, before the given head"
+        elif stored_hash.hex() != earlier_hash:
+            error = f"entry {number_text} does not match the given head; the log was rewritten"
+    return AccessLogVerification(entry_count, head, error)
 
 
 def _read_head(connection: Connection, institution: int) -> str:
@@ -161,13 +163,15 @@ def _read_head(connection: Connection, institution: int) -> str:
 def _find_chain_error(
     connection: Connection, vault: Vault, institution: int, head: str
 ) -> str | None:
+    """Return the first error in the log's hash chain or in the case events that it records."""
     log = ACCESS_LOG.c
     log_query = select(ACCESS_LOG).where(log.institution == institution).order_by(log.number)
     erasures = connection.execute(log_query.where(log.action == AccessAction.ERASURE.value))
     erased_cases = {
-        int(case[1]) for row in erasures if (case := _ERASED_CASE.fullmatch(row.subject))
+        int(match[1]) for row in erasures if (match := _ERASED_CASE.fullmatch(row.subject))
     }
-    number, running_hash, event_count = 0, FIRST_HASH, 0
+    number = event_count = 0
+    running_hash = FIRST_HASH
     while rows := connection.execute(log_query.where(log.number > number).limit(_BATCH)).all():
         logged_digests = {}
         for row in rows:
@@ -177,19 +181,23 @@ def _find_chain_error(
             entry = Access(
                 institution, row.time_ms, row.author, row.action, row.subject, row.digest
             )
-            if (running_hash := entry_hash(running_hash, number, entry)) != row.hash:
+            running_hash = entry_hash(running_hash, number, entry)
+            if running_hash != row.hash:
                 return f"entry {number} was changed"
-            if (event := _EVENT.fullmatch(row.subject)) and int(event[1]) not in erased_cases:
-                logged_digests[int(event[1]), int(event[2])] = row.digest
+            if event_match := _EVENT.fullmatch(row.subject):
+                case_number = int(event_match[1])
+                if case_number not in erased_cases:
+                    event_number = int(event_match[2])
+                    logged_digests[case_number, event_number] = row.digest
         event_count += len(logged_digests)
         if error := _find_history_error(connection, vault, institution, logged_digests):
             return error
     if f"{number}:{running_hash.hex()}" != head:
         return f"the log ends at entry {number}, which is not its recorded head"
     stored_count = connection.scalar(select(func.count()).where(CASE_EVENTS.c.bank == institution))
-    return (
-        None if stored_count == event_count else "a case has an event that the log does not record"
-    )
+    if stored_count != event_count:
+        return "a case has an event that the log does not record"
+    return None
 
 
 def _find_history_error(
@@ -205,9 +213,9 @@ def _find_history_error(
     )
     rows: Sequence[Row[Any]] = connection.execute(select_events().where(*conditions)).all()
     stored_events = {(row.case_number, row.number): row for row in rows}
-    for (case, number), digest in logged_digests.items():
-        label = f"event {number} of case {case}"
-        if (row := stored_events.get((case, number))) is None:
+    for (case_number, event_number), digest in logged_digests.items():
+        label = f"event {event_number} of case {case_number}"
+        if (row := stored_events.get((case_number, event_number))) is None:
             return f"{label} is missing"
         try:
             (salted_text,) = decrypt_event_texts(vault, [row])

@@ -100,16 +100,14 @@ async def open_case(
         if (case := find_open_case(connection, officer.bank, accounts)) is not None:
             key = CaseKey(officer.bank, case.number)
             _require_event_capacity(case)
-            append_event(
-                connection, vault, key, NewEvent(EventKind.NOTE, now_ms, author, text=text)
-            )
+            note = NewEvent(EventKind.NOTE, now_ms, author, text=text)
+            append_event(connection, vault, key, note)
             return key.number
         opened_event = NewEvent(
             EventKind.OPENED, now_ms, author, str(now_ms + DEADLINE_MS), text=text
         )
-        return create_case(
-            connection, vault, officer.bank, (account, person_id), opened_event
-        ).number
+        key = create_case(connection, vault, officer.bank, (account, person_id), opened_event)
+        return key.number
 
     return await books.database.write_durably(write_case)
 

@@ -58,38 +58,44 @@ async def handle_blocked_amount_form(page_request: PageRequest) -> web.StreamRes
     case, amounts = await page_request.ask(
         lambda snapshot, _: _load_case_amounts(snapshot, page_request)
     )
-    same_reference = [
+    referenced_amounts = [
         amount
         for amount in amounts
         if amount.blocked.restriction.reference.hex() == form.get("reference")
     ]
-    matching = (
+    selected_amounts = (
         amount
-        for amount in same_reference
+        for amount in referenced_amounts
         if form.get("asset") in (None, amount.blocked.asset.code)
     )
-    blocked, plan = next(matching, (None, None))
+    blocked_amount, plan = next(selected_amounts, (None, None))
     action = form.get("action")
-    case_no = case.summary.number
+    case_number = case.summary.number
+    expected_step = "release" if action == "release" else "seize"
     try:
-        if blocked is None or blocked.step != ("release" if action == "release" else "seize"):
+        if blocked_amount is None or blocked_amount.step != expected_step:
             return await _render_amounts_page(page_request, _CHANGED_MESSAGE)
         if action == "release":
-            released = [amount.blocked for amount in same_reference]
+            amounts_to_release = [amount.blocked for amount in referenced_amounts]
             return _render_release_page(
-                page_request, released, parse_account(form.get("signer", "")), case_no
+                page_request, amounts_to_release, parse_account(form.get("signer", "")), case_number
             )
         if action == "plan":
             accounts = await _parse_seizure_accounts(page_request, form)
             await plan_seizure(
-                page_request.pages.books, officer, case_no, blocked, accounts, page_request.now_ms
+                page_request.pages.books,
+                officer,
+                case_number,
+                blocked_amount,
+                accounts,
+                page_request.now_ms,
             )
-            return web.Response(status=303, headers={hdrs.LOCATION: _page_path(case_no)})
+            return web.Response(status=303, headers={hdrs.LOCATION: _page_path(case_number)})
     except Refused as error:
         return await _render_amounts_page(page_request, error.detail or error.reason.sentence, form)
     if plan is None or plan.failure:
         return await _render_amounts_page(page_request, _CHANGED_MESSAGE)
-    return _render_seizure_page(page_request, blocked, plan, case_no)
+    return _render_seizure_page(page_request, blocked_amount, plan, case_number)
 
 
 async def _parse_seizure_accounts(
@@ -101,53 +107,60 @@ async def _parse_seizure_accounts(
 
 
 def _render_release_page(
-    page_request: PageRequest, released: Sequence[BlockedAmount], signer: AccountId, case_no: int
+    page_request: PageRequest,
+    blocked_amounts: Sequence[BlockedAmount],
+    signer: AccountId,
+    case_number: int,
 ) -> web.Response:
     """Render the signing page that frees all amounts under one reference."""
-    blocked = released[0]
+    first_amount = blocked_amounts[0]
     draft = control_builder.build_restrict(
         Terms.of(page_request.pages.books.genesis),
         account=signer,
-        holder=AccountId(blocked.account),
+        holder=AccountId(first_amount.account),
         lift=RestrictionFlag.BLOCK_AMOUNT,
-        reference=blocked.restriction.reference,
+        reference=first_amount.restriction.reference,
         id=PaymentId(token_bytes(32)),
         now_ms=page_request.now_ms,
         valid_for_ms=control_signing.VALID_MS,
     )
-    amounts = (amount_formatter(entry.asset)(entry.restriction.amount_minor) for entry in released)
-    title = f"Release {' and '.join(amounts)}"
+    amount_texts = (
+        amount_formatter(entry.asset)(entry.restriction.amount_minor) for entry in blocked_amounts
+    )
+    title = f"Release {' and '.join(amount_texts)}"
     effect = "The customer can spend the amount again. The declined payment is not repeated."
-    facts = ("Account", blocked.account.hex()), ("Effect", effect)
-    return control_signing.render_sign_page(page_request, draft, title, facts, _page_path(case_no))
+    facts = ("Account", first_amount.account.hex()), ("Effect", effect)
+    return control_signing.render_sign_page(
+        page_request, draft, title, facts, _page_path(case_number)
+    )
 
 
 def _render_seizure_page(
-    page_request: PageRequest, blocked: BlockedAmount, plan: PlannedSeizure, case_no: int
+    page_request: PageRequest, blocked_amount: BlockedAmount, plan: PlannedSeizure, case_number: int
 ) -> web.Response:
     """Render the signing page for the signature that a seizure still lacks."""
-    seize = plan.transaction
-    amount = amount_formatter(blocked.asset)(seize.amount_minor)
-    facts = [("From", seize.holder.hex()), ("To blocked account", seize.creditor.hex())]
+    seizure = plan.transaction
+    amount_text = amount_formatter(blocked_amount.asset)(seizure.amount_minor)
+    facts = [("From", seizure.holder.hex()), ("To blocked account", seizure.creditor.hex())]
     if plan.is_endorsed:
-        facts.append(("Endorsed by", seize.cosigner.hex()))
+        facts.append(("Endorsed by", seizure.cosigner.hex()))
         return control_signing.render_sign_page(
-            page_request, seize, f"Seize {amount}", facts, _page_path(case_no)
+            page_request, seizure, f"Seize {amount_text}", facts, _page_path(case_number)
         )
     endorsement = hold_builder.build_attest(
         Terms.of(page_request.pages.books.genesis),
-        account=AccountId(seize.cosigner),
+        account=AccountId(seizure.cosigner),
         payment=plan.digest,
         subject=Subject.ENDORSEMENT,
         value=1,
         basis=ZERO,
         now_ms=page_request.now_ms,
-        valid_for_ms=seize.valid_until_ms - page_request.now_ms,
+        valid_for_ms=seizure.valid_until_ms - page_request.now_ms,
     )
     facts.append(("Digest of the seizure", plan.digest.hex()))
-    title = f"Endorse the seizure of {amount}"
+    title = f"Endorse the seizure of {amount_text}"
     return control_signing.render_sign_page(
-        page_request, endorsement, title, facts, _page_path(case_no)
+        page_request, endorsement, title, facts, _page_path(case_number)
     )
 
 
@@ -192,5 +205,5 @@ def _require_officer(page_request: PageRequest) -> Officer:
     return require_officer(page_request.viewer, compliance=page_request.identity.compliance)
 
 
-def _page_path(case_no: int) -> str:
-    return f"/cases/{case_no}/blocked"
+def _page_path(case_number: int) -> str:
+    return f"/cases/{case_number}/blocked"

@@ -84,10 +84,10 @@ def list_blocked_amounts(
             if claims or restriction.payee is not None:
                 amounts.append(_assign_to_hit(restriction, claims))
     # A release frees every asset under the reference, so it waits for all of them.
-    undecided = {amount.key for amount in amounts if amount.step != "release"}
+    undecided_keys = {amount.key for amount in amounts if amount.step != "release"}
     return [
         replace(amount, step="review")
-        if amount.step == "release" and amount.key in undecided
+        if amount.step == "release" and amount.key in undecided_keys
         else amount
         for amount in amounts
     ]
@@ -155,27 +155,32 @@ def _load_claims(
     is_shared = restriction.payee is not None and account not in list_pooled_accounts(
         snapshot, restriction.participant
     )
-    hits = select(HITS.c.id, HITS.c.state, BLOCKED.c.digest).join(HITS, BLOCKED.c.hit == HITS.c.id)
-    hits = hits.where(HITS.c.bank == restriction.participant, BLOCKED.c.payer == account)
+    hits_query = select(HITS.c.id, HITS.c.state, BLOCKED.c.digest).join(
+        HITS, BLOCKED.c.hit == HITS.c.id
+    )
+    hits_query = hits_query.where(
+        HITS.c.bank == restriction.participant, BLOCKED.c.payer == account
+    )
     if not is_shared:
-        hits = hits.where(BLOCKED.c.digest == restriction.reference)
+        hits_query = hits_query.where(BLOCKED.c.digest == restriction.reference)
     hits_by_digest: dict[bytes, list[Any]] = defaultdict(list)
-    for row in snapshot.connection.execute(hits.order_by(HITS.c.found_ms, HITS.c.id)):
+    for row in snapshot.connection.execute(hits_query.order_by(HITS.c.found_ms, HITS.c.id)):
         if row.digest not in other_references:
             hits_by_digest[row.digest].append(row)
+    states_by_priority = list(_STEPS)
     claims = []
-    for digest, rows in hits_by_digest.items():
-        first = versions[0]
-        attempt = _find_attempt(snapshot, viewer, restriction, digest, first.position)
+    for digest, hit_rows in hits_by_digest.items():
+        first_version = versions[0]
+        attempt = _find_attempt(snapshot, viewer, restriction, digest, first_version.position)
         if attempt is None and digest != restriction.reference:
             continue
-        position, amount_minor = attempt or (first.position, first.amount_minor)
+        position, amount_minor = attempt or (first_version.position, first_version.amount_minor)
         seized_minor = sum(
             max(0, before.amount_minor - after.amount_minor)
             for before, after in pairwise(versions)
             if after.position > position
         )
-        hit = min(rows, key=lambda row: list(_STEPS).index(row.state))
+        hit = min(hit_rows, key=lambda row: states_by_priority.index(row.state))
         claims.append(_Claim(hit.id.hex(), hit.state, amount_minor - seized_minor))
     return claims
 

@@ -44,7 +44,7 @@ from tallystick.services.books.compliance.cases.views import (
 from tallystick.services.books.compliance.holds.queries import load_payments_at
 from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Asset
+from tallystick.services.books.database.view_models import Asset, KnownPayment
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.queries.name_lookup import bank_name
 from tallystick.services.books.queries.receipt_redaction import redact_receipt
@@ -78,23 +78,13 @@ class CaseExport:
 def export_case(snapshot: ReadSnapshot, officer: Officer, number: int, now_ms: int) -> CaseExport:
     """Return the export of one of the bank's cases. The caller must log it before releasing it."""
     case = load_case_file(snapshot, officer, number)
-    payments = dict(
-        load_payments_at(snapshot, officer.viewer, set(case.flow.positions[:FLOW_RECEIPTS_MAX]))
-    )
-    for alert in case.alerts:
-        payments |= {
-            alert_payment.place.position: alert_payment
-            for alert_payment in (alert.payment, alert.ended)
-            if alert_payment
-        }
-    payments |= load_payments_at(snapshot, officer.viewer, _find_seizure_positions(snapshot, case))
+    payments = _load_case_payments(snapshot, officer, case)
     files = {}
     payment_documents = []
     builder = ReceiptBuilder(snapshot.connection)
     for _, payment in sorted(payments.items()):
-        if (
-            receipt := redact_receipt(snapshot, officer.viewer, builder.at(payment.place))
-        ) is not None:
+        receipt = redact_receipt(snapshot, officer.viewer, builder.at(payment.place))
+        if receipt is not None:
             files[receipt_path(str(payment.place))] = receipt_to_bytes(receipt)
             payment_documents.append(serialize_payment(payment))
     bank = bank_name(snapshot, officer.bank)
@@ -103,10 +93,8 @@ def export_case(snapshot: ReadSnapshot, officer: Officer, number: int, now_ms: i
         case_document | {"bank": bank, "payments": to_builtins(payment_documents)}
     )
     omitted_count = len(set(case.flow.positions) - payments.keys())
-    files["summary.txt"] = (
-        "\n".join(_iter_summary_lines(case, bank, len(payment_documents), omitted_count)).encode()
-        + b"\n"
-    )
+    summary_lines = _iter_summary_lines(case, bank, len(payment_documents), omitted_count)
+    files["summary.txt"] = "\n".join(summary_lines).encode() + b"\n"
     files[MANIFEST_FILE] = _encode_json(
         {
             "format": FORMAT,
@@ -120,6 +108,20 @@ def export_case(snapshot: ReadSnapshot, officer: Officer, number: int, now_ms: i
         }
     )
     return CaseExport(f"case-{number}", files)
+
+
+def _load_case_payments(
+    snapshot: ReadSnapshot, officer: Officer, case: CaseFile
+) -> dict[int, KnownPayment]:
+    """Return the payments of a case's money flow, alerts and seizures, by position."""
+    flow_positions = set(case.flow.positions[:FLOW_RECEIPTS_MAX])
+    payments = dict(load_payments_at(snapshot, officer.viewer, flow_positions))
+    for alert in case.alerts:
+        for payment in (alert.payment, alert.ended):
+            if payment:
+                payments[payment.place.position] = payment
+    payments |= load_payments_at(snapshot, officer.viewer, _find_seizure_positions(snapshot, case))
+    return payments
 
 
 def _find_seizure_positions(snapshot: ReadSnapshot, case: CaseFile) -> set[int]:
@@ -147,7 +149,8 @@ def _iter_summary_lines(
     yield from (f"Account:  {account.party.account.hex()}" for account in case.accounts)
     for hit in case.hits:
         yield from _iter_hit_lines(hit)
-    if other_alerts := [alert for alert in case.alerts if alert.hit_state is None]:
+    other_alerts = [alert for alert in case.alerts if alert.hit_state is None]
+    if other_alerts:
         yield "\nAlerts"
     for alert in other_alerts:
         yield f"  {_format_timestamp(alert.raised_ms)}  {SOURCE_NAMES[alert.source]}: {alert.title}"

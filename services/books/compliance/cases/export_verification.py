@@ -91,24 +91,7 @@ def read_export(path: Path) -> dict[str, bytes]:
 
     Raises `OperationalError` if it is not an export or is too large, and `OSError` if unreadable.
     """
-    if path.is_dir():
-        paths = {}
-        for file in path.rglob("*"):
-            if file.is_file():
-                paths[file.relative_to(path).as_posix()] = file
-                _check_size_limits(path, len(paths), 0)
-        _check_size_limits(path, len(paths), sum(file.stat().st_size for file in paths.values()))
-        files = {name: file.read_bytes() for name, file in paths.items()}
-    else:
-        try:
-            with zipfile.ZipFile(path) as archive:
-                members = [member for member in archive.infolist() if not member.is_dir()]
-                _check_size_limits(path, len(members), sum(member.file_size for member in members))
-                files = {member.filename: archive.read(member) for member in members}
-        except (zipfile.BadZipFile, zlib.error, RuntimeError, EOFError) as error:
-            raise OperationalError(f"{path} is not a folder or a ZIP archive: {error}") from None
-        if len(files) < len(members):
-            raise OperationalError(f"{path} contains two files with the same name")
+    files = _read_folder(path) if path.is_dir() else _read_zip_archive(path)
     files = {
         name: content
         for name, content in files.items()
@@ -121,6 +104,31 @@ def read_export(path: Path) -> dict[str, bytes]:
     case_files = {name: data for name, data in files.items() if name.startswith(prefix)}
     outside_files = {f"../{name}": data for name, data in files.items() if name not in case_files}
     return {name.removeprefix(prefix): data for name, data in case_files.items()} | outside_files
+
+
+def _read_folder(path: Path) -> dict[str, bytes]:
+    """Return the contents of all files below a folder, by relative path."""
+    paths = {}
+    for file in path.rglob("*"):
+        if file.is_file():
+            paths[file.relative_to(path).as_posix()] = file
+            _check_size_limits(path, len(paths), size_bytes=0)
+    _check_size_limits(path, len(paths), sum(file.stat().st_size for file in paths.values()))
+    return {name: file.read_bytes() for name, file in paths.items()}
+
+
+def _read_zip_archive(path: Path) -> dict[str, bytes]:
+    """Return the contents of all files in a ZIP archive, by name."""
+    try:
+        with zipfile.ZipFile(path) as archive:
+            members = [member for member in archive.infolist() if not member.is_dir()]
+            _check_size_limits(path, len(members), sum(member.file_size for member in members))
+            files = {member.filename: archive.read(member) for member in members}
+    except (zipfile.BadZipFile, zlib.error, RuntimeError, EOFError) as error:
+        raise OperationalError(f"{path} is not a folder or a ZIP archive: {error}") from None
+    if len(files) < len(members):
+        raise OperationalError(f"{path} contains two files with the same name")
+    return files
 
 
 def verify_export(
@@ -142,12 +150,10 @@ def verify_export(
 def _iter_checks(
     files: Mapping[str, bytes], genesis: Genesis, actual_digest: str, expected_digest: str
 ) -> Iterator[Check]:
+    """Yield each check's result. The caller must stop at the first failure."""
     if expected_digest:
-        yield _make_check(
-            "digest",
-            None if actual_digest == expected_digest else f"the digest is {actual_digest}",
-            actual_digest,
-        )
+        error = None if actual_digest == expected_digest else f"the digest is {actual_digest}"
+        yield _make_check("digest", error, actual_digest)
     manifest = msgspec.json.decode(files[MANIFEST_FILE], type=_Manifest)
     if manifest.format != FORMAT:
         yield Check("format", False, f"format {manifest.format} requires a newer release")
@@ -162,10 +168,7 @@ def _iter_checks(
     )
     case = msgspec.json.decode(files[CASE_FILE], type=_Case)
     cited_payments = (
-        cited_payment
-        for alert in case.alerts
-        for cited_payment in (alert.payment, alert.ended)
-        if cited_payment
+        cited for alert in case.alerts for cited in (alert.payment, alert.ended) if cited
     )
     payments = dict.fromkeys([*case.payments, *cited_payments])
     verifier = Verifier(genesis)
@@ -192,6 +195,7 @@ def _find_file_error(files: Mapping[str, bytes], manifest: _Manifest) -> str | N
 def _find_payment_error(
     files: Mapping[str, bytes], verifier: Verifier, payment: _Payment
 ) -> str | None:
+    """Return why a payment's receipt does not prove it, or None if it does."""
     name = receipt_path(payment.place)
     if name not in files:
         return f"{name} is missing"
@@ -202,14 +206,11 @@ def _find_payment_error(
         proven_payments = list(_iter_proven_payments(receipt))
     except Refused as error:
         return f"{name} cannot be read as a receipt: {error.detail}"
-    differing = min(
-        (_differing_fields(proven_payment, payment) for proven_payment in proven_payments), key=len
-    )
-    return (
-        None
-        if not differing
-        else f"the {differing[0]} of payment {payment.place} differs from {name}"
-    )
+    differences = [_differing_fields(candidate, payment) for candidate in proven_payments]
+    fewest_differences = min(differences, key=len)
+    if fewest_differences:
+        return f"the {fewest_differences[0]} of payment {payment.place} differs from {name}"
+    return None
 
 
 def _differing_fields(proven: _Payment, stated: _Payment) -> list[str]:

@@ -66,10 +66,10 @@ async def file_alerts(books: Books, now_ms: int, batches_max: int = 1_000) -> in
         model_alerts, last_position = await books.ask(_read_new_model_alerts)
         if last_position is not None:
             await books.database.write_durably(_store_model_alerts, model_alerts, last_position)
-        rows, customers, pooled = await books.ask(_read_unfiled_alerts)
+        rows, customers, pooled_accounts = await books.ask(_read_unfiled_alerts)
         if rows:
             filed_count += await books.database.write_durably(
-                _file_alert_batch, books.keys, rows, customers, pooled, now_ms
+                _file_alert_batch, books.keys, rows, customers, pooled_accounts, now_ms
             )
         elif last_position is None:
             break
@@ -88,9 +88,10 @@ async def run_filing(books: Books) -> None:
         await asyncio.sleep(INTERVAL_S)
         try:
             await file_alerts(books, unix_ms())
-            for row in await books.database.read(
+            rows = await books.database.read(
                 lambda connection: connection.execute(heads_query).all()
-            ):
+            )
+            for row in rows:
                 if logged_entries.get(row.institution) != row.entries:
                     logged_entries[row.institution] = row.entries
                     head = f"{row.entries}:{row.hash.hex()}"
@@ -99,7 +100,8 @@ async def run_filing(books: Books) -> None:
         except Refused:
             continue  # no block is indexed yet, or a rebuild is in progress
         except OperationalError as error:
-            if last_error != (last_error := str(error)):
+            if str(error) != last_error:
+                last_error = str(error)
                 _log.warning("new alerts could not be filed in cases", why=last_error)
 
 
@@ -115,12 +117,11 @@ def _read_new_model_alerts(snapshot: ReadSnapshot) -> tuple[list[NewAlert], int 
     last_position = snapshot.connection.scalar(
         select(HEADS.c.model_position).where(HEADS.c.institution == OPERATOR)
     )
+    after_position = -1 if last_position is None else last_position
     position = NOTICES.c.position
     rows = snapshot.connection.execute(
         select(position, NOTICES.c.bank)
-        .where(
-            NOTICES.c.is_high == true(), position > (-1 if last_position is None else last_position)
-        )
+        .where(NOTICES.c.is_high == true(), position > after_position)
         .where(position <= last_position_in(snapshot.as_of.height))
         .order_by(position)
         .limit(BATCH_SIZE)
@@ -133,14 +134,14 @@ def _read_new_model_alerts(snapshot: ReadSnapshot) -> tuple[list[NewAlert], int 
         )
         alerts += [
             NewAlert(
-                AlertSource.MODEL,
-                bank,
-                str(ledger_position),
-                MODEL_TITLE,
-                alert.payment.time_ms,
-                alert.payment.payer.account,
-                AlertSide.OUTGOING,
-                ledger_position.position,
+                source=AlertSource.MODEL,
+                bank=bank,
+                key=str(ledger_position),
+                title=MODEL_TITLE,
+                raised_ms=alert.payment.time_ms,
+                account=alert.payment.payer.account,
+                side=AlertSide.OUTGOING,
+                position=ledger_position.position,
                 details=AlertDetails(
                     alert.reasons, (("As unusual as", f"1 in {alert.one_in:,} ordinary payments"),)
                 ),
@@ -169,16 +170,12 @@ def _read_unfiled_alerts(
     query = select(ALERTS).where(ALERTS.c.case_number.is_(None)).order_by(ALERTS.c.number)
     rows = snapshot.connection.execute(query.limit(BATCH_SIZE)).all()
     accounts = {row.account for row in rows if row.account is not None}
-    pooled = {
-        account
-        for bank in {row.bank for row in rows}
-        for account in list_pooled_accounts(snapshot, bank)
+    banks = {row.bank for row in rows}
+    pooled_accounts = {
+        account for bank in banks for account in list_pooled_accounts(snapshot, bank)
     }
-    return (
-        rows,
-        {account: list_customer_accounts(snapshot, account) for account in accounts},
-        pooled,
-    )
+    customer_accounts = {account: list_customer_accounts(snapshot, account) for account in accounts}
+    return rows, customer_accounts, pooled_accounts
 
 
 def _file_alert_batch(
@@ -186,27 +183,28 @@ def _file_alert_batch(
     vault: Vault,
     rows: Sequence[Row[Any]],
     customers: Mapping[bytes, Sequence[bytes]],
-    pooled: Collection[bytes],
+    pooled_accounts: Collection[bytes],
     now_ms: int,
 ) -> int:
+    """Add each alert to an open case or a new one, and return how many were filed."""
     for bank in sorted({row.bank for row in rows}):
         lock_head(connection, bank)
+    # Read the alerts again under the lock, because another process may have filed some.
     number_filter = ALERTS.c.number.in_([row.number for row in rows])
     query = select(ALERTS).where(number_filter, ALERTS.c.case_number.is_(None))
     rows = connection.execute(query.order_by(ALERTS.c.number)).all()
-    person_by_account = dict(
-        zip(customers, lookup_account_owners(vault, list(customers)), strict=True)
-    )
+    owners = lookup_account_owners(vault, list(customers))
+    person_by_account = dict(zip(customers, owners, strict=True))
     for row in rows:
         is_sanctions = row.source == AlertSource.SANCTIONS
         deadline_ms = now_ms + (SANCTIONS_DEADLINE_MS if is_sanctions else DEADLINE_MS)
         # A pooled account pays for many parties, and each of them has a case of its own.
-        account = None if is_sanctions and row.person and row.account in pooled else row.account
+        is_pooled_party = is_sanctions and row.person and row.account in pooled_accounts
+        account = None if is_pooled_party else row.account
         case = _find_case_with_capacity(connection, row, customers[account] if account else ())
         if case is None:
-            person: PersonId = (
-                person_by_account[account] if account else row.person
-            ) or vault.get_or_create_person(BANK_PERSON_MARK)
+            known_person = person_by_account[account] if account else row.person
+            person: PersonId = known_person or vault.get_or_create_person(BANK_PERSON_MARK)
             opened_event = NewEvent(EventKind.OPENED, now_ms, value=str(deadline_ms))
             key = create_case(connection, vault, row.bank, (account, person), opened_event)
         else:
@@ -240,4 +238,5 @@ def _find_case_with_capacity(
     count_query = select(func.count()).where(
         ALERTS.c.case_number == case.number, ALERTS.c.bank == alert.bank
     )
-    return case if (connection.scalar(count_query) or 0) < CASE_ALERTS_MAX else None
+    alert_count = connection.scalar(count_query) or 0
+    return case if alert_count < CASE_ALERTS_MAX else None

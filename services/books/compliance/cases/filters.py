@@ -24,14 +24,15 @@ _CASE_NUMBER: Final = re.compile(r"[0-9]{1,9}")
 def parse_case_query(fields: Mapping[str, str], period: Period) -> CaseQuery:
     """Parse non-empty query parameters. Raises `Refused(BAD_REQUEST)` for an invalid one."""
     outcome = parse_enum_field(CaseOutcome, fields, "outcome")
+    from_ms, to_ms = period
     return CaseQuery(
         state=fields.get("state", "open" if outcome is None else "closed"),
         source=parse_enum_field(AlertSource, fields, "source"),
         outcome=outcome,
         owner=_parse_user_field(fields, "owner"),
         account=parse_account_param(fields["account"]) if "account" in fields else None,
-        from_ms=period[0],
-        to_ms=period[1],
+        from_ms=from_ms,
+        to_ms=to_ms,
         cursor=fields.get("cursor", ""),
         limit=parse_int_param(fields.get("limit", "50"), "limit"),
     )

@@ -39,23 +39,21 @@ class FlowDiagram:
 
 def build_flow_diagram(flow: AssetFlow) -> FlowDiagram:
     """Lay out one asset's flow. Both sides use the same scale."""
-    sides = flow.received, flow.sent
-    height = ROW_PX * max(1, *map(len, sides))
-    largest = (
-        max((counterparty.total_minor for side in sides for counterparty in side), default=0) or 1
-    )
-    widths = [
-        [
-            max(BAND_PX_MIN, BAND_PX_MAX * counterparty.total_minor / largest)
-            for counterparty in side
-        ]
-        for side in sides
-    ]
+    height = ROW_PX * max(1, len(flow.received), len(flow.sent))
+    totals = [counterparty.total_minor for counterparty in (*flow.received, *flow.sent)]
+    largest_total = max(totals, default=0) or 1
+
+    def band_width(counterparty: Counterparty) -> float:
+        return max(BAND_PX_MIN, BAND_PX_MAX * counterparty.total_minor / largest_total)
+
+    received_widths = [band_width(counterparty) for counterparty in flow.received]
+    sent_widths = [band_width(counterparty) for counterparty in flow.sent]
     bands = (
-        *_build_bands(flow.received, widths[0], height, is_received=True),
-        *_build_bands(flow.sent, widths[1], height, is_received=False),
+        *_build_bands(flow.received, received_widths, height, is_received=True),
+        *_build_bands(flow.sent, sent_widths, height, is_received=False),
     )
-    customer_height = max(map(sum, widths)) + 12
+    padding_px = 12
+    customer_height = max(sum(received_widths), sum(sent_widths)) + padding_px
     return FlowDiagram(
         height, round((height - customer_height) / 2, 1), round(customer_height, 1), bands
     )
@@ -64,16 +62,19 @@ def build_flow_diagram(flow: AssetFlow) -> FlowDiagram:
 def _build_bands(
     side: Sequence[Counterparty], widths: Sequence[float], height: int, *, is_received: bool
 ) -> Iterator[Band]:
-    outer, inner = (0, _CUSTOMER_EDGES[0]) if is_received else (WIDTH, _CUSTOMER_EDGES[1])
-    bend = (outer + inner) // 2
-    first_row = (height - ROW_PX * len(side)) / 2
-    end = (height - sum(widths)) / 2
+    """Yield a curved SVG band from each counterparty's row to the customer's box."""
+    left_edge, right_edge = _CUSTOMER_EDGES
+    outer_x, inner_x = (0, left_edge) if is_received else (WIDTH, right_edge)
+    bend_x = (outer_x + inner_x) // 2
+    first_row_y = (height - ROW_PX * len(side)) / 2
+    inner_y = (height - sum(widths)) / 2
     for row, (counterparty, width) in enumerate(zip(side, widths, strict=True)):
-        start = first_row + ROW_PX * (row + 0.5) - width / 2
+        outer_y = first_row_y + ROW_PX * (row + 0.5) - width / 2
         path = (
-            f"M{outer} {start:.1f}C{bend} {start:.1f} {bend} {end:.1f} {inner} {end:.1f}"
-            f"v{width:.1f}C{bend} {end + width:.1f} {bend} {start + width:.1f} "
-            f"{outer} {start + width:.1f}z"
+            f"M{outer_x} {outer_y:.1f}"
+            f"C{bend_x} {outer_y:.1f} {bend_x} {inner_y:.1f} {inner_x} {inner_y:.1f}"
+            f"v{width:.1f}C{bend_x} {inner_y + width:.1f} {bend_x} {outer_y + width:.1f} "
+            f"{outer_x} {outer_y + width:.1f}z"
         )
         yield Band(path, is_received, counterparty.has_alert)
-        end += width
+        inner_y += width

@@ -62,16 +62,13 @@ def list_unfrozen_accounts(
 ) -> list[bytes]:
     """Return those of the bank's accounts whose debits no restriction stops."""
     viewer = Viewer("screening", participant=bank)
-    return [
-        account
-        for account in accounts
-        if not any(
-            restriction.flags & STOPS_DEBITS
-            for restriction in list_active_restrictions(
-                snapshot, viewer, ControlQuery(account=account, limit=LIMIT_MAX)
-            ).lines
-        )
-    ]
+    unfrozen_accounts = []
+    for account in accounts:
+        query = ControlQuery(account=account, limit=LIMIT_MAX)
+        restrictions = list_active_restrictions(snapshot, viewer, query).lines
+        if not any(restriction.flags & STOPS_DEBITS for restriction in restrictions):
+            unfrozen_accounts.append(account)
+    return unfrozen_accounts
 
 
 def list_due_freezes(connection: Connection, vault: Vault, bank: int) -> list[Hit]:

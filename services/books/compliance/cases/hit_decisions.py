@@ -49,16 +49,17 @@ def decide_hit(
         raise Refused(RejectReason.NOT_FOUND, f"Case {key.number} has no such sanctions hit.")
     if event.kind is EventKind.HIT_CLEARED:
         return [_clear_or_approve(connection, key.bank, hit, event)]
-    if no_freeze_reason and hit.freeze_state == "done":
+    should_freeze = not no_freeze_reason
+    if not should_freeze and hit.freeze_state == "done":
         _raise_bad_field("The accounts are already frozen. Lift that on their controls page.")
     # Confirming a customer again repeats a completed freeze, for example for a newer account.
     may_freeze_again = hit.freeze_state == "done" and hit.party.role == "customer"
-    unchanged = ("declined",) if no_freeze_reason else ("due", "done")
-    is_repeated = hit.state == "confirmed" and hit.freeze_state in unchanged
+    target_states = ("due", "done") if should_freeze else ("declined",)
+    is_repeated = hit.state == "confirmed" and hit.freeze_state in target_states
     if is_repeated and not (may_freeze_again or hit.first_approver):
         _raise_bad_field("The hit is already confirmed.")
-    confirm_hit(connection, key.bank, hit.id.hex(), event.time_ms, freeze=not no_freeze_reason)
-    if not no_freeze_reason:
+    confirm_hit(connection, key.bank, hit.id.hex(), event.time_ms, freeze=should_freeze)
+    if should_freeze:
         return [event]
     return [event, replace(event, kind=EventKind.FREEZE_DECLINED, text=no_freeze_reason)]
 

@@ -70,50 +70,53 @@ def list_ledger_events(
     for batch in batched(ids):
         query = select(BLOCKED.c.digest).where(BLOCKED.c.hit.in_(batch))
         references.update(snapshot.connection.scalars(query))
-    table, blocks = snapshot.tables.controls.restrictions, snapshot.tables.blocks.c
-    changes = select(table).filter_by(bank=bank, by_authority=False)
+    table = snapshot.tables.controls.restrictions
+    blocks = snapshot.tables.blocks.c
+    changes_query = select(table).filter_by(bank=bank, by_authority=False)
     rows = [
         row
         for batch in batched(references)
-        for row in snapshot.connection.execute(changes.where(table.c.reference.in_(batch)))
+        for row in snapshot.connection.execute(changes_query.where(table.c.reference.in_(batch)))
     ]
     assets = assets_by_code(snapshot, (row.asset for row in rows))
     events = []
-    previous = dict[tuple[bytes, bytes], dict[str, int]]()
+    amounts_by_restriction: dict[tuple[bytes, bytes], dict[str, int]] = {}
     for row in sorted(rows, key=lambda row: (row.position, row.step)):
-        blocked = previous.setdefault((row.subject, row.reference), {})
-        if (change := _describe_change(snapshot, row, blocked)) is not None:
-            place = decode_position(row.position)
-            (kind, code, amount_minor) = change
+        blocked_amounts = amounts_by_restriction.setdefault((row.subject, row.reference), {})
+        if (change := _describe_change(snapshot, row, blocked_amounts)) is not None:
+            position = decode_position(row.position)
+            kind, code, amount_minor = change
             time_ms = snapshot.connection.scalar(
-                select(blocks.time_ms).where(blocks.height == place.height)
+                select(blocks.time_ms).where(blocks.height == position.height)
             )
-            events.append(LedgerEvent(kind, time_ms or 0, place, assets.get(code), amount_minor))
+            events.append(LedgerEvent(kind, time_ms or 0, position, assets.get(code), amount_minor))
     return tuple(events)
 
 
 def _describe_change(
-    snapshot: ReadSnapshot, row: Row[Any], blocked: dict[str, int]
+    snapshot: ReadSnapshot, row: Row[Any], blocked_amounts: dict[str, int]
 ) -> tuple[LedgerEventKind, str, int] | None:
-    """Return a change's kind, asset and amount, and update the reference's `blocked` amounts."""
-    if not (row.asset or blocked):
-        return LedgerEventKind.FROZEN if row.flags else LedgerEventKind.UNFROZEN, "", 0
+    """Return a change's kind, asset and amount, and update the reference's `blocked_amounts`."""
+    if not row.asset and not blocked_amounts:
+        kind = LedgerEventKind.FROZEN if row.flags else LedgerEventKind.UNFROZEN
+        return kind, "", 0
     if row.kind == NUMBER_BY_KIND[Seize]:
-        payments, assets = snapshot.tables.payments.c, snapshot.tables.assets.c
-        code, amount_minor = snapshot.connection.execute(
+        payments = snapshot.tables.payments.c
+        assets = snapshot.tables.assets.c
+        asset_code, amount_minor = snapshot.connection.execute(
             select(assets.code, payments.amount_minor).where(
                 payments.position == row.position, assets.number == payments.asset
             )
         ).one()
-        blocked[code] = row.amount_minor
+        blocked_amounts[asset_code] = row.amount_minor
         if not row.amount_minor:
-            del blocked[code]
-        return LedgerEventKind.SEIZED, code, amount_minor
+            del blocked_amounts[asset_code]
+        return LedgerEventKind.SEIZED, asset_code, amount_minor
     if row.asset:
-        blocked[row.asset] = row.amount_minor
+        blocked_amounts[row.asset] = row.amount_minor
         return None
-    code = next(iter(blocked))  # A release writes one row for each asset.
-    return LedgerEventKind.RELEASED, code, blocked.pop(code)
+    asset_code = next(iter(blocked_amounts))  # A release writes one row for each asset.
+    return LedgerEventKind.RELEASED, asset_code, blocked_amounts.pop(asset_code)
 
 
 def _find_list_versions(hit: Hit, versions: Sequence[ListVersion]) -> tuple[ListVersion, ...]:
