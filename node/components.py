@@ -68,8 +68,8 @@ def build_rekeying_components(config: NodeConfig, store: NodeStore) -> tuple[Com
         rotate_key_files(current_config, keys)  # or the next start would need the old key
         return keys
 
-    rekeying = KeyRotationService(store, load_keys)
-    return (Component("rekeying", rekeying.start, rekeying.stop),)
+    rotation_service = KeyRotationService(store, load_keys)
+    return (Component("rekeying", rotation_service.start, rotation_service.stop),)
 
 
 def build_removal_watcher(
@@ -87,7 +87,8 @@ def build_removal_watcher(
             await asyncio.sleep(REMOVAL_CHECK_SECONDS)
             members = ledger.members
             report_count = sum(1 for peer in connections.removal_reported_by if peer in members)
-            if config.id in members and report_count > len(members) - members.quorum:
+            tolerated_count = len(members) - members.quorum
+            if config.id in members and report_count > tolerated_count:
                 raise OperationalError(
                     f"{report_count} validators report that {removal_message(config)}"
                 )
@@ -117,12 +118,12 @@ def build_pruning_components(
     def open_archive() -> Archive:
         return Archive(folder, _current_key(store))
 
-    keep_ms = config.storage.keep_days * 86_400_000
-    gather_s = ledger.genesis.parameters.max_validity_ms / 1_000 / IDLE_PAUSE_DIVISOR
+    retention_ms = config.storage.keep_days * 24 * 60 * 60 * 1_000
+    idle_pause_s = ledger.genesis.parameters.max_validity_ms / 1_000 / IDLE_PAUSE_DIVISOR
     next_pruning_batch = make_archiver(
-        store, ledger.genesis, open_archive, keep_ms, ledger.state.ids.may_be_reused
+        store, ledger.genesis, open_archive, retention_ms, ledger.state.ids.may_be_reused
     )
-    pruner = Pruner(next_pruning_batch, driver.prune_rows, gather_s)
+    pruner = Pruner(next_pruning_batch, driver.prune_rows, idle_pause_s)
     return (Component("pruning", pruner.start, pruner.stop),)
 
 

@@ -158,7 +158,8 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         checkpoint_key = None if signer.checkpoint is None else signer.checkpoint.public_key
         check_members(config, replica.ledger, signer.vote.public_key, checkpoint_key)
         shared.attach_ledger(replica.ledger)
-        replica.checkpoints.signer, replica.select_keys = signer.checkpoint, signer.select_keys
+        replica.checkpoints.signer = signer.checkpoint
+        replica.select_keys = signer.select_keys
         writer = DiskWriter(store, guard, health=shared.health)
         driver = shared.build_driver(replica, writer, signer)
         driver.leadership.readiness = ReadinessSigner(signer, replica.ledger, config.data)
@@ -172,7 +173,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             shared.telemetry.registry,
             config.screening_service,
         )
-        parts = ApiDependencies(
+        dependencies = ApiDependencies(
             network=shared.network,
             node=driver,
             submitter=scoring_submitter,
@@ -186,7 +187,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             waits=lambda account, payment_id: replica.pool.waits(account + payment_id),
             **shared.access,
         )
-        listener = shared.build_listener(parts, _build_validator_app(parts, replica))
+        listener = shared.build_listener(dependencies, _build_validator_app(dependencies, replica))
         extra_components = (
             *build_rekeying_components(config, store),
             *build_pruning_components(config, replica.ledger, store, driver),
@@ -198,11 +199,11 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         )
 
 
-def _build_validator_app(parts: ApiDependencies, replica: Replica) -> web.Application:
-    if not parts.confidential:
-        return make_app(parts, ROUTES)
+def _build_validator_app(dependencies: ApiDependencies, replica: Replica) -> web.Application:
+    if not dependencies.confidential:
+        return make_app(dependencies, ROUTES)
     replica.reader.recent_writes = RecentWrites()
-    return make_app(parts, confidential_routes())
+    return make_app(dependencies, confidential_routes())
 
 
 def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed:
@@ -217,13 +218,14 @@ def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed
     with ExitStack() as cleanup:
         store = open_node_store(config)
         cleanup.callback(store.close)
-        follower = _construct_core(
+        replica = _construct_core(
             lambda: ObserverReplica(NodeId(config.id), genesis, store, clock.steady_ms())
         )
-        shared.attach_ledger(follower.ledger)
-        driver = shared.build_driver(follower, DiskWriter(store, None, health=shared.health), None)
-        observer = Observer(follower.status, clock, config.observer_lag_alarm_ms)
-        parts = ApiDependencies(
+        shared.attach_ledger(replica.ledger)
+        writer = DiskWriter(store, None, health=shared.health)  # no double-sign guard
+        driver = shared.build_driver(replica, writer, signer=None)
+        observer = Observer(replica.status, clock, config.observer_lag_alarm_ms)
+        dependencies = ApiDependencies(
             network=shared.network,
             node=driver,
             submitter=None,
@@ -231,12 +233,12 @@ def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed
             audit=observer.findings,
             **shared.access,
         )
-        listener = shared.build_listener(parts, make_observer_app(parts))
+        listener = shared.build_listener(dependencies, make_observer_app(dependencies))
         observer_component = Component("observer", observer.start, observer.stop)
         extra_components = (
             *build_rekeying_components(config, store),
-            *build_pruning_components(config, follower.ledger, store, driver),
-            *build_snapshot_components(config, follower.ledger, store),
+            *build_pruning_components(config, replica.ledger, store, driver),
+            *build_snapshot_components(config, replica.ledger, store),
             observer_component,
         )
         wait_halted = partial(observer.wait_for_fatal_halt, driver.wait_halted)
@@ -277,7 +279,7 @@ class _SharedComponents:
             config.issuers,
             config.data,
         )
-        self.access = self._build_access_parts()
+        self.access = self._build_common_dependencies()
         self._tls_context = self.credentials.create_tls_context(
             identity.certificate, identity.key, identity.password
         )
@@ -312,9 +314,10 @@ class _SharedComponents:
             signer=signer,
         )
 
-    def _build_access_parts(self) -> dict[str, Any]:
+    def _build_common_dependencies(self) -> dict[str, Any]:
         """Build the API components that depend only on the configuration."""
-        config, registry = self.config, self.telemetry.registry
+        config = self.config
+        registry = self.telemetry.registry
         limits = build_limits(
             config,
             config.source.parent,
@@ -355,8 +358,8 @@ class _SharedComponents:
         peers = load_peers(new_config)
         if read_certificate_key_hash(new_config.tls_certificate) != self._tls_key_hash:
             raise OperationalError(
-                f"{new_config.tls_certificate} is for a different key than this node is running with, "
-                "so other nodes would reject it"
+                f"{new_config.tls_certificate} is for a different key than this node is running "
+                "with, so other nodes would reject it"
             )
 
         def apply_reload() -> dict[str, object]:
@@ -383,11 +386,11 @@ class _SharedComponents:
 
         return apply_reload
 
-    def build_listener(self, parts: ApiDependencies, app: web.Application) -> _Listener:
+    def build_listener(self, dependencies: ApiDependencies, app: web.Application) -> _Listener:
         """Create the HTTPS server for `app` and register the node's gauges."""
         config = self.config
-        register_state_metrics(parts, app)
-        install_expiry_monitor(app, parts.registry, lambda: iter_node_expiries(self.config))
+        register_state_metrics(dependencies, app)
+        install_expiry_monitor(app, dependencies.registry, lambda: iter_node_expiries(self.config))
         return _Listener(ApiServer(app, self._tls_context), config.api_host, config.api_port)
 
     def assemble_node(
@@ -411,7 +414,7 @@ class _SharedComponents:
 
         self.links.attach(driver)
         self._rebind_logger = driver.rebind_logger
-        parts = (
+        components = (
             Component("storage", self._prepare_storage, close),
             Component("disk health", self.health.start, self.health.stop),
             *self._vote_key_components,
@@ -424,7 +427,7 @@ class _SharedComponents:
         )
         request_reload = self._reloader.ask
         return Composed(
-            self.config, driver, self.links, listener, parts, wait_halted, request_reload
+            self.config, driver, self.links, listener, components, wait_halted, request_reload
         )
 
     async def _prepare_storage(self) -> None:

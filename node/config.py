@@ -239,7 +239,7 @@ class NodeConfig:
     def _find_value_errors(self) -> Iterator[str]:
         if not self.name:
             yield "name is empty"
-        for name, low, high in (
+        valid_ranges = (
             ("id", 0, 2**16 - 1),
             ("peer_port", 0, 65_535),
             ("api_port", 0, 65_535),
@@ -250,7 +250,8 @@ class NodeConfig:
             ("verifier_count", 1, 64),
             ("ready_lag_ms", 100, 3_600_000),
             ("observer_lag_alarm_ms", 100, 3_600_000),
-        ):
+        )
+        for name, low, high in valid_ranges:
             value = getattr(self, name)
             if not low <= value <= high:
                 yield f"{name} is {value}; it must be between {low} and {high}"
@@ -266,12 +267,14 @@ class NodeConfig:
                 yield f"{name}_service is {url!r}; expected http://HOST:PORT"
 
     def _find_role_errors(self) -> Iterator[str]:
-        if (self.role == "observer") != (self.id >= OBSERVER_ID_MIN):
+        is_observer = self.role == "observer"
+        has_observer_id = self.id >= OBSERVER_ID_MIN
+        if is_observer != has_observer_id:
             yield (
                 f"id {self.id} is not valid for role {self.role}: observer ids start at "
                 f"{OBSERVER_ID_MIN} and validator ids are lower"
             )
-        if self.role == "observer":
+        if is_observer:
             for name in ("vote_key", "guard", "checkpoint_key"):
                 if getattr(self, name) is not None:
                     yield f"{name} must not be set for an observer"
@@ -345,42 +348,50 @@ def load_config(path: Path, *, files: bool = True) -> NodeConfig:
     )
 
 
-def diff_configs(before: NodeConfig, now: NodeConfig) -> tuple[list[str], list[str]]:
+def diff_configs(old_config: NodeConfig, new_config: NodeConfig) -> tuple[list[str], list[str]]:
     """Compare two configurations and return (changes applied at runtime, changes that need a
     restart).
     """
-    old_peers, new_peers = ({peer.id: peer for peer in config.peers} for config in (before, now))
-    applied = [
-        f"peer {peer_id} ({new_peers[peer_id].name}) was added"
-        for peer_id in sorted(new_peers.keys() - old_peers.keys())
-    ]
-    applied += [
-        f"peer {peer_id} ({old_peers[peer_id].name}) was removed"
-        for peer_id in sorted(old_peers.keys() - new_peers.keys())
-    ]
-    for peer_id in sorted(new_peers.keys() & old_peers.keys()):
-        applied += [
-            f"peer {peer_id} ({new_peers[peer_id].name}): {setting.name}"
-            for setting in fields(PeerConfig)
-            if getattr(old_peers[peer_id], setting.name)
-            != getattr(new_peers[peer_id], setting.name)
-        ]
-    differing = [
+    applied_changes = _describe_peer_changes(old_config, new_config)
+    changed_settings = [
         setting.name
         for setting in fields(NodeConfig)
-        if setting.compare and getattr(before, setting.name) != getattr(now, setting.name)
+        if setting.compare
+        and getattr(old_config, setting.name) != getattr(new_config, setting.name)
     ]
-    applied += [name for name in differing if name in _RELOADABLE_SETTINGS]
+    applied_changes += [name for name in changed_settings if name in _RELOADABLE_SETTINGS]
     needs_restart = [
-        name for name in differing if name not in (*_RELOADABLE_SETTINGS, "peers", "storage")
+        name for name in changed_settings if name not in (*_RELOADABLE_SETTINGS, "peers", "storage")
     ]
     needs_restart += [
         f"storage.{setting.name}"
         for setting in fields(StorageConfig)
         if setting.name not in _REKEY_SETTINGS
-        and getattr(before.storage, setting.name) != getattr(now.storage, setting.name)
+        and getattr(old_config.storage, setting.name) != getattr(new_config.storage, setting.name)
     ]
-    return applied, needs_restart
+    return applied_changes, needs_restart
+
+
+def _describe_peer_changes(old_config: NodeConfig, new_config: NodeConfig) -> list[str]:
+    """Return a message for each added peer, removed peer and changed peer setting."""
+    old_peers = {peer.id: peer for peer in old_config.peers}
+    new_peers = {peer.id: peer for peer in new_config.peers}
+    changes = [
+        f"peer {peer_id} ({new_peers[peer_id].name}) was added"
+        for peer_id in sorted(new_peers.keys() - old_peers.keys())
+    ]
+    changes += [
+        f"peer {peer_id} ({old_peers[peer_id].name}) was removed"
+        for peer_id in sorted(old_peers.keys() - new_peers.keys())
+    ]
+    for peer_id in sorted(new_peers.keys() & old_peers.keys()):
+        old_peer, new_peer = old_peers[peer_id], new_peers[peer_id]
+        changes += [
+            f"peer {peer_id} ({new_peer.name}): {setting.name}"
+            for setting in fields(PeerConfig)
+            if getattr(old_peer, setting.name) != getattr(new_peer, setting.name)
+        ]
+    return changes
 
 
 _RELOADABLE_SETTINGS: Final = ("tls_key", "tls_certificate", "log_level")

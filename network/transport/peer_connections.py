@@ -139,7 +139,7 @@ class PeerConnections:
         self._clock = clock
         self._jitter = jitter
         self._peers: dict[NodeId, Peer] = {}
-        self._by_key: dict[bytes, NodeId] = {}
+        self._nodes_by_key_hash: dict[bytes, NodeId] = {}
         self._validator_peers: tuple[NodeId, ...] = ()
         self.peer_errors: dict[NodeId, str] = {}
         """The configuration error of each peer that cannot be connected."""
@@ -203,20 +203,20 @@ class PeerConnections:
         self.peer_errors = {
             peer.node: reason for peer in peers if (reason := find_pin_error(peer)) is not None
         }
-        usable = [peer for peer in peers if peer.node not in self.peer_errors]
+        usable_peers = [peer for peer in peers if peer.node not in self.peer_errors]
         known_certificates = {peer.certificate_pem for peer in self._peers.values()}
         new_certificates = [
-            usable_peer.certificate_pem
-            for usable_peer in usable
-            if usable_peer.certificate_pem not in known_certificates
+            peer.certificate_pem
+            for peer in usable_peers
+            if peer.certificate_pem not in known_certificates
         ]
         for context in (self._dial_context, self._listen_context):
             if context is not None:
                 trust_certificates(context, new_certificates)
-        self._peers = {peer.node: peer for peer in usable}
-        self._by_key = {peer.tls_key_hash: peer.node for peer in usable}
+        self._peers = {peer.node: peer for peer in usable_peers}
+        self._nodes_by_key_hash = {peer.tls_key_hash: peer.node for peer in usable_peers}
         self._validator_peers = tuple(
-            usable_peer.node for usable_peer in usable if get_role(usable_peer.node) is Role.MEMBER
+            peer.node for peer in usable_peers if get_role(peer.node) is Role.MEMBER
         )
         for node in self._peers:
             self._budgets.setdefault(node, PeerBudget(self._clock()))
@@ -238,9 +238,8 @@ class PeerConnections:
         self._set_peers(peers)
         for node, connection in list(self._connections.items()):
             peer = self._peers.get(node)
-            if peer is None or peer.tls_key_hash != getattr(
-                previous_peers.get(node), "tls_key_hash", None
-            ):
+            old_peer = previous_peers.get(node)
+            if peer is None or old_peer is None or peer.tls_key_hash != old_peer.tls_key_hash:
                 connection.close("the configuration has changed")
         if self._session is not None:
             self._update_dialers()
@@ -266,11 +265,10 @@ class PeerConnections:
         for second in count(1):
             await asyncio.sleep(ADMISSION_SECONDS)
             if not self._has_ever_connected and second % PROBE_SECONDS == 0:
-                for unconnected in [
-                    candidate for candidate in self._peers.values() if candidate.host
-                ]:
-                    if unconnected.node not in self._dialers:
-                        await self._probe(unconnected)
+                dialable_peers = [peer for peer in self._peers.values() if peer.host]
+                for dialable_peer in dialable_peers:
+                    if dialable_peer.node not in self._dialers:
+                        await self._probe(dialable_peer)
             for node, connection in list(self._connections.items()):
                 peer = self._peers.get(node)
                 if peer is None or not self._is_admitted(node, peer.tls_key_hash):
@@ -281,10 +279,9 @@ class PeerConnections:
         self._sink = None
         for connection in self._connections.values():
             connection.close("the node is stopping")
-        tasks = [
-            *self._dialers.values(),
-            *([] if self._admission_task is None else [self._admission_task]),
-        ]
+        tasks = list(self._dialers.values())
+        if self._admission_task is not None:
+            tasks.append(self._admission_task)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -398,6 +395,7 @@ class PeerConnections:
     # Listening
 
     async def _start_listening(self, listen: ListenAddress, context: ssl.SSLContext) -> int:
+        """Start the TLS server for incoming peer connections, and return its port."""
         app = web.Application()
         app.router.add_get(PATH, self._accept)
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=CLOSE_SECONDS_MAX)
@@ -417,9 +415,10 @@ class PeerConnections:
         return port
 
     async def _accept(self, request: web.Request) -> web.StreamResponse:
+        """Identify an incoming peer by its TLS key, and run its connection until it ends."""
         transport = request.transport
         key_hash = get_peer_key_hash(transport.get_extra_info("ssl_object")) if transport else None
-        node = self._by_key.get(key_hash) if key_hash is not None else None
+        node = self._nodes_by_key_hash.get(key_hash) if key_hash is not None else None
         if node is not None and not self._is_admitted(node, self._peers[node].tls_key_hash):
             self.counters.refused += 1
             self._log_once(node, "peer refused", "its key is no longer in the validator set")
@@ -477,7 +476,7 @@ class PeerConnections:
             self._last_logged_errors[node] = reason
             _log.warning(event, peer=node, why=reason)
 
-    def _replace(self, node: NodeId, link: PeerConnection) -> None:
+    def _replace(self, node: NodeId, connection: PeerConnection) -> None:
         """Register a peer's new connection, and close any older connection to that peer as
         stale.
         """
@@ -485,7 +484,7 @@ class PeerConnections:
         if previous is not None:
             previous.close("replaced by a newer connection from the peer")
             self._notify_peer_down(node)
-        self._connections[node] = link
+        self._connections[node] = connection
         if self._sink is not None and self._is_validator(node):
             self._sink.on_peer_up(node)
 

@@ -81,21 +81,29 @@ class Banks:
         An update that is itself a `Bank` also supplies an admitted bank's keys. No update changes
         a known bank's name or keys.
         """
-        changed: dict[int, Bank] = {}
+        changed_banks: dict[int, Bank] = {}
         for update in updates:
-            bank = changed.get(update.id) or self.get(update.id)
+            bank = changed_banks.get(update.id) or self.get(update.id)
             if isinstance(update, Bank) and (bank is None or not bank.keys):
-                changed[update.id] = update
+                changed_banks[update.id] = update
             elif bank is None:
                 bank_id = ParticipantId(update.id)
-                changed[bank_id] = Bank(bank_id, update.name, (), 1, update.seed, update.flags)
+                changed_banks[bank_id] = Bank(
+                    id=bank_id,
+                    name=update.name,
+                    keys=(),
+                    threshold=1,
+                    seed=update.seed,
+                    flags=update.flags,
+                )
             elif bank.flags != update.flags or (update.seed and not bank.seed):
-                changed[update.id] = structs.replace(
+                changed_banks[update.id] = structs.replace(
                     bank, flags=update.flags, seed=bank.seed or update.seed
                 )
-        if not changed:
+        if not changed_banks:
             return self
-        banks = (self._by_id | changed).values()
+        banks = (self._by_id | changed_banks).values()
+        # The founders come first and keep their order, because the sort is stable.
         return Banks(sorted(banks, key=lambda bank: -1 if bank.is_founder else bank.id))
 
     def __iter__(self) -> Iterator[Bank]:

@@ -79,10 +79,11 @@ def core_aggregate_verify(
     As in the draft, the caller must ensure that the messages are distinct or that every key has a
     proof of possession.
     """
-    point = _parse_signature(signature96)
-    if point is None or not keys or len(keys) != len(messages):
+    signature_point = _parse_signature(signature96)
+    if signature_point is None or not keys or len(keys) != len(messages):
         return False
-    g1_points, g2_points = [_MINUS_G1], [point]
+    g1_points = [_MINUS_G1]
+    g2_points = [signature_point]
     for key48, message in zip(keys, messages, strict=True):
         key = _parse_public_key(key48)
         if key is None:
@@ -124,18 +125,17 @@ def verify_aggregate(keys: Sequence[bytes], message: bytes, signature96: bytes) 
     Takes two pairings regardless of the number of keys, and returns False for malformed input. The
     keys must be distinct and have proofs of possession, which a `MemberSet` guarantees.
     """
-    point = _parse_signature(signature96)
-    total = _G1_IDENTITY
+    signature_point = _parse_signature(signature96)
+    aggregate_key = _G1_IDENTITY
     for key48 in keys:
         key = _parse_public_key(key48)
         if key is None:
             return False
-        total = total + key
-    if point is None or total == _G1_IDENTITY:
+        aggregate_key = aggregate_key + key
+    if signature_point is None or aggregate_key == _G1_IDENTITY:
         return False
-    return GT.pairing_check(
-        [_MINUS_G1, total], [point, G2Point.hash_to_curve(message, SIGNATURE_DST)]
-    )
+    message_point = G2Point.hash_to_curve(message, SIGNATURE_DST)
+    return GT.pairing_check([_MINUS_G1, aggregate_key], [signature_point, message_point])
 
 
 class SecretKey:

@@ -91,14 +91,14 @@ def encode_type(primary: str, types: Types) -> str:
         name = unvisited.pop()
         if name not in visited:
             visited.add(name)
-            unvisited.extend(
-                base for kind, _ in types[name] if (base := kind.partition("[")[0]) in types
-            )
-    others = sorted(visited - {primary})
-    return "".join(
-        f"{name}({','.join(f'{kind} {field}' for kind, field in types[name])})"
-        for name in (primary, *others)
-    )
+            base_types = [kind.partition("[")[0] for kind, _ in types[name]]
+            unvisited.extend(base_type for base_type in base_types if base_type in types)
+    referenced_names = sorted(visited - {primary})
+    definitions = []
+    for name in (primary, *referenced_names):
+        members = ",".join(f"{kind} {field}" for kind, field in types[name])
+        definitions.append(f"{name}({members})")
+    return "".join(definitions)
 
 
 _STATIC_FORMATS: Final[dict[str, str]] = {
@@ -134,7 +134,8 @@ def _build_encoder(kind: str, types: Types, read: Reader) -> Encoder:
         return compile_struct(kind, types, read)
     if kind in _STATIC_FORMATS:
         return Struct(">" + _STATIC_FORMATS[kind]).pack
-    if not (kind.startswith(("uint", "int")) and kind.removeprefix("u")[3:] in _WIDTHS):
+    bit_width = kind.removeprefix("u").removeprefix("int")
+    if not kind.startswith(("uint", "int")) or bit_width not in _WIDTHS:
         fail_invariant("unknown EIP-712 type", type=kind)
     signed = kind.startswith("int")
     return lambda value: int(value).to_bytes(32, "big", signed=signed)
@@ -149,16 +150,15 @@ def compile_struct(
     are not supported; no transaction type uses them.
     """
     fields = types[primary]
-    formats = ["32s"]
-    dynamic: list[tuple[int, Encoder]] = []
+    formats = ["32s"]  # the type hash
+    dynamic_encoders: list[tuple[int, Encoder]] = []
     for position, (kind, _) in enumerate(fields):
         if kind in _STATIC_FORMATS:
             formats.append(_STATIC_FORMATS[kind])
         else:
             formats.append("32s")
-            dynamic.append(
-                (position, encode_string if kind == "string" else _build_encoder(kind, types, read))
-            )
+            encoder = encode_string if kind == "string" else _build_encoder(kind, types, read)
+            dynamic_encoders.append((position, encoder))
     pack = Struct(">" + "".join(formats)).pack
     type_hash = keccak(encode_type(primary, types).encode())
     get_values = read(*(name for _, name in fields))
@@ -166,7 +166,7 @@ def compile_struct(
 
     def hash_struct(value: Any) -> bytes:
         values = [get_values(value)] if has_single_field else list(get_values(value))
-        for position, encode in dynamic:
+        for position, encode in dynamic_encoders:
             values[position] = encode(values[position])
         return keccak_256(pack(type_hash, *values)).digest()
 
@@ -286,7 +286,8 @@ class Digester:
                 raws, _PAYMENT_TYPE_HASH, self._prefix, _hash_string_cached
             )
             digests = [
-                first or second for first, second in zip(digests, fallback_digests, strict=True)
+                digest or fallback
+                for digest, fallback in zip(digests, fallback_digests, strict=True)
             ]
         return cast("list[TxDigest | None]", digests)
 

@@ -276,7 +276,9 @@ def _find_checkpoint_key_errors(genesis: Genesis) -> Iterator[str]:
         if not bls.is_valid_key(entry.key):
             yield f"the checkpoint key of validator {entry.member} is not a valid BLS12-381 key"
         elif not bls.verify_possession(entry.key, entry.possession):
-            yield f"the checkpoint key of validator {entry.member} has an invalid proof of possession"
+            yield (
+                f"the checkpoint key of validator {entry.member} has an invalid proof of possession"
+            )
 
 
 def _find_participant_errors(genesis: Genesis) -> Iterator[str]:

@@ -72,7 +72,8 @@ def from_json(data: bytes, type_: type[T], bytes_max: int) -> T:
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
         raise Refused(RejectReason.MALFORMED, str(error)) from None
     value: T = _build_converter(type_)(decoded)
-    if msgspec.json.format(data, indent=-1) != msgspec.json.encode(to_readable(value)):
+    compact_input = msgspec.json.format(data, indent=-1)
+    if compact_input != msgspec.json.encode(to_readable(value)):
         raise Refused(
             RejectReason.NON_CANONICAL,
             "the JSON has duplicate or reordered keys, or unnecessary escapes",
@@ -96,24 +97,26 @@ def _json_field_type(type_: Any, meta: tuple[Meta, ...]) -> Any:
     far.
     """
     if get_origin(type_) is Annotated:
-        inner, *annotations = get_args(type_)
-        return _json_field_type(inner, (*meta, *annotations))
+        inner_type, *annotations = get_args(type_)
+        return _json_field_type(inner_type, (*meta, *annotations))
     if hasattr(type_, "__supertype__"):  # a NewType
         return _json_field_type(type_.__supertype__, meta)
     if type_ is bytes:
         min_length = max((constraint.min_length or 0 for constraint in meta), default=0)
         max_length = min(
             (constraint.max_length for constraint in meta if constraint.max_length is not None),
-            default="",
+            default="",  # leaves the pattern's upper bound open
         )
-        return Annotated[str, Meta(pattern=rf"\A([0-9a-f]{{2}}){{{min_length},{max_length}}}\Z")]
+        hex_pattern = rf"\A([0-9a-f]{{2}}){{{min_length},{max_length}}}\Z"
+        return Annotated[str, Meta(pattern=hex_pattern)]
     if isinstance(type_, type) and issubclass(type_, Struct):
         return _json_struct_type(type_)
     if get_origin(type_) is tuple:
-        type_ = GenericAlias(tuple, (_json_field_type(get_args(type_)[0], ()), ...))
+        item_type = _json_field_type(get_args(type_)[0], ())
+        type_ = GenericAlias(tuple, (item_type, ...))
     elif get_origin(type_) in (Union, UnionType):
-        (inner,) = set(get_args(type_)) - {NoneType}
-        type_ = _json_field_type(inner, ()) | None
+        (inner_type,) = set(get_args(type_)) - {NoneType}
+        type_ = _json_field_type(inner_type, ()) | None
     for constraint in meta:
         type_ = Annotated[type_, constraint]
     return type_
@@ -122,11 +125,12 @@ def _json_field_type(type_: Any, meta: tuple[Meta, ...]) -> Any:
 @cache
 def _build_converter(type_: Any) -> Callable[[Any], Any]:
     """Return a function that converts decoded JSON back to `type_`, reversing `to_readable`."""
+    # Unwrap `Annotated` and `NewType`.
     while get_origin(type_) is Annotated or hasattr(type_, "__supertype__"):
         type_ = type_.__supertype__ if hasattr(type_, "__supertype__") else get_args(type_)[0]
     if get_origin(type_) in (Union, UnionType):
-        (inner,) = set(get_args(type_)) - {NoneType}
-        convert_inner = _build_converter(inner)
+        (inner_type,) = set(get_args(type_)) - {NoneType}
+        convert_inner = _build_converter(inner_type)
         return lambda value: None if value is None else convert_inner(value)
     if isinstance(type_, type) and issubclass(type_, Struct):
         converters = {name: _build_converter(field) for name, field in _list_written_fields(type_)}
@@ -138,4 +142,6 @@ def _build_converter(type_: Any) -> Callable[[Any], Any]:
     if get_origin(type_) is tuple:
         convert_item = _build_converter(get_args(type_)[0])
         return lambda items: tuple(map(convert_item, items))
-    return bytes.fromhex if type_ is bytes else lambda value: value
+    if type_ is bytes:
+        return bytes.fromhex
+    return lambda value: value

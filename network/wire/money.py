@@ -51,15 +51,15 @@ def parse_amount(text: str, exponent: int, minimum_minor: int = 1) -> int:
         raise Refused(RejectReason.BAD_FIELD, f"{text!r} must not have leading zeros")
     if len(fraction) > exponent:
         raise Refused(RejectReason.BAD_FIELD, f"{text!r} has more than {exponent} decimals")
-    minor = int(whole + fraction.ljust(exponent, "0"))
-    if minor < minimum_minor:
+    amount_minor = int(whole + fraction.ljust(exponent, "0"))
+    if amount_minor < minimum_minor:
         raise Refused(
             RejectReason.BAD_FIELD,
             f"{text!r} is below the minimum of {format_amount(minimum_minor, exponent)}",
         )
-    if minor > bounds.AMOUNT_MINOR_MAX:
+    if amount_minor > bounds.AMOUNT_MINOR_MAX:
         raise Refused(RejectReason.BAD_FIELD, f"{text!r} exceeds the largest supported amount")
-    return minor
+    return amount_minor
 
 
 def format_amount(minor: int, exponent: int) -> str:

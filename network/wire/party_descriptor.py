@@ -146,8 +146,8 @@ def find_descriptor_errors(descriptor: PartyDescriptor) -> Iterator[str]:
     if descriptor.threshold > len(descriptor.keys):
         yield f"it requires {descriptor.threshold} signatures but has {len(descriptor.keys)} keys"
     validator = descriptor.validator
-    if validator is not None and not (
-        bls.is_valid_key(validator.checkpoint_key)
-        and bls.verify_possession(validator.checkpoint_key, validator.possession)
-    ):
+    if validator is None:
+        return
+    bls_key = validator.checkpoint_key
+    if not (bls.is_valid_key(bls_key) and bls.verify_possession(bls_key, validator.possession)):
         yield "its checkpoint key has no valid proof of possession"

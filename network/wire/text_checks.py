@@ -83,7 +83,7 @@ def plain(text: str) -> str:
     normalized = "".join(
         " " if char in WHITE_SPACE else char for char in normalize("NFKC", visible_text)
     )
-    return " ".join(filter(None, normalized.split(" ")))
+    return " ".join(word for word in normalized.split(" ") if word)
 
 
 def fold_name(name: str) -> str:

@@ -50,23 +50,29 @@ def vote_message(
     view: View,
     height: Height,
     phase: Phase,
-    link: Link,
-    parent_link: Link,
+    block_hash: Link,
+    parent_hash: Link,
 ) -> bytes:
-    """Return the bytes to sign for a PREPARE or COMMIT vote on block hash `link`."""
-    _check_hash_lengths(link, parent_link)
+    """Return the bytes to sign for a PREPARE or COMMIT vote on `block_hash`."""
+    _check_hash_lengths(block_hash, parent_hash)
     return _VOTE.pack(
-        b"tallystick/vote\0", chain, lane, epoch, view, height, phase, link, parent_link
+        b"tallystick/vote\0", chain, lane, epoch, view, height, phase, block_hash, parent_hash
     )
 
 
 def build_proposal_message(
-    chain: int, lane: int, epoch: Epoch, view: View, height: Height, link: Link, parent_link: Link
+    chain: int,
+    lane: int,
+    epoch: Epoch,
+    view: View,
+    height: Height,
+    block_hash: Link,
+    parent_hash: Link,
 ) -> bytes:
-    """Return the bytes that the leader of `view` signs to propose block hash `link`."""
-    _check_hash_lengths(link, parent_link)
+    """Return the bytes that the leader of `view` signs to propose `block_hash`."""
+    _check_hash_lengths(block_hash, parent_hash)
     return _PROPOSAL.pack(
-        b"tallystick/proposal\0", chain, lane, epoch, view, height, link, parent_link
+        b"tallystick/proposal\0", chain, lane, epoch, view, height, block_hash, parent_hash
     )
 
 
@@ -78,16 +84,24 @@ def build_view_change_message(
     kind: int,
     cert_view: View,
     cert_height: Height,
-    link: Link,
+    block_hash: Link,
 ) -> bytes:
     """Return the bytes that a validator signs to abandon all views below `view`.
 
-    `kind`, `cert_view`, `cert_height` and `link` describe its highest quorum certificate. `kind` is
-    0 if it has none.
+    `kind`, `cert_view`, `cert_height` and `block_hash` describe its highest quorum certificate.
+    `kind` is 0 if it has none.
     """
-    _check_hash_lengths(link)
+    _check_hash_lengths(block_hash)
     return _VIEW_CHANGE.pack(
-        b"tallystick/view-change\0", chain, lane, epoch, view, kind, cert_view, cert_height, link
+        b"tallystick/view-change\0",
+        chain,
+        lane,
+        epoch,
+        view,
+        kind,
+        cert_view,
+        cert_height,
+        block_hash,
     )
 
 
@@ -124,17 +138,17 @@ def build_disagree_message(
     epoch: Epoch,
     view: View,
     height: Height,
-    proposed_link: Link,
-    computed_link: Link,
+    proposed_hash: Link,
+    computed_hash: Link,
 ) -> bytes:
     """Return the bytes that a validator signs when executing a proposal gives a different block
     hash.
 
-    `computed_link` is all zeros if the block could not be executed.
+    `computed_hash` is all zeros if the block could not be executed.
     """
-    _check_hash_lengths(proposed_link, computed_link)
+    _check_hash_lengths(proposed_hash, computed_hash)
     return _DISAGREE.pack(
-        b"tallystick/disagree\0", chain, lane, epoch, view, height, proposed_link, computed_link
+        b"tallystick/disagree\0", chain, lane, epoch, view, height, proposed_hash, computed_hash
     )
 
 

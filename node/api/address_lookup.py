@@ -50,10 +50,10 @@ async def _was_opened_with_address(
     The query parameter `opened` gives the ledger position of the opening transaction. Returns False
     if it is absent.
     """
-    text = request.query.get("opened")
-    if text is None:
+    position_text = request.query.get("opened")
+    if position_text is None:
         return False
-    position = _POSITION_PATTERN.fullmatch(text)
+    position = _POSITION_PATTERN.fullmatch(position_text)
     if position is None:
         raise Refused(
             RejectReason.BAD_REQUEST,
@@ -71,11 +71,12 @@ async def _was_opened_with_address(
         raise
     transaction = TRANSACTION.decode(receipt.transaction)
     if isinstance(transaction, OpenAccount):
-        opened = receipt.outcome.opened
+        opened_account = receipt.outcome.opened
     elif isinstance(transaction, ChangeBank) and transaction.action == BankAction.ADMIT:
-        opened = account_id(transaction.chain, ParticipantId(transaction.bank), 0)
+        opened_account = account_id(transaction.chain, ParticipantId(transaction.bank), 0)
     else:
         return False
-    return (receipt.outcome.status, opened) == (Status.SETTLED, account) and [
-        derive_address(key) for key in transaction.keys
-    ] == [eth_address]
+    if receipt.outcome.status != Status.SETTLED or opened_account != account:
+        return False
+    key_addresses = [derive_address(key) for key in transaction.keys]
+    return key_addresses == [eth_address]

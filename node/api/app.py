@@ -71,17 +71,21 @@ HANDLERS: Final[Mapping[str, Handler]] = MappingProxyType(
 
 
 def make_app(
-    parts: ApiDependencies, routes: Sequence[Route], handlers: Mapping[str, Handler] = HANDLERS
+    dependencies: ApiDependencies,
+    routes: Sequence[Route],
+    handlers: Mapping[str, Handler] = HANDLERS,
 ) -> web.Application:
     """Create an application that serves exactly `routes`. Raises `InvariantError` if a route has no
     handler.
     """
-    middleware_parts = MiddlewareParts(parts.gate, parts.quotas, parts.meters, parts.credentials)
+    middleware_parts = MiddlewareParts(
+        dependencies.gate, dependencies.quotas, dependencies.meters, dependencies.credentials
+    )
     app = make_application(middleware_parts, routes, handlers)
-    app[PARTS] = parts
+    app[PARTS] = dependencies
     app[backup.BACKUP_LOCK] = asyncio.Lock()
     app[CPU_THROTTLE] = CpuThrottle()
     app[block_feed.LONG_POLLS] = set()
     app.on_shutdown.append(block_feed.end_long_polls)
-    app[OPENAPI] = encode_document(build_openapi_document(routes, parts.version, ABOUT))
+    app[OPENAPI] = encode_document(build_openapi_document(routes, dependencies.version, ABOUT))
     return app

@@ -51,16 +51,17 @@ _decode_exchange = msgspec.msgpack.Decoder(Exchange).decode
 
 async def exchange_assessments(request: web.Request) -> web.Response:
     """Accept a service's reply, and respond with the next batch of its payments."""
-    parts, principal = request.app[PARTS], request[PRINCIPAL]
-    with parts.quotas.in_flight.reserve(principal.name, 1):
-        size = min(request.content_length or bounds.BODY_BYTES_MAX, bounds.BODY_BYTES_MAX)
-        with parts.quotas.request_bytes.reserve(principal.name, size):
+    dependencies = request.app[PARTS]
+    principal = request[PRINCIPAL]
+    with dependencies.quotas.in_flight.reserve(principal.name, 1):
+        body_size = min(request.content_length or bounds.BODY_BYTES_MAX, bounds.BODY_BYTES_MAX)
+        with dependencies.quotas.request_bytes.reserve(principal.name, body_size):
             try:
                 exchange = _decode_exchange(await read_body(request))
             except (msgspec.DecodeError, RecursionError) as error:
                 raise Refused(RejectReason.BAD_REQUEST, str(error)) from None
-        service = _authenticate_service(parts, principal, exchange.key_proof)
-        assessor = require_present(parts.assessor, "the assessments route has no assessor")
+        service = _authenticate_service(dependencies, principal, exchange.key_proof)
+        assessor = require_present(dependencies.assessor, "the assessments route has no assessor")
         queue = assessor.get_queue(service)
         if (reply := exchange.reply) is not None:
             queue.complete_batch(reply.batch, reply.attestations, reply.processed, reply.deferred)
@@ -69,32 +70,35 @@ async def exchange_assessments(request: web.Request) -> web.Response:
     if request.transport is None or request.transport.is_closing():
         return web.Response(status=204)  # The service has gone, so its payments stay queued.
     queue.renew_lease()
-    if (question := assessor.take_batch(queue, BATCH_MAX)) is None:
+    if (batch := assessor.take_batch(queue, BATCH_MAX)) is None:
         return web.Response(status=204)
-    return web.Response(body=msgspec.msgpack.encode(question), content_type=MSGPACK)
+    return web.Response(body=msgspec.msgpack.encode(batch), content_type=MSGPACK)
 
 
-def _authenticate_service(parts: ApiDependencies, principal: Principal, key_proof: bytes) -> bytes:
+def _authenticate_service(
+    dependencies: ApiDependencies, principal: Principal, key_proof: bytes
+) -> bytes:
     """Return the account of the service that signed `key_proof`, or raise `Refused`."""
     proof = decode(key_proof)
     if not isinstance(proof, Attest) or proof.subject != KEY_PROOF_SUBJECT:
         raise Refused(RejectReason.BAD_REQUEST, "`key_proof` is not a proof of a service's key.")
-    if proof.value not in (0, parts.node_id + 1):
+    # The value is the validator's id plus one, or 0 if the proof names no validator.
+    if proof.value not in (0, dependencies.node_id + 1):
         detail = "The key proof is for another validator. Check `node` in network.json."
         raise Refused(RejectReason.FORBIDDEN, detail)
-    if proof.valid_until_ms < parts.now_ms():
+    if proof.valid_until_ms < dependencies.now_ms():
         raise Refused(
             RejectReason.FORBIDDEN, "The key proof has expired. Check the service's clock."
         )
-    account = parts.node.reader.account(proof.account)
-    digest = parts.network.digest(proof)
+    account = dependencies.node.reader.account(proof.account)
+    digest = dependencies.network.digest(proof)
     if account is None or not any(
         witness.key in account.keys and verify_spend(witness.key, digest, witness.signature)
         for witness in proof.witnesses[:1]
     ):
         detail = f"The service's key is not a key of the account {proof.account.hex()}."
         raise Refused(RejectReason.FORBIDDEN, detail)
-    rules = require_present(parts.assessor, "the assessments route has no assessor").rules
+    rules = require_present(dependencies.assessor, "the assessments route has no assessor").rules
     reads_all = Scope.READ_ALL in principal.scopes
     if rules.is_network_service(proof.account):
         if not reads_all:

@@ -114,7 +114,7 @@ class AssessmentQueue:
         call returns early if the service stops running.
         """
         if self._clock_s() >= self._running_until_s:
-            return QueueResult({}, [])
+            return QueueResult(attested={}, unanswered=[])
         submission = _Submission({payment.raw: payment for payment in payments})
         if len(self._entries) + len(payments) <= QUEUED_PAYMENTS_MAX:
             self._entries.extend((payment, submission) for payment in payments)
@@ -125,15 +125,18 @@ class AssessmentQueue:
             finally:
                 submission.is_waiting = False
                 if submission.unanswered:
-                    self._entries = deque(entry for entry in self._entries if entry[1].is_waiting)
+                    self._entries = deque(
+                        (payment, owner) for payment, owner in self._entries if owner.is_waiting
+                    )
         is_running = self._clock_s() < self._running_until_s
-        result = QueueResult({}, list(submission.unanswered) if is_running else [])
-        by_digest: dict[bytes, Attested] = {}
+        unanswered = list(submission.unanswered) if is_running else []
+        result = QueueResult(attested={}, unanswered=unanswered)
+        attested_by_digest: dict[bytes, Attested] = {}
         for ordering in list(submission.orderings):
-            by_digest.update(await asyncio.shield(ordering))
+            attested_by_digest.update(await asyncio.shield(ordering))
         for raw, need, _ in payments:
-            if need.digest in by_digest:
-                result.attested[raw] = by_digest[need.digest]
+            if need.digest in attested_by_digest:
+                result.attested[raw] = attested_by_digest[need.digest]
         return result
 
     async def wait_for_payments(self, timeout_s: float | None) -> None:
@@ -147,34 +150,40 @@ class AssessmentQueue:
     def take_batch(self, payments_max: int, now_ms: int, assess: bool) -> Question | None:
         """Remove the oldest payments and return them as a request, or None if there are none."""
         entries: list[_Entry] = []
-        size = 0
+        batch_bytes = 0
         taken_s = self._clock_s()
-        while self._entries and len(entries) < payments_max and size < BATCH_BYTES_MAX:
-            payment, submission = entry = self._entries.popleft()
+        while self._entries and len(entries) < payments_max and batch_bytes < BATCH_BYTES_MAX:
+            entry = self._entries.popleft()
+            payment, submission = entry
             submission.taken_s = taken_s
-            size += len(payment.raw) + len(payment.payee_credential)
+            batch_bytes += len(payment.raw) + len(payment.payee_credential)
             entries.append(entry)
         if not entries:
             return None
         if len(self._batches) >= BATCHES_OUT_MAX:
-            del self._batches[next(iter(self._batches))]
+            oldest_batch_id = next(iter(self._batches))
+            del self._batches[oldest_batch_id]
         # A random number, so that a reply from before a restart matches no batch.
-        batch = randbits(63)
-        self._batches[batch] = taken_s, entries
+        batch_id = randbits(63)
+        self._batches[batch_id] = taken_s, entries
         self.renew_lease(BUSY_LEASE_S)
         payments = [payment for payment, _ in entries]
+        required_indexes = tuple(
+            index for index, payment in enumerate(payments) if payment.need.is_required
+        )
+        payee_credentials = {
+            index: payment.payee_credential
+            for index, payment in enumerate(payments)
+            if payment.payee_credential
+        }
         return Question(
-            now_ms,
-            [payment.raw for payment in payments],
-            assess,
-            tuple(index for index, payment in enumerate(payments) if payment.need.is_required),
-            max(payment.need.wait_ms for payment in payments),
-            {
-                index: payment.payee_credential
-                for index, payment in enumerate(payments)
-                if payment.payee_credential
-            },
-            batch,
+            now_ms=now_ms,
+            payments=[payment.raw for payment in payments],
+            assess=assess,
+            required=required_indexes,
+            wait_ms=max(payment.need.wait_ms for payment in payments),
+            payee_credentials=payee_credentials,
+            batch=batch_id,
         )
 
     def complete_batch(
@@ -196,23 +205,29 @@ class AssessmentQueue:
         if self._running_until_s < math.inf:
             self._running_until_s = self._clock_s() + IDLE_LEASE_S
         self._requeue(entries[processed:])
-        answered = entries[:processed]
-        if indexes := set(deferred):
-            later = [entry for index, entry in enumerate(answered) if index in indexes]
-            answered = [entry for index, entry in enumerate(answered) if index not in indexes]
-            asyncio.get_running_loop().call_later(DEFERRAL_S, self._requeue, later)
+        answered_entries = entries[:processed]
+        if deferred_indexes := set(deferred):
+            deferred_entries = [
+                entry for index, entry in enumerate(answered_entries) if index in deferred_indexes
+            ]
+            answered_entries = [
+                entry
+                for index, entry in enumerate(answered_entries)
+                if index not in deferred_indexes
+            ]
+            asyncio.get_running_loop().call_later(DEFERRAL_S, self._requeue, deferred_entries)
         digests = {
             payment.need.digest
-            for payment, submission in answered
+            for payment, submission in answered_entries
             if submission.is_waiting or payment.need.is_strict
         }
-        ordering = asyncio.ensure_future(self._order(attestations[:processed], digests))
-        self._orderings.add(ordering)
-        ordering.add_done_callback(self._orderings.discard)
-        for payment, submission in answered:
+        ordering_task = asyncio.ensure_future(self._order(attestations[:processed], digests))
+        self._orderings.add(ordering_task)
+        ordering_task.add_done_callback(self._orderings.discard)
+        for payment, submission in answered_entries:
             submission.unanswered.pop(payment.raw, None)
-            if ordering not in submission.orderings[-1:]:
-                submission.orderings.append(ordering)
+            if not submission.orderings or submission.orderings[-1] is not ordering_task:
+                submission.orderings.append(ordering_task)
             if not submission.unanswered:
                 submission.answered.set()
 

@@ -114,12 +114,12 @@ class LedgerAssessmentRules:
         score of the payer's next payment. Nothing is decoded unless a rule or row may apply.
         """
         reader = self._reader()
-        needs = dict[bytes, AssessmentNeed]()
+        needs: dict[bytes, AssessmentNeed] = {}
         score_rules = self._get_score_rules(reader)
-        has_rows = reader.may_need_assessments
-        if not (score_rules or has_rows):
+        has_attested_rows = reader.may_need_assessments
+        if not (score_rules or has_attested_rows):
             return needs
-        kinds = _ASSESSED_KINDS if has_rows else _SCORED_KINDS
+        kinds = _ASSESSED_KINDS if has_attested_rows else _SCORED_KINDS
         for raw, payment in _decode_payments(bodies, kinds):
             payer = reader.account(payment.account)
             if payer is None or bank not in (None, payer.participant):
@@ -132,13 +132,13 @@ class LedgerAssessmentRules:
             if not _can_still_be_ordered(payment, digest, reader):
                 continue
             # The ledger keeps a service's first attestation, so a retry need not ask again.
-            remaining = frozenset(
+            remaining_services = frozenset(
                 service
                 for service in need.services
                 if not reader.record(attested_key(service, digest))
             )
-            if remaining or not need.services:
-                needs[raw] = need._replace(digest=digest, services=remaining)
+            if remaining_services or not need.services:
+                needs[raw] = need._replace(digest=digest, services=remaining_services)
         return needs
 
     def assesses(self) -> bool:
@@ -179,14 +179,14 @@ class LedgerAssessmentRules:
         waits_ms = [rule.row.wait_ms for rule in rules]
         wait_ms = max([score_rule.within_ms if score_rule else 0, *waits_ms])
         if not wait_ms:
-            return AssessmentNeed(b"", 0)
-        is_required = any(rule.row.if_missing >= HOLD for rule in rules)
-        is_required |= bool(score_rule and score_rule.none_waits)
+            return AssessmentNeed(digest=b"", wait_ms=0)
+        holds_unscored = score_rule is not None and score_rule.none_waits
+        is_required = holds_unscored or any(rule.row.if_missing >= HOLD for rule in rules)
         is_binding = decode_level(reader.record(LEVEL_KEY)).binding_orders
-        services = _select_services(
+        services, screeners, network_screener = _select_services(
             rules, score_rule is not None, key.bank, self._get_role_holder, is_binding
         )
-        return AssessmentNeed(b"", wait_ms, is_required, *services)
+        return AssessmentNeed(b"", wait_ms, is_required, services, screeners, network_screener)
 
     def _get_role_holder(self, key: bytes) -> bytes | None:
         value = self._reader().record(key)
@@ -278,14 +278,11 @@ def _iter_attested_rules(reader: Ledger, key: _RuleKey) -> Iterator[Rule]:
     value = key.account_controls
     account_limits = {} if value is None else dict(CONTROLS_RECORD.decode_trusted(value).limits)
     for asset in key.assets:
-        records = (reader.record(policy_key(bank, asset)) for bank in (None, key.bank))
-        rules = (
-            build_policy(*records)
-            .tiers[key.tier]
-            .with_rows(Source.ACCOUNT, account_limits.get(asset))
-            .rules
-        )
-        yield from (rule for rule in rules if rule.measure.attested)
+        network_record = reader.record(policy_key(None, asset))
+        bank_record = reader.record(policy_key(key.bank, asset))
+        tier_policy = build_policy(network_record, bank_record).tiers[key.tier]
+        account_policy = tier_policy.with_rows(Source.ACCOUNT, account_limits.get(asset))
+        yield from (rule for rule in account_policy.rules if rule.measure.attested)
 
 
 def _has_payer_keys(payment: _OutgoingPayment, payer: AccountView) -> bool:

@@ -49,10 +49,10 @@ async def download_backup(request: web.Request) -> web.StreamResponse:
             "Another backup is in progress. Try again when it has finished.",
         )
     async with lock:
-        rows = require_present(
+        read_rows = require_present(
             request.app[PARTS].ledger_rows, "the validator has no source of ledger rows for backups"
         )
-        chunks = encode_backup_stream(rows())
+        chunks = encode_backup_stream(read_rows())
         try:
             response = await _stream_chunks(request, chunks)
         except OperationalError as error:
@@ -71,11 +71,11 @@ async def download_backup(request: web.Request) -> web.StreamResponse:
 async def _stream_chunks(
     request: web.Request, chunks: Generator[bytes, None, None]
 ) -> web.StreamResponse:
-    # an error here can still be sent as problem+json
-    first_chunk = await asyncio.to_thread(next, chunks, None)
+    """Stream a generator's chunks to the client, producing each one in a thread."""
+    # Read the first chunk before the headers, while an error can still be sent as problem+json.
+    chunk = await asyncio.to_thread(next, chunks, None)
     response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
     await response.prepare(request)
-    chunk = first_chunk
     while chunk is not None:
         try:
             async with asyncio.timeout(bounds.ANSWER_READ_S):

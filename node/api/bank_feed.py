@@ -62,8 +62,8 @@ async def get_feed(request: web.Request) -> web.Response:
     """Respond with a `BlockRangeResponse` that holds a `FeedPage`, or with `to` a
     `SignedFeedSummary`.
     """
-    parts = request.app[PARTS]
-    if not parts.confidential:
+    dependencies = request.app[PARTS]
+    if not dependencies.confidential:
         raise Refused(
             RejectReason.BAD_REQUEST,
             "This validator serves no feeds. Its operator must set confidential = true.",
@@ -73,7 +73,7 @@ async def get_feed(request: web.Request) -> web.Response:
     wait_ms = parse_height("wait_ms", request.query.get("wait_ms", "0"))
     needed_height = last_height or first_height
     await wait_for_height(request.app, needed_height, min(wait_ms, bounds.BLOCK_WAIT_MS_MAX))
-    reader = parts.node.reader
+    reader = dependencies.node.reader
     if needed_height > reader.height:
         return _build_response(reader.height, None)
     builder = reader.start_feed_page(bank, first_height, last_height)
@@ -83,14 +83,15 @@ async def get_feed(request: web.Request) -> web.Response:
                 raise Refused(RejectReason.BAD_REQUEST, "The client closed the connection.")
             builder.add_stored_blocks()
     summary = builder.summarize()
-    statement = summary.build_statement(parts.network.chain, parts.network.genesis.lane)
-    signer = require_present(parts.read_signer, "a validator has no read signer")
+    statement = summary.build_statement(
+        dependencies.network.chain, dependencies.network.genesis.lane
+    )
+    signer = require_present(dependencies.read_signer, "a validator has no read signer")
     cosignature = signer.sign_statement(statement)
     if last_height is not None:
         return _build_response(reader.height, SignedFeedSummary(summary, cosignature))
-    return _build_response(
-        reader.height, replace(builder.build_page(), cosignatures=(cosignature,))
-    )
+    page = replace(builder.build_page(), cosignatures=(cosignature,))
+    return _build_response(reader.height, page)
 
 
 def _parse_bank(request: web.Request) -> int:

@@ -50,15 +50,16 @@ async def get_incoming_findings(request: web.Request) -> web.Response:
 
 async def wait_for_height(app: web.Application, height: int, wait_ms: int) -> None:
     """Wait until the block at `height` exists, `wait_ms` has passed, or the server stops."""
-    parts, long_polls = app[PARTS], app[LONG_POLLS]
-    if parts.arrivals is None or wait_ms == 0 or parts.node.reader.height >= height:
+    dependencies = app[PARTS]
+    long_polls = app[LONG_POLLS]
+    if dependencies.arrivals is None or wait_ms == 0 or dependencies.node.reader.height >= height:
         return
     timeout = asyncio.timeout(wait_ms / 1_000)
     long_polls.add(timeout)
     try:
         async with timeout:
-            while parts.node.reader.height < height:
-                await parts.arrivals.next()
+            while dependencies.node.reader.height < height:
+                await dependencies.arrivals.next()
     except TimeoutError:
         pass
     finally:

@@ -59,18 +59,18 @@ def _build_checkpoint_response(request: web.Request, height: int | None) -> web.
 
 async def get_consistency_proof(request: web.Request) -> web.Response:
     """Respond with the RFC 6962 consistency proof between two certified heights."""
-    params = [request.query.get(name) for name in ("from", "to")]
-    if params[0] is None or params[1] is None:
+    from_param = request.query.get("from")
+    to_param = request.query.get("to")
+    if from_param is None or to_param is None:
         raise Refused(RejectReason.BAD_REQUEST, "The parameters `from` and `to` are both required.")
-    from_height = parse_height("from", params[0])
-    to_height = parse_height("to", params[1])
+    from_height = parse_height("from", from_param)
+    to_height = parse_height("to", to_param)
     if from_height > to_height:
         raise Refused(
             RejectReason.BAD_REQUEST, "The parameter `from` must not be greater than `to`."
         )
-    from_root, to_root, proof = request.app[PARTS].node.reader.prove_consistency(
-        from_height, to_height
-    )
+    reader = request.app[PARTS].node.reader
+    from_root, to_root, proof = reader.prove_consistency(from_height, to_height)
     model = schemas.ConsistencyResponse(
         sizes=[from_height + 1, to_height + 1],
         roots=[from_root.hex(), to_root.hex()],
@@ -88,9 +88,8 @@ async def get_block_hashes(request: web.Request) -> web.Response:
         raise Refused(RejectReason.BAD_REQUEST, "The parameter `from` is required.")
     first_height = parse_height("from", from_param)
     async with request.app[CPU_THROTTLE].acquire():
-        packed_hashes = request.app[PARTS].node.reader.read_block_hashes(
-            first_height, bounds.LINKS_PER_ANSWER_MAX
-        )
+        reader = request.app[PARTS].node.reader
+        packed_hashes = reader.read_block_hashes(first_height, bounds.LINKS_PER_ANSWER_MAX)
     if accepts_only_json(request.headers):
         hex_hashes = [
             packed_hashes[offset : offset + LINK_BYTES].hex()

@@ -59,15 +59,16 @@ async def get_limits(request: web.Request) -> web.Response:
     principal = request[PRINCIPAL]
     check_account_access(principal, account_id, account)
     assets_record = reader.record(ASSETS_KEY)
-    assets = {
-        *request.app[PARTS].network.exponents,
-        *(ASSETS.decode(assets_record).codes if assets_record else ()),
-    }
+    added_assets = ASSETS.decode(assets_record).codes if assets_record else ()
+    assets = {*request.app[PARTS].network.exponents, *added_assets}
     view = StateView(reader.height, reader.time_ms, reader.account, reader.record)
     current_controls = view.controls()
     status = get_limit_status(current_controls, account_id, assets)
     if not is_bank_or_supervisor(principal, account.participant):
         status = status.for_customer()
+    confidential_controls = None
+    if status.confidential is not None:
+        confidential_controls = _build_confidential_controls(status.confidential)
     response = schemas.LimitsResponse(
         account=account_id.hex(),
         height=reader.height,
@@ -84,9 +85,7 @@ async def get_limits(request: web.Request) -> web.Response:
                 current_controls, account_id, asset, reader.time_ms
             )
         ],
-        confidential=None
-        if status.confidential is None
-        else _build_confidential_controls(status.confidential),
+        confidential=confidential_controls,
     )
     return _json_response(response.model_dump_json().encode())
 
@@ -100,37 +99,39 @@ async def get_controls(request: web.Request) -> web.Response:
     if signed_read is not None:
         return _respond_with_signed_controls(signed_read, account_id, account.participant)
     account_controls = reader.prove_record(controls_key(account_id, account.seed))
-    customer = (
-        b""
-        if account_controls.value is None
-        else CONTROLS_RECORD.decode_trusted(account_controls.value).customer
+    customer_controls = None
+    if account_controls.value is not None:
+        customer = CONTROLS_RECORD.decode_trusted(account_controls.value).customer
+        if customer:
+            customer_controls = reader.prove_record(customer_key(account.participant, customer))
+    proof = ProvenControls(
+        format=CONTROLS_FORMAT,
+        version=1,
+        account=reader.prove_record(ACCOUNT_KEY_PREFIX + account_id),
+        written_height=reader.last_modified_height(account_id),
+        controls=account_controls,
+        customer=customer_controls,
     )
-    customer_controls = (
-        reader.prove_record(customer_key(account.participant, customer)) if customer else None
-    )
-    record = reader.prove_record(ACCOUNT_KEY_PREFIX + account_id)
-    height = reader.last_modified_height(account_id)
-    return _json_response(
-        controls_to_bytes(
-            ProvenControls(CONTROLS_FORMAT, 1, record, height, account_controls, customer_controls)
-        )
-    )
+    return _json_response(controls_to_bytes(proof))
 
 
 def _respond_with_signed_controls(
-    read: SignedRead, account_id: AccountId, bank: int
+    signed_read: SignedRead, account_id: AccountId, bank: int
 ) -> web.Response:
-    state = read.open_state()
+    state = signed_read.open_state()
     seed = state.read_seed(account_id)
     if seed is None:
         raise Refused(RejectReason.NOT_FOUND, "The account did not exist at that height.")
-    keys = [ACCOUNT_KEY_PREFIX + account_id, controls_key(account_id, seed)]
-    value = state.read_value(keys[1])
-    if value is not None and (customer := CONTROLS_RECORD.decode_trusted(value).customer):
+    account_controls_key = controls_key(account_id, seed)
+    keys = [ACCOUNT_KEY_PREFIX + account_id, account_controls_key]
+    value = state.read_value(account_controls_key)
+    customer = None if value is None else CONTROLS_RECORD.decode_trusted(value).customer
+    if customer:
         keys.append(customer_key(bank, customer))
-    if read.cosigned_height is not None:
-        return read.cosign_records(state, keys)
-    return _json_response(controls_to_bytes(build_signed_controls(read.sign_records(state, keys))))
+    if signed_read.cosigned_height is not None:
+        return signed_read.cosign_records(state, keys)
+    proof = build_signed_controls(signed_read.sign_records(state, keys))
+    return _json_response(controls_to_bytes(proof))
 
 
 @with_quorum_read
@@ -211,11 +212,17 @@ def _build_confidential_controls(status: ConfidentialStatus) -> schemas.Confiden
         }
         for finding in status.incoming
     ]
+    account_restrictions = [
+        _build_restriction(restriction, whole_customer=False) for restriction in status.restrictions
+    ]
+    customer_restrictions = [
+        _build_restriction(restriction, whole_customer=True)
+        for restriction in status.customer_restrictions
+    ]
     return schemas.ConfidentialControls(
         customer=status.customer.hex() or None,
         customer_accounts=[account_id.hex() for account_id in status.customer_accounts],
-        restrictions=[_build_restriction(restriction, False) for restriction in status.restrictions]
-        + [_build_restriction(restriction, True) for restriction in status.customer_restrictions],
+        restrictions=account_restrictions + customer_restrictions,
         incoming=[schemas.IncomingPaymentFinding.model_validate(finding) for finding in incoming],
         incoming_total=status.incoming_total,
     )

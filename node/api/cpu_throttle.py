@@ -71,11 +71,14 @@ class CpuThrottle:
         If `for_customer` is True, the AML findings are removed.
         """
         if reader.is_block_cached(height):
-            encoded = reader.build_bundle(height, indexes)
+            encoded_bundle = reader.build_bundle(height, indexes)
         else:
             async with self.acquire():
-                encoded = reader.build_bundle(height, indexes)
-        if for_customer and isinstance(bundle := BUNDLE.decode_trusted(encoded), Bundle2):
+                encoded_bundle = reader.build_bundle(height, indexes)
+        if not for_customer:
+            return encoded_bundle
+        bundle = BUNDLE.decode_trusted(encoded_bundle)
+        if isinstance(bundle, Bundle2):
             items = tuple(replace(item, findings=None) for item in bundle.items)
             return BUNDLE.encode(replace(bundle, items=items))
-        return encoded
+        return encoded_bundle

@@ -79,11 +79,16 @@ class Network:
         The limits are those in force in the block after `height`. `rules` is the ledger's encoded
         `rules` record. `deferred_minor` returns the account's reserved payments in an asset.
         """
-        active = active_rules(rules, height + 1)
-        added_assets = sorted({asset for asset, _ in active} - self.exponents.keys())
+        rules_in_force = active_rules(rules, height + 1)
+        added_assets = sorted({asset for asset, _ in rules_in_force} - self.exponents.keys())
         return tuple(
             compute_headroom(
-                active, account.tier, account.window(asset), asset, time_ms, deferred_minor(asset)
+                rules_in_force,
+                account.tier,
+                account.window(asset),
+                asset,
+                time_ms,
+                deferred_minor(asset),
             )
             for asset in (*self.exponents, *added_assets)
         )

@@ -53,16 +53,16 @@ async def list_evidence(request: web.Request) -> web.Response:
     return web.Response(text=response.model_dump_json(), content_type="application/json")
 
 
-def build_stall_report(parts: ApiDependencies) -> schemas.WhyStalledResponse:
+def build_stall_report(dependencies: ApiDependencies) -> schemas.WhyStalledResponse:
     """Build the stall diagnosis from the node's current status."""
-    now_ms = parts.now_ms()
-    status = parts.node.status()
-    waiting = status.waiting
-    halted = status.halted is not None
-    waited_ms = max(0, now_ms - waiting.since_ms)
-    stalled = halted or waited_ms >= STALLED_AFTER_MS
+    now_ms = dependencies.now_ms()
+    status = dependencies.node.status()
+    wait_status = status.waiting
+    is_halted = status.halted is not None
+    waited_ms = max(0, now_ms - wait_status.since_ms)
+    is_stalled = is_halted or waited_ms >= STALLED_AFTER_MS
     down_since_ms: dict[int, int] = dict(status.peers_down)
-    names: dict[int, str] = {member.id: member.name for member in parts.network.voters}
+    names: dict[int, str] = {member.id: member.name for member in dependencies.network.voters}
 
     def describe_peer(node: int) -> schemas.AwaitedMember:
         return schemas.AwaitedMember(
@@ -72,24 +72,24 @@ def build_stall_report(parts: ApiDependencies) -> schemas.WhyStalledResponse:
             down_since_ms=down_since_ms.get(node),
         )
 
-    phase = Phase.PEOPLE if halted else waiting.phase
-    awaited = () if halted else waiting.awaited
+    phase = Phase.PEOPLE if is_halted else wait_status.phase
+    awaited_nodes = () if is_halted else wait_status.awaited
     return schemas.WhyStalledResponse(
-        stalled=stalled,
-        sentence=_format_stall_message(parts, status, stalled, now_ms, waited_ms),
+        stalled=is_stalled,
+        sentence=_format_stall_message(dependencies, status, is_stalled, now_ms, waited_ms),
         phase=phase.value,
-        awaited=[describe_peer(node) for node in awaited],
-        needed=0 if halted else waiting.needed,
-        since_ms=waiting.since_ms,
+        awaited=[describe_peer(node) for node in awaited_nodes],
+        needed=0 if is_halted else wait_status.needed,
+        since_ms=wait_status.since_ms,
         waited_ms=waited_ms,
         engine=status.engine,
         epoch=status.epoch,
         view=status.view,
         leader=status.leader,
-        height=waiting.height,
-        unblocks=waiting.unblocks,
+        height=wait_status.height,
+        unblocks=wait_status.unblocks,
         halted=status.halted,
-        alarm="; ".join(collect_alerts(parts, status)) or None,
+        alarm="; ".join(collect_alerts(dependencies, status)) or None,
         peers_down=[describe_peer(node) for node in sorted(down_since_ms)],
         catch_up_to=status.catch_up_to,
         last_final_height=status.height,
@@ -98,30 +98,29 @@ def build_stall_report(parts: ApiDependencies) -> schemas.WhyStalledResponse:
     )
 
 
-def collect_alerts(parts: ApiDependencies, status: StatusView) -> list[str]:
+def collect_alerts(dependencies: ApiDependencies, status: StatusView) -> list[str]:
     """Return warnings that do not halt the node: conflicts between validators, clock problems and
     host problems.
     """
-    messages = (status.alarm, getattr(status, "clock_alarm", None), *parts.machine())
+    messages = (status.alarm, getattr(status, "clock_alarm", None), *dependencies.machine())
     return [message for message in messages if message]
 
 
 def _format_stall_message(
-    parts: ApiDependencies, status: StatusView, stalled: bool, now_ms: int, waited_ms: int
+    dependencies: ApiDependencies, status: StatusView, is_stalled: bool, now_ms: int, waited_ms: int
 ) -> str:
-    last_block_text = (
-        f"The last final block is {status.height} ({max(0, now_ms - status.block_time_ms)} ms old)"
-    )
+    block_age_ms = max(0, now_ms - status.block_time_ms)
+    last_block_text = f"The last final block is {status.height} ({block_age_ms} ms old)"
     if status.halted is not None:
         return f"The node has halted: {status.halted}. {last_block_text}."
-    if not stalled:
+    if not is_stalled:
         return f"Nothing is stalled. {last_block_text}."
-    names: dict[int, str] = {member.id: member.name for member in parts.network.voters}
-    waiting = status.waiting
+    names: dict[int, str] = {member.id: member.name for member in dependencies.network.voters}
+    wait_status = status.waiting
     view_text = f"{'term' if status.engine == 'raft' else 'view'} {status.view}"
     return (
-        f"Height {waiting.height} has been waiting for {waited_ms} ms in {view_text} for "
-        f"{describe_wait(waiting, names)}. {last_block_text}."
+        f"Height {wait_status.height} has been waiting for {waited_ms} ms in {view_text} for "
+        f"{describe_wait(wait_status, names)}. {last_block_text}."
     )
 
 

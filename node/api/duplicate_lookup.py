@@ -27,7 +27,7 @@ LOOKUP_BATCH: Final = 64
 
 
 async def resolve_duplicates(
-    parts: ApiDependencies,
+    dependencies: ApiDependencies,
     throttle: CpuThrottle,
     principal: Principal,
     bodies: Sequence[bytes],
@@ -39,30 +39,33 @@ async def resolve_duplicates(
     Returns all results, in order. Lookups are rate limited per principal. Beyond that limit the
     refusal is kept, and it applies only to this request.
     """
-    resolved = list(answers)
+    results = list(answers)
     refused_indexes = [
         index for index, answer in enumerate(answers) if answer.reason in TEMPORARY_REASONS
     ]
-    lookup_count = parts.quotas.consume_lookups(principal.name, len(refused_indexes))
+    lookup_count = dependencies.quotas.consume_lookups(principal.name, len(refused_indexes))
     for start in range(0, lookup_count, LOOKUP_BATCH):
+        end = min(start + LOOKUP_BATCH, lookup_count)
         async with throttle.acquire():
-            for index in refused_indexes[start : min(start + LOOKUP_BATCH, lookup_count)]:
-                resolved[index] = _look_up_submission(
-                    parts, principal, bodies[index], answers[index]
+            for index in refused_indexes[start:end]:
+                results[index] = _look_up_submission(
+                    dependencies, principal, bodies[index], answers[index]
                 )
-    return tuple(resolved)
+    return tuple(results)
 
 
 def _look_up_submission(
-    parts: ApiDependencies, principal: Principal, raw: bytes, refusal: Answer
+    dependencies: ApiDependencies, principal: Principal, raw: bytes, refusal: Answer
 ) -> Answer:
+    """Return the state of an earlier submission of a transaction, or `refusal` if there is none."""
     if len(raw) > wire_bounds.TRANSACTION_BYTES_MAX:
         return refusal
     try:
         transaction = TRANSACTION.decode(raw)
     except Refused:
         return refusal
-    reader, body_id = parts.node.reader, refusal.body_id
+    reader = dependencies.node.reader
+    body_id = refusal.body_id
     record = reader.account(transaction.account)
     if record is None:
         return refusal  # an unknown account has no earlier payments
@@ -72,16 +75,13 @@ def _look_up_submission(
     location = reader.locate(transaction.account, transaction.id)
     if location is not None:
         is_same_transaction = (
-            transaction.chain == parts.network.chain
-            and parts.network.digest(transaction) == location.digest
+            transaction.chain == dependencies.network.chain
+            and dependencies.network.digest(transaction) == location.digest
         )
-        return (
-            Answer("final", body_id, height=location.height, index=location.index)
-            if is_same_transaction
-            else refusal
-        )
-    # A transaction with this id is pending. It may or may not be this one, and "pending" covers
-    # both.
-    return (
-        Answer("pending", body_id) if parts.waits(transaction.account, transaction.id) else refusal
-    )
+        if not is_same_transaction:
+            return refusal
+        return Answer("final", body_id, height=location.height, index=location.index)
+    if dependencies.waits(transaction.account, transaction.id):
+        # The transaction with this id may or may not be this one, and "pending" covers both.
+        return Answer("pending", body_id)
+    return refusal

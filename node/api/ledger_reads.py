@@ -102,16 +102,16 @@ async def get_receipt(request: web.Request) -> web.Response:
     """Respond with a transaction's receipt, in the format that `tallystick receipt verify`
     accepts.
     """
-    parts, principal = request.app[PARTS], request[PRINCIPAL]
+    principal = request[PRINCIPAL]
     account = AccountId(parse_path_bytes(request, "account", 20))
-    id_ = parse_path_bytes(request, "id", 32)
+    payment_id = parse_path_bytes(request, "id", 32)
     requested_body_id = parse_query_bytes(request, "body_id", 32)
     digest = parse_query_bytes(request, "digest", 32)
-    reader = parts.node.reader
-    location = await _locate_rejected_body(request, account, id_, requested_body_id)
-    location = location or reader.locate(account, id_)
+    reader = request.app[PARTS].node.reader
+    location = await _locate_rejected_body(request, account, payment_id, requested_body_id)
+    location = location or reader.locate(account, payment_id)
     if location is None:
-        if _get_authorized_pending_record(reader, principal, account, id_) is not None:
+        if _get_authorized_pending_record(reader, principal, account, payment_id) is not None:
             raise _pruned_payment_error()
         reader.require_history(_parse_deadline(request))
         raise Refused(
@@ -121,9 +121,8 @@ async def get_receipt(request: web.Request) -> web.Response:
     receipt = await request.app[CPU_THROTTLE].receipt(reader, location.height, location.index)
     # Only a client that had the signed bytes can know the body id.
     is_sender = requested_body_id == receipt.outcome.body_id
-    check_receipt_access(
-        reader, principal, receipt, is_sender
-    )  # authorize before revealing anything
+    # Authorize before revealing anything.
+    check_receipt_access(reader, principal, receipt, is_sender)
     if digest is not None and location.digest != digest:
         raise Refused(
             RejectReason.NOT_FOUND,
@@ -132,9 +131,9 @@ async def get_receipt(request: web.Request) -> web.Response:
             "(the hash of its signed bytes) to get its receipt.",
             taken_by=location.digest,
         )
-    if (receipt.outcome.account, receipt.outcome.id) != (account, id_) or (
-        requested_body_id not in (None, receipt.outcome.body_id)
-    ):
+    matches_id = receipt.outcome.account == account and receipt.outcome.id == payment_id
+    matches_body_id = requested_body_id in (None, receipt.outcome.body_id)
+    if not (matches_id and matches_body_id):
         raise Refused(
             RejectReason.NOT_FOUND, "There is no receipt with that body_id for this account and id."
         )
@@ -161,9 +160,9 @@ async def find_used_ids(request: web.Request) -> web.Response:
     """Look up a list of payment ids (idempotency keys), and respond with those that the account has
     already used.
     """
-    parts, principal = request.app[PARTS], request[PRINCIPAL]
+    principal = request[PRINCIPAL]
     account = AccountId(parse_path_bytes(request, "account", 20))
-    reader = parts.node.reader
+    reader = request.app[PARTS].node.reader
     check_existing_account_access(principal, account, reader.account(account))
     ids_request = parse_json_body(await read_body(request), schemas.IdsRequest)
     used_ids: list[str] = []
@@ -175,8 +174,8 @@ async def find_used_ids(request: web.Request) -> web.Response:
             indexes_by_height[location.height].append(location.index)
         elif reader.pending(account, bytes.fromhex(id_hex)) is not None:
             used_ids.append(id_hex)
-        if not count % IDS_PER_ITERATION:
-            await asyncio.sleep(0)
+        if count % IDS_PER_ITERATION == 0:
+            await asyncio.sleep(0)  # let other tasks run
     response = schemas.IdsResponse(used=used_ids, complete=_has_full_history(reader))
     if request.query.get("receipts") == "yes":
         response = await _attach_receipts(request, response, indexes_by_height)
@@ -201,7 +200,8 @@ async def _attach_receipts(
 
     `indexes_by_height` maps each block height to the transactions' indexes in that block.
     """
-    reader, bytes_left = request.app[PARTS].node.reader, bounds.RECEIPTS_BYTES_PER_ANSWER_MAX
+    reader = request.app[PARTS].node.reader
+    bytes_left = bounds.RECEIPTS_BYTES_PER_ANSWER_MAX
     transactions: list[str] = []
     bundles: list[str] = []
     for height, indexes in sorted(indexes_by_height.items()):
@@ -235,31 +235,35 @@ async def get_absence_proof(request: web.Request) -> web.Response:
 
     The client adds the transaction itself to complete the proof.
     """
-    parts, principal = request.app[PARTS], request[PRINCIPAL]
+    dependencies = request.app[PARTS]
+    principal = request[PRINCIPAL]
     account = AccountId(parse_path_bytes(request, "account", 20))
-    id_ = parse_path_bytes(request, "id", 32)
+    payment_id = parse_path_bytes(request, "id", 32)
     digest = parse_query_bytes(request, "digest", 32)
     until_ms = _parse_deadline(request)
     if digest is None or until_ms is None:
         raise Refused(RejectReason.BAD_REQUEST, "Both digest and valid_until_ms are required.")
     signed_read = await begin_signed_read(request)
-    reader = parts.node.reader
+    reader = dependencies.node.reader
     if Scope.READ_ALL not in principal.scopes:
         check_account_access(principal, account, reader.account(account))
     if reader.height == 0:
         raise Refused(RejectReason.NOT_FOUND, "No block is certified yet.")
     async with request.app[CPU_THROTTLE].acquire():
-        build_proof = reader.prepare_absence_proof(account, id_, digest, until_ms)
+        build_proof = reader.prepare_absence_proof(account, payment_id, digest, until_ms)
         # Sorting and hashing a full window takes half a second, so use a thread.
         proof = await asyncio.to_thread(build_proof)
     if signed_read is not None:  # building the proof has checked the statement
-        chain, lane = parts.network.chain, parts.network.genesis.lane
-        statement = build_absence_statement(chain, lane, account, id_, digest, until_ms)
+        chain = dependencies.network.chain
+        lane = dependencies.network.genesis.lane
+        statement = build_absence_statement(chain, lane, account, payment_id, digest, until_ms)
         height = signed_read.cosigned_height or proof.block.header.height
-        signed = signed_read.sign_statements([statement], height)
+        signed_statements = signed_read.sign_statements([statement], height)
         if signed_read.cosigned_height is not None:
-            return build_cosigner_response(signed)
-        proof = build_signed_absence_proof(proof.block, signed.epoch_step, signed.signatures)
+            return build_cosigner_response(signed_statements)
+        proof = build_signed_absence_proof(
+            proof.block, signed_statements.epoch_step, signed_statements.signatures
+        )
     return web.json_response(body=msgspec.json.encode(to_document(proof)))
 
 
@@ -268,25 +272,29 @@ async def transaction(request: web.Request) -> web.Response:
     """Respond with a transaction's result and position if it has been ordered, or report that it is
     pending at this node.
     """
-    parts, principal = request.app[PARTS], request[PRINCIPAL]
+    dependencies = request.app[PARTS]
+    principal = request[PRINCIPAL]
     account = AccountId(parse_path_bytes(request, "account", 20))
-    id_ = parse_path_bytes(request, "id", 32)
-    reader = parts.node.reader
-    location = reader.locate(account, id_)
+    payment_id = parse_path_bytes(request, "id", 32)
+    reader = dependencies.node.reader
+    location = reader.locate(account, payment_id)
     if location is not None:
         receipt = await request.app[CPU_THROTTLE].receipt(reader, location.height, location.index)
         check_receipt_access(reader, principal, receipt)
         return _json_response(_build_ordered_response(receipt))
-    if (pending := _get_authorized_pending_record(reader, principal, account, id_)) is not None:
-        return _json_response(_build_pending_response(account, id_, pending))
-    if not parts.waits(account, id_):
+    pending_record = _get_authorized_pending_record(reader, principal, account, payment_id)
+    if pending_record is not None:
+        return _json_response(_build_pending_response(account, payment_id, pending_record))
+    if not dependencies.waits(account, payment_id):
         reader.require_history(_parse_deadline(request))
         raise Refused(
             RejectReason.NOT_FOUND,
             "The transaction is neither on the certified ledger nor pending at this node.",
         )
     check_account_access(principal, account, reader.account(account))
-    response = schemas.TransactionResponse(account=account.hex(), id=id_.hex(), state="received")
+    response = schemas.TransactionResponse(
+        account=account.hex(), id=payment_id.hex(), state="received"
+    )
     return _json_response(response)
 
 
@@ -367,15 +375,16 @@ async def account(request: web.Request) -> web.Response:
     """Respond with an account's balances and remaining AML limits, and a proof against a certified
     state root.
     """
-    parts, principal = request.app[PARTS], request[PRINCIPAL]
-    id_ = AccountId(parse_path_bytes(request, "account", 20))
+    dependencies = request.app[PARTS]
+    principal = request[PRINCIPAL]
+    account_id = AccountId(parse_path_bytes(request, "account", 20))
     signed_read = await begin_signed_read(request)
-    reader = require_certified_ledger(parts)
-    record = reader.account(id_)
+    reader = require_certified_ledger(dependencies)
+    record = reader.account(account_id)
     if record is None:
         raise Refused(RejectReason.NOT_FOUND, "There is no such account on the certified ledger.")
-    check_account_access(principal, id_, record)
-    key = ACCOUNT_KEY_PREFIX + id_
+    check_account_access(principal, account_id, record)
+    key = ACCOUNT_KEY_PREFIX + account_id
     if signed_read is None:
         proven_record = reader.prove_record(key)
         proof = schemas.AccountProof(
@@ -385,36 +394,39 @@ async def account(request: web.Request) -> web.Response:
             state=to_document(proven_record.state),
             block=to_document(proven_record.block),
         )
-        fields = _describe_account(parts, id_, record, proven_record.block)
+        fields = _describe_account(dependencies, account_id, record, proven_record.block)
         return _json_response(schemas.AccountResponse(**fields, proof=proof))
     if signed_read.cosigned_height is not None:
         return signed_read.respond_with_record(key)
-    (signed,) = signed_read.sign_records(signed_read.open_state(), [key])
-    fields = _describe_account(parts, id_, record, signed.block)
-    return _json_response(schemas.ConfidentialAccountResponse(**fields, record=to_readable(signed)))
+    (signed_record,) = signed_read.sign_records(signed_read.open_state(), [key])
+    fields = _describe_account(dependencies, account_id, record, signed_record.block)
+    return _json_response(
+        schemas.ConfidentialAccountResponse(**fields, record=to_readable(signed_record))
+    )
 
 
 def _describe_account(
-    parts: ApiDependencies, id_: AccountId, record: AccountView, block: BlockProof
+    dependencies: ApiDependencies, account_id: AccountId, record: AccountView, block: BlockProof
 ) -> dict[str, Any]:
     """Return the values of `schemas.AccountFields` after the last final block."""
-    reader, header = parts.node.reader, block.header
+    reader = dependencies.node.reader
+    header = block.header
     controls = StateView(header.height, header.time_ms, reader.account, reader.record).controls()
-    headrooms = parts.network.headroom(
+    headrooms = dependencies.network.headroom(
         record,
         reader.record(RULES_KEY),
         header.height,
         header.time_ms,
-        partial(controls.deferred_minor, id_),
+        partial(controls.deferred_minor, account_id),
     )
     return {
-        "account": id_.hex(),
+        "account": account_id.hex(),
         "participant": record.participant,
         "serial": record.serial,
         "tier": record.tier,
         "threshold": record.threshold,
         "keys": [spend_key.hex() for spend_key in record.keys],
-        "balances": _build_balances(parts, record),
+        "balances": _build_balances(dependencies, record),
         "headroom": [
             schemas.Headroom.model_validate({"rule": "R04"} | to_json_value(headroom))
             for headroom in headrooms
@@ -447,19 +459,19 @@ def respond_with_record(reader: Ledger, signed_read: SignedRead | None, key: byt
     return web.Response(body=body, content_type="application/json")
 
 
-def require_certified_ledger(parts: ApiDependencies) -> Ledger:
+def require_certified_ledger(dependencies: ApiDependencies) -> Ledger:
     """Return the ledger reader. Raises `Refused(NOT_READY)` until the first block is certified,
     because proofs need one.
     """
-    if parts.node.reader.height == 0:
+    if dependencies.node.reader.height == 0:
         raise Refused(
             RejectReason.NOT_READY, "No block is certified yet, so the node cannot provide proofs."
         )
-    return parts.node.reader
+    return dependencies.node.reader
 
 
-def _build_balances(parts: ApiDependencies, record: AccountView) -> list[schemas.Balance]:
-    exponents = parts.network.exponents
+def _build_balances(dependencies: ApiDependencies, record: AccountView) -> list[schemas.Balance]:
+    exponents = dependencies.network.exponents
     return [
         schemas.Balance(
             asset=asset, exponent=exponents.get(asset, asset_decimals(asset)), amount_minor=amount
@@ -471,11 +483,12 @@ def _build_balances(parts: ApiDependencies, record: AccountView) -> list[schemas
 @with_quorum_read
 async def get_block(request: web.Request) -> web.Response:
     """Respond with the certified block at the requested height."""
-    parts = request.app[PARTS]
-    text = request.match_info["height"]
-    if not (text.isascii() and text.isdecimal() and len(text) <= 19 and int(text) <= _HEIGHT_MAX):
+    dependencies = request.app[PARTS]
+    height_text = request.match_info["height"]
+    is_number = height_text.isascii() and height_text.isdecimal() and len(height_text) <= 19
+    if not is_number or int(height_text) > _HEIGHT_MAX:
         raise Refused(RejectReason.BAD_REQUEST, "height must be a decimal number below 2**63.")
-    block = parts.node.reader.block(int(text))
+    block = dependencies.node.reader.block(int(height_text))
     if block is None:
         raise Refused(RejectReason.NOT_FOUND, "This node has no certified block at this height.")
     return _json_response(

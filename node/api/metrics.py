@@ -49,7 +49,7 @@ class NodeGauges(Collector):
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
         status = self._status()
-        for name, help_text, value in (
+        gauges = (
             ("height", "Height of the latest certified block.", status.height),
             ("first_height", "Height of the oldest block stored on this node.", status.first),
             ("view", "Current PBFT view or Raft term.", status.view),
@@ -62,7 +62,8 @@ class NodeGauges(Collector):
                 "1 if the node has halted after an invariant violation or a safety alert.",
                 int(status.halted is not None),
             ),
-        ):
+        )
+        for name, help_text, value in gauges:
             yield GaugeMetricFamily(f"tallystick_{name}", help_text, value=value)
 
     def _block_age_s(self, status: StatusView) -> float:

@@ -29,16 +29,16 @@ class QueueMetrics(Collector):
     def collect(self) -> Iterator[Metric]:
         reader = self._reader()
         assets_record = reader.record(ASSETS_KEY)
-        assets = sorted(
-            {*self._genesis_assets, *(ASSETS.decode(assets_record).codes if assets_record else ())}
-        )
+        added_assets = ASSETS.decode(assets_record).codes if assets_record else ()
+        assets = sorted({*self._genesis_assets, *added_assets})
         yield from _build_queue_gauges(reader, assets)
-        for name, help_text, field in (
+        counter_definitions = (
             ("passes", "Netting passes in the blocks executed since startup.", "passes"),
             ("steps", "Steps that netting passes took, of about a microsecond each.", "steps"),
             ("settled_payments", "Queued payments that netting passes settled.", "settled"),
             ("unsettled_payments", "Queued payments that passes rejected or expired.", "unsettled"),
-        ):
+        )
+        for name, help_text, field in counter_definitions:
             counter = CounterMetricFamily(f"tallystick_netting_{name}", help_text, labels=["asset"])
             for asset in assets:
                 counter.add_metric([asset], reader.netting_totals.get((asset, field), 0))

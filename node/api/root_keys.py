@@ -30,29 +30,34 @@ async def get_root_keys(request: web.Request) -> web.Response:
     """Respond with the keys of a bank's root account. Never responds with 404, because wallets take
     that to mean an older node without this route.
     """
-    parts = request.app[PARTS]
-    reader, text = parts.node.reader, request.match_info["bank"]
-    is_lagging = bool(find_lag_reasons(parts.node.status(), parts.now_ms(), parts.ready_lag_ms))
-    is_number = _BANK_PATTERN.fullmatch(text) is not None and int(text) < 2**32
-    bank = ParticipantId(int(text) if is_number else 0)
-    record = reader.account(account_id(parts.network.chain, bank, 0)) if is_number else None
+    dependencies = request.app[PARTS]
+    reader = dependencies.node.reader
+    bank_text = request.match_info["bank"]
+    status = dependencies.node.status()
+    is_lagging = bool(find_lag_reasons(status, dependencies.now_ms(), dependencies.ready_lag_ms))
+    is_number = _BANK_PATTERN.fullmatch(bank_text) is not None and int(bank_text) < 2**32
+    bank = ParticipantId(int(bank_text) if is_number else 0)
+    root_account = (
+        reader.account(account_id(dependencies.network.chain, bank, 0)) if is_number else None
+    )
     # A node that is behind may not have seen the bank's admission yet.
-    if not is_number or (record is None and not is_lagging):
+    if not is_number or (root_account is None and not is_lagging):
         raise Refused(
             RejectReason.BAD_REQUEST,
             "The parameter `bank` must be the number of a bank of this network.",
         )
-    if record is None or is_lagging:
+    if root_account is None or is_lagging:
         raise Refused(
             RejectReason.NOT_READY,
             "This node is not caught up with the network, so its copy of the bank's keys may "
             "be out of date. Try another node.",
         )
+    banks = Banks.of(dependencies.network.genesis, decode_banks(reader.record(BANKS_KEY)))
     response = schemas.RootKeysResponse(
         bank=bank,
-        name=Banks.of(parts.network.genesis, decode_banks(reader.record(BANKS_KEY))).name_of(bank),
-        keys=[key.hex() for key in record.keys],
-        threshold=record.threshold,
+        name=banks.name_of(bank),
+        keys=[key.hex() for key in root_account.keys],
+        threshold=root_account.threshold,
         credential_signer=_find_credential_signer(reader, bank),
     )
     return web.Response(text=response.model_dump_json(), content_type="application/json")
@@ -70,15 +75,16 @@ async def check_account_key(request: web.Request) -> web.Response:
     """Respond with whether a key is one of an account's current keys. An account that does not
     exist has none.
     """
-    parts = request.app[PARTS]
+    dependencies = request.app[PARTS]
     account = parse_path_bytes(request, "account", 20)
     key = parse_path_bytes(request, "key", 33)
-    if find_lag_reasons(parts.node.status(), parts.now_ms(), parts.ready_lag_ms):
+    status = dependencies.node.status()
+    if find_lag_reasons(status, dependencies.now_ms(), dependencies.ready_lag_ms):
         raise Refused(
             RejectReason.NOT_READY,
             "This node is not caught up with the network, so its copy of the account's keys may "
             "be out of date. Try another node.",
         )
-    record = parts.node.reader.account(account)
+    record = dependencies.node.reader.account(account)
     response = schemas.AccountKeyResponse(is_current=record is not None and key in record.keys)
     return web.Response(text=response.model_dump_json(), content_type="application/json")

@@ -405,15 +405,17 @@ def observer_routes() -> tuple[Route, ...]:
 
 def confidential_routes() -> tuple[Route, ...]:
     """Return a confidential validator's routes, whose state reads also accept `at`."""
+    state_reads = ("absence", "account", "controls", "deal", "pending", "record")
     return tuple(
-        replace(
-            route,
-            query=(*route.query, _AT_PARAM),
-            kinds=(*route.kinds, "application/msgpack"),
-            response=route.response and schemas.ConfidentialAccountResponse,
-            msgpack_response="msgpack [[statement, ...], epoch step or nil, [signature, ...]]",
-        )
-        if route.name in ("absence", "account", "controls", "deal", "pending", "record")
-        else route
-        for route in ROUTES
+        _make_confidential(route) if route.name in state_reads else route for route in ROUTES
+    )
+
+
+def _make_confidential(route: Route) -> Route:
+    return replace(
+        route,
+        query=(*route.query, _AT_PARAM),
+        kinds=(*route.kinds, "application/msgpack"),
+        response=schemas.ConfidentialAccountResponse if route.response else None,
+        msgpack_response="msgpack [[statement, ...], epoch step or nil, [signature, ...]]",
     )

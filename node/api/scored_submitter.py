@@ -70,8 +70,11 @@ class _Progress:
         for queue, payments in assignments.items():
             for payment in payments:
                 queue_s = self._queue_s if payment.need.is_strict else 0
-                groups[queue, max(queue_s, payment.need.wait_ms / 1_000)].append(payment)
-        waits = [queue.assess(payments, queue_s) for (queue, queue_s), payments in groups.items()]
+                timeout_s = max(queue_s, payment.need.wait_ms / 1_000)
+                groups[queue, timeout_s].append(payment)
+        waits = [
+            queue.assess(payments, timeout_s) for (queue, timeout_s), payments in groups.items()
+        ]
         # A single wait, the usual case, needs no task.
         results = [await waits[0]] if len(waits) == 1 else await asyncio.gather(*waits)
         for attested, unanswered in results:
@@ -105,15 +108,16 @@ class ScoredSubmitter:
         do not connect by themselves, such as http://127.0.0.1:7692. Either can be empty.
         """
         self.rules = rules
-        self._node, self._now_ms = node, now_ms
+        self._node = node
+        self._now_ms = now_ms
         counter = Counter(
             "tallystick_scores",
             "Payments that required a fraud score, by result.",
             ["result"],
             registry=registry,
         )
-        self._scored = counter.labels("scored")
-        self._missing = counter.labels("missing")
+        self._scored_counter = counter.labels("scored")
+        self._missing_counter = counter.labels("missing")
         self._wait_histogram = Histogram(
             "tallystick_score_wait_seconds",
             "Seconds that the node waited for the fraud service.",
@@ -122,8 +126,9 @@ class ScoredSubmitter:
         )
         self._failures: dict[str, str] = {}
         self._queues: dict[bytes, AssessmentQueue] = {}
-        self._score_client, self._screening_client = (
-            self._create_client(url) if url else None for url in (service_url, screening_service)
+        self._score_client = self._create_client(service_url) if service_url else None
+        self._screening_client = (
+            self._create_client(screening_service) if screening_service else None
         )
 
     @property
@@ -144,7 +149,8 @@ class ScoredSubmitter:
         `payee_credentials` are by encoded payment. Only a service that screens the payment gets
         them.
         """
-        if not (needs := self.rules.find_needs(bodies, participant)):
+        needs = self.rules.find_needs(bodies, participant)
+        if not needs:
             return await self._node.submit(bodies, wait, participant, timeout_s)
         started_s = time.monotonic()
         progress = _Progress(needs, min(timeout_s, QUEUE_S_MAX))
@@ -152,15 +158,15 @@ class ScoredSubmitter:
             await progress.collect_attestations(self._assign_to_urls(needs, payee_credentials))
         await progress.collect_attestations(self._assign_to_services(progress, payee_credentials))
         self._count_results(progress)
-        timeout_s = max(
-            timeout_s - (time.monotonic() - started_s), min(timeout_s, REMAINING_TIMEOUT_MIN_S)
-        )
-        if not (refusals := progress.refusals):
+        elapsed_s = time.monotonic() - started_s
+        timeout_s = max(timeout_s - elapsed_s, min(timeout_s, REMAINING_TIMEOUT_MIN_S))
+        refusals = progress.refusals
+        if not refusals:
             return await self._node.submit(bodies, wait, participant, timeout_s)
-        remaining = [raw for raw in bodies if raw not in refusals]
-        answers = iter(
-            await self._node.submit(remaining, wait, participant, timeout_s) if remaining else ()
-        )
+        accepted_bodies = [raw for raw in bodies if raw not in refusals]
+        if not accepted_bodies:
+            return tuple(refusals[raw] for raw in bodies)
+        answers = iter(await self._node.submit(accepted_bodies, wait, participant, timeout_s))
         return tuple(refusals[raw] if raw in refusals else next(answers) for raw in bodies)
 
     def get_queue(self, service: bytes) -> AssessmentQueue:
@@ -185,14 +191,16 @@ class ScoredSubmitter:
     ) -> _Assignments:
         """Assign payments to the configured URLs, unless all of their services are connected."""
         assignments: _Assignments = defaultdict(list)
-        connected = {service for service, queue in self._queues.items() if queue.is_connected}
+        connected_services = {
+            service for service, queue in self._queues.items() if queue.is_connected
+        }
         for raw, need in needs.items():
-            absent = set(need.services - connected)
+            absent_services = set(need.services - connected_services)
             clients = []
-            if self._screening_client and need.network_screener in absent:
-                absent -= {need.network_screener}
+            if self._screening_client and need.network_screener in absent_services:
+                absent_services -= {need.network_screener}
                 clients.append(self._screening_client)
-            if self._score_client and (absent or not need.services):
+            if self._score_client and (absent_services or not need.services):
                 clients.append(self._score_client)
             credential = credentials.get(raw, "") if need.screeners else ""
             for client in clients:
@@ -217,21 +225,21 @@ class ScoredSubmitter:
 
     def _count_results(self, progress: _Progress) -> None:
         """Count the payments that proceed, and log each service that is absent."""
-        scored = missing = 0
-        absent: set[bytes] = set()
+        scored_count = missing_count = 0
+        absent_services: set[bytes] = set()
         for raw, need in progress.needs.items():
             if raw in progress.refusals or not (need.services or self._score_client):
                 continue
             attesters = progress.attesters[raw]
             if attesters and attesters >= need.services:
-                scored += 1
+                scored_count += 1
             else:
-                missing += 1
-                absent |= need.services - attesters
-        self._scored.inc(scored)
-        if missing:
-            self._missing.inc(missing)
-        for service in absent:
+                missing_count += 1
+                absent_services |= need.services - attesters
+        self._scored_counter.inc(scored_count)
+        if missing_count:
+            self._missing_counter.inc(missing_count)
+        for service in absent_services:
             if not self.get_queue(service).is_connected:
                 self._report_failure(service.hex(), "the service is not connected to this node")
 
@@ -248,7 +256,7 @@ class ScoredSubmitter:
     ) -> dict[bytes, Attested]:
         """Implement `assessment_queue.Ordering`. An invalid attestation voids its whole batch."""
         try:
-            decoded = {raw: TRANSACTION.decode(raw) for raw in attestations}
+            transactions = {raw: TRANSACTION.decode(raw) for raw in attestations}
         except Refused as error:
             self._report_failure(service_name, f"the service returned invalid data: {error}")
             return {}
@@ -256,13 +264,14 @@ class ScoredSubmitter:
         # One attestation of each account and subject represents the others.
         representatives = {
             (item.account, item.subject if isinstance(item, Attest) else None): item
-            for item in decoded.values()
+            for item in transactions.values()
         }
         for transaction in representatives.values():
             if failure := self.rules.find_attestation_error(transaction):
                 self._report_failure(service_name, failure)
                 return {}
-        if not (raws := [raw for raw, attestation in decoded.items() if attestation.id in digests]):
+        raws = [raw for raw, attestation in transactions.items() if attestation.id in digests]
+        if not raws:
             return {}
         try:
             answers = await self._node.submit(raws, Wait.FINAL, None, ORDERING_TIMEOUT_S)
@@ -272,7 +281,7 @@ class ScoredSubmitter:
             )
         self._report_failure(service_name, _describe_ordering_failure(answers))
         return {
-            decoded[raw].id: Attested(decoded[raw].account, answer)
+            transactions[raw].id: Attested(transactions[raw].account, answer)
             for raw, answer in zip(raws, answers, strict=True)
         }
 

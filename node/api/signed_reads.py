@@ -64,21 +64,21 @@ class SignedRead:
 
     def sign_records(self, state: StateAtHeight, keys: Sequence[bytes]) -> list[SignedRecord]:
         """Return the records under `keys` with this validator's signature."""
-        signed = self._sign_values(state, keys)
+        signed_statements = self._sign_values(state, keys)
         block = self.parts.node.reader.prove_block(state.height)
         return [
             SignedRecord(
-                FORMAT,
-                2,
-                key,
-                state.read_value(key),
-                NO_BLIND,
-                NO_STATE_PROOF,
-                block,
-                signed.epoch_step,
-                (signature,),
+                format=FORMAT,
+                version=2,
+                key=key,
+                value=state.read_value(key),
+                blind=NO_BLIND,
+                state=NO_STATE_PROOF,
+                block=block,
+                epoch_step=signed_statements.epoch_step,
+                signatures=(signature,),
             )
-            for key, signature in zip(keys, signed.signatures, strict=True)
+            for key, signature in zip(keys, signed_statements.signatures, strict=True)
         ]
 
     def cosign_records(self, state: StateAtHeight, keys: Sequence[bytes]) -> web.Response:
@@ -121,19 +121,19 @@ async def begin_signed_read(request: web.Request) -> SignedRead | None:
             "This network is confidential, and this client cannot verify its signed records. "
             "Upgrade Tallystick to read balances and other state. Payments and receipts still work.",
         )
-    parts = request.app[PARTS]
+    dependencies = request.app[PARTS]
     if "at" not in request.query:
-        return SignedRead(parts, None)
+        return SignedRead(dependencies, cosigned_height=None)
     height = parse_height("at", request.query["at"])
     if height == 0:
         raise Refused(RejectReason.BAD_REQUEST, "The parameter `at` must be at least 1.")
     await wait_for_height(request.app, height, COSIGNER_WAIT_MS)
-    if parts.node.reader.height < height:
+    if dependencies.node.reader.height < height:
         raise Refused(
             RejectReason.NOT_READY,
             f"This validator has not reached height {height}. Try another validator.",
         )
-    return SignedRead(parts, height)
+    return SignedRead(dependencies, height)
 
 
 def build_cosigner_response(signed: SignedStatements) -> web.Response:

@@ -34,38 +34,52 @@ class MetricRegistrar(Protocol):
     ) -> None: ...
 
 
-def register_state_metrics(parts: ApiDependencies, app: web.Application) -> None:
+def register_state_metrics(dependencies: ApiDependencies, app: web.Application) -> None:
     """Register the node's status metrics and start logging consensus stalls."""
-    install_stall_logger(app, partial(build_stall_report, parts))
-    parts.registry.register(NodeGauges(parts.node.status, parts.now_ms))
-    parts.registry.register(StateGauges(parts))
-    parts.registry.register(QueueMetrics(lambda: parts.node.reader, tuple(parts.network.exponents)))
+    install_stall_logger(app, partial(build_stall_report, dependencies))
+    dependencies.registry.register(NodeGauges(dependencies.node.status, dependencies.now_ms))
+    dependencies.registry.register(StateGauges(dependencies))
+    dependencies.registry.register(
+        QueueMetrics(lambda: dependencies.node.reader, tuple(dependencies.network.exponents))
+    )
 
 
-def register_peer_metrics(watch: MetricRegistrar, links: PeerConnections) -> None:
+def register_peer_metrics(register: MetricRegistrar, connections: PeerConnections) -> None:
     """Register the metrics for the node's peer connections."""
-    garbage, outbox = links.invalid_messages_by_peer, links.outbox_bytes_by_peer
-    watch("peer_garbage", "Invalid messages received from a peer.", garbage, "peer", "counter")
-    watch("peer_outbox_bytes", "Bytes queued for a peer.", outbox, "peer")
-    watch(
-        "peer_dials",
-        "Outgoing connection attempts to peers.",
-        lambda: links.counters.dials,
+    register(
+        "peer_garbage",
+        "Invalid messages received from a peer.",
+        connections.invalid_messages_by_peer,
+        "peer",
         kind="counter",
     )
-    watch(
-        "peer_refused", "Peer connections refused.", lambda: links.counters.refused, kind="counter"
+    register(
+        "peer_outbox_bytes", "Bytes queued for a peer.", connections.outbox_bytes_by_peer, "peer"
+    )
+    register(
+        "peer_dials",
+        "Outgoing connection attempts to peers.",
+        lambda: connections.counters.dials,
+        kind="counter",
+    )
+    register(
+        "peer_refused",
+        "Peer connections refused.",
+        lambda: connections.counters.refused,
+        kind="counter",
     )
     misconfigured_help = "Peers that cannot be connected because of a configuration error."
-    watch("peers_misconfigured", misconfigured_help, lambda: len(links.peer_errors))
+    register("peers_misconfigured", misconfigured_help, lambda: len(connections.peer_errors))
 
 
-def register_disk_metrics(watch: MetricRegistrar, health: DiskHealth) -> None:
+def register_disk_metrics(register: MetricRegistrar, health: DiskHealth) -> None:
     """Register the health metrics for the data disk."""
-    watch("disk_write_seconds", "Current duration of a synced disk write.", health.write_latency_s)
-    watch("disk_free_bytes", "Free space on the data disk.", lambda: health.free_bytes)
+    register(
+        "disk_write_seconds", "Current duration of a synced disk write.", health.write_latency_s
+    )
+    register("disk_free_bytes", "Free space on the data disk.", lambda: health.free_bytes)
     trouble_help = "1 while the data disk is slow, full or not writable."
-    watch("disk_trouble", trouble_help, lambda: bool(health.list_problems()))
+    register("disk_trouble", trouble_help, lambda: bool(health.list_problems()))
 
 
 class StateGauges(Collector):
@@ -81,23 +95,24 @@ class StateGauges(Collector):
         return iter(())
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
-        parts = self._parts
-        status = self._parts.node.status()
-        members = parts.network.members
-        accused = {
-            evidence_file.evidence.signer for evidence_file in parts.node.reader.list_evidence()
+        dependencies = self._parts
+        status = dependencies.node.status()
+        members = dependencies.network.members
+        accused_ids = {
+            evidence_file.evidence.signer
+            for evidence_file in dependencies.node.reader.list_evidence()
         }
         clock_alarm = getattr(status, "clock_alarm", None)
-        for name, help_text, value in (
+        gauges = (
             (
                 "ready",
                 "1 while the node is ready for client requests.",
-                not list_not_ready_reasons(parts),
+                not list_not_ready_reasons(dependencies),
             ),
             (
                 "quorum_missing",
                 "Additional validators that must connect to reach a quorum.",
-                count_missing_validators(parts, status),
+                count_missing_validators(dependencies, status),
             ),
             (
                 "members_down",
@@ -107,12 +122,13 @@ class StateGauges(Collector):
             (
                 "members_accused",
                 "Current validators against which this node holds equivocation evidence.",
-                sum(1 for signer in accused if signer in members),
+                sum(1 for signer in accused_ids if signer in members),
             ),
             (
                 "clock_trouble",
                 "1 while this host's clock differs too much from the ledger's time.",
                 clock_alarm is not None,
             ),
-        ):
+        )
+        for name, help_text, value in gauges:
             yield GaugeMetricFamily(f"tallystick_{name}", help_text, value=int(value))

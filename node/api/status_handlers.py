@@ -34,49 +34,55 @@ _HIDDEN_HALT: Final = "its operator can find the reason in the node's log"
 """Replaces the reason for a halt on a confidential network, because it can describe a payment."""
 
 
-def list_not_ready_reasons(parts: ApiDependencies) -> tuple[str, ...]:
+def list_not_ready_reasons(dependencies: ApiDependencies) -> tuple[str, ...]:
     """Return the reasons why the node is not ready, or an empty tuple if it is."""
-    status = parts.node.status()
+    status = dependencies.node.status()
     reasons: list[str] = []
     if status.halted is not None:
-        reasons.append(f"halted: {_HIDDEN_HALT if parts.confidential else status.halted}")
-    reasons += find_lag_reasons(status, parts.now_ms(), parts.ready_lag_ms)
-    reasons += parts.machine()
-    members = parts.network.members
-    if parts.audit is None and status.node not in members:
+        reasons.append(f"halted: {_HIDDEN_HALT if dependencies.confidential else status.halted}")
+    reasons += find_lag_reasons(status, dependencies.now_ms(), dependencies.ready_lag_ms)
+    reasons += dependencies.machine()
+    members = dependencies.network.members
+    is_validator = dependencies.audit is None
+    if is_validator and status.node not in members:
         reasons.append(
             f"node {status.node} is not a validator in epoch {status.epoch} and accepts no "
             "transactions"
         )
-    if missing_count := count_missing_validators(parts, status):
-        required_count = members.quorum if parts.audit is None else 1
-        reasons.append(
-            f"{required_count - missing_count} of {len(members)} members are up, {required_count} are needed"
-        )
-    if parts.audit is not None and (divergence := parts.audit().divergence) is not None:
+    if missing_count := count_missing_validators(dependencies, status):
+        required_count = members.quorum if is_validator else 1
+        up_count = required_count - missing_count
+        reasons.append(f"{up_count} of {len(members)} members are up, {required_count} are needed")
+    divergence = None if dependencies.audit is None else dependencies.audit().divergence
+    if divergence is not None:
         reasons.append(f"divergence: {divergence}")
     return tuple(reasons)
 
 
-def count_missing_validators(parts: ApiDependencies, status: StatusView) -> int:
+def count_missing_validators(dependencies: ApiDependencies, status: StatusView) -> int:
     """Return how many more validators must connect for this node to operate. A validator needs a
     quorum, including itself, and an observer needs one validator.
     """
-    members = parts.network.members
+    members = dependencies.network.members
     connected = {*status.peers_up, status.node}
-    required_count = members.quorum if parts.audit is None else 1
+    required_count = members.quorum if dependencies.audit is None else 1
     return max(0, required_count - sum(1 for member in members.ids if member in connected))
 
 
 async def status(request: web.Request) -> web.Response:
     """Respond with the node's height, view, peers and readiness."""
-    parts = request.app[PARTS]
-    node_status = parts.node.status()
-    network = parts.network
-    audit = None if parts.audit is None else parts.audit()
+    dependencies = request.app[PARTS]
+    node_status = dependencies.node.status()
+    network = dependencies.network
+    audit = None if dependencies.audit is None else dependencies.audit()
     connected_peers: Sequence[int] = node_status.peers_up
     # Operators can download the whole ledger anyway.
     is_hidden = is_restricted(request) and Scope.OPERATE not in request[PRINCIPAL].scopes
+    audit_summary = None
+    if audit is not None:
+        audit_summary = schemas.Audit(
+            lag_ms=audit.lag_ms, blocks_executed=audit.blocks_executed, divergence=audit.divergence
+        )
     response = schemas.StatusResponse(
         network=network.genesis.name,
         chain=network.chain,
@@ -106,17 +112,11 @@ async def status(request: web.Request) -> web.Response:
         waiting_for=node_status.waiting_for,
         alarm=node_status.alarm,
         halted=_HIDDEN_HALT if is_hidden and node_status.halted else node_status.halted,
-        ready=not list_not_ready_reasons(parts),
-        release=parts.version,
-        level=parts.node.reader.level,
+        ready=not list_not_ready_reasons(dependencies),
+        release=dependencies.version,
+        level=dependencies.node.reader.level,
         level_newest=NEWEST,
-        audit=None
-        if audit is None
-        else schemas.Audit(
-            lag_ms=audit.lag_ms,
-            blocks_executed=audit.blocks_executed,
-            divergence=audit.divergence,
-        ),
+        audit=audit_summary,
     )
     return web.Response(text=response.model_dump_json(), content_type="application/json")
 
@@ -136,23 +136,27 @@ async def list_clients(request: web.Request) -> web.Response:
 
 async def transfer_leadership(request: web.Request) -> web.Response:
     """Transfer leadership to another validator, and log the requester and the result."""
-    parts, principal = request.app[PARTS], request[PRINCIPAL]
-    text = request.query.get("to")
-    if text is not None and not (text.isascii() and text.isdecimal() and len(text) <= 5):
+    dependencies = request.app[PARTS]
+    principal = request[PRINCIPAL]
+    target_text = request.query.get("to")
+    if target_text is not None and not (
+        target_text.isascii() and target_text.isdecimal() and len(target_text) <= 5
+    ):
         raise Refused(RejectReason.BAD_REQUEST, "The parameter `to` must be a validator id.")
-    target_id = None if text is None else NodeId(int(text))
+    target_id = None if target_text is None else NodeId(int(target_text))
     if target_id is not None and (
-        target_id not in parts.network.members or target_id == parts.node.status().node
+        target_id not in dependencies.network.members
+        or target_id == dependencies.node.status().node
     ):
         raise Refused(RejectReason.BAD_REQUEST, f"{target_id} is not the id of another validator.")
     operation_log = log.bind(operation="hand-over", principal=principal.name, to=target_id)
     try:
-        validator_operations = require_present(parts.leading, "the validator has no driver")
+        validator_operations = require_present(dependencies.leading, "the validator has no driver")
         transferred = await validator_operations.hand_over(target_id)
     except Refused as error:
         operation_log.warning("operation", outcome=error.reason.code)
         raise
-    node_status = parts.node.status()
+    node_status = dependencies.node.status()
     operation_log.warning(
         "operation",
         outcome="done" if transferred else "nobody took over",
@@ -169,30 +173,31 @@ async def sign_level_readiness(request: web.Request) -> web.Response:
 
     Without the `operate` scope, only the governor may request it, because nobody else can use it.
     """
-    parts, principal = request.app[PARTS], request[PRINCIPAL]
-    governor_banks = (None, parts.network.genesis.governor)  # None: the token is valid for any bank
+    dependencies = request.app[PARTS]
+    principal = request[PRINCIPAL]
+    # None means that the token is valid for any bank.
+    governor_banks = (None, dependencies.network.genesis.governor)
     is_governor = principal.participant in governor_banks and not principal.accounts
     if Scope.OPERATE not in principal.scopes and not is_governor:
         raise Refused(
             RejectReason.FORBIDDEN,
             "This request requires the scope operate, or the governor's token.",
         )
-    text = request.query.get("level", "")
-    if not (text.isascii() and text.isdecimal() and len(text) <= 5):
+    level_text = request.query.get("level", "")
+    if not (level_text.isascii() and level_text.isdecimal() and len(level_text) <= 5):
         raise Refused(
             RejectReason.BAD_REQUEST,
             "The parameter `level` must be the number of a protocol level.",
         )
-    level = int(text)
+    level = int(level_text)
     if level not in LEVELS:
         message = (
-            f"This node's version, {parts.version}, supports protocol levels up to {NEWEST}. "
+            f"This node's version, {dependencies.version}, supports protocol levels up to {NEWEST}. "
             "Install a newer version."
         )
         raise Refused(RejectReason.WRONG_LEVEL, message)
-    statement = await require_present(
-        parts.leading, "the validator has no driver"
-    ).sign_level_readiness(level)
+    validator_operations = require_present(dependencies.leading, "the validator has no driver")
+    statement = await validator_operations.sign_level_readiness(level)
     log.warning(
         "operation", operation="ready", principal=principal.name, to=level, outcome="signed"
     )

@@ -79,7 +79,8 @@ _encode = msgspec.msgpack.Encoder().encode
 
 async def submit_transactions(request: web.Request) -> web.Response:
     """Submit transactions, wait for the requested state, and respond with one result for each."""
-    parts, principal = request.app[PARTS], request[PRINCIPAL]
+    dependencies = request.app[PARTS]
+    principal = request[PRINCIPAL]
     content_type = request.content_type
     if content_type not in (JSON, MSGPACK) or "Content-Encoding" in request.headers:
         return problem(
@@ -90,77 +91,92 @@ async def submit_transactions(request: web.Request) -> web.Response:
     is_bulk = content_type == MSGPACK
     if is_bulk:
         # Refuse before reading the body, so that refusals stay cheap under overload.
-        _refuse_if_overloaded(parts)
+        _refuse_if_overloaded(dependencies)
     body = _read_buffered_body(request)
     if body is None:
         length = request.content_length
         # Assume the maximum size without a Content-Length. aiohttp stops reading at that limit.
         size = bounds.BODY_BYTES_MAX if length is None else min(length, bounds.BODY_BYTES_MAX)
-        with parts.quotas.request_bytes.reserve(principal.name, max(1, size)):
+        with dependencies.quotas.request_bytes.reserve(principal.name, max(1, size)):
             body = await read_body(request)
+    handle_submission = _handle_bulk_submission if is_bulk else _handle_json_submission
     # The body stays in memory until the response is ready, which may take a minute.
-    with parts.quotas.request_bytes.reserve(principal.name, len(body)):
+    with dependencies.quotas.request_bytes.reserve(principal.name, len(body)):
         try:
-            return await (_handle_bulk_submission if is_bulk else _handle_json_submission)(
-                request, parts, principal, body
-            )
+            return await handle_submission(request, dependencies, principal, body)
         except Refused as error:
             log_refused_submission(principal.name, error)
             raise
 
 
 async def _handle_bulk_submission(
-    request: web.Request, parts: ApiDependencies, principal: Principal, body: bytes
+    request: web.Request, dependencies: ApiDependencies, principal: Principal, body: bytes
 ) -> web.Response:
     """Handle a msgpack submission.
 
     If the request exceeds the per-request limit, accept as many transactions as the rate limit
     allows. Older wallets send 500 at a time and resubmit the rest.
     """
-    _refuse_if_overloaded(parts)  # the node may have filled up while the body arrived
-    bulk = _parse_bulk_request(body)
-    count = len(bulk.transactions)
-    request_max = parts.quotas.transactions_per_request_max(principal.participant)
-    throttle, raws, wait = request.app[CPU_THROTTLE], bulk.transactions, _WAIT_BY_NUMBER[bulk.wait]
+    _refuse_if_overloaded(dependencies)  # the node may have filled up while the body arrived
+    submission = _parse_bulk_request(body)
+    transaction_count = len(submission.transactions)
+    request_max = dependencies.quotas.transactions_per_request_max(principal.participant)
+    exceeds_limit = transaction_count > request_max
+    throttle = request.app[CPU_THROTTLE]
+    wait = _WAIT_BY_NUMBER[submission.wait]
     answers, counts = await _submit_and_count(
-        parts, throttle, principal, raws, wait, bulk.timeout_ms, allow_partial=count > request_max
+        dependencies,
+        throttle,
+        principal,
+        submission.transactions,
+        wait,
+        submission.timeout_ms,
+        allow_partial=exceeds_limit,
     )
-    response = build_overload_response(answers) or await _build_bulk_response(
-        parts, throttle, principal, answers
-    )
+    response = build_overload_response(answers)
+    if not response:
+        response = await _build_bulk_response(dependencies, throttle, principal, answers)
     log_bulk_submission(principal.name, answers, counts)
-    if count > request_max:
+    if exceeds_limit:
         response.headers[TRANSACTIONS_MAX_HEADER] = str(request_max)
     return response
 
 
 async def _handle_json_submission(
-    request: web.Request, parts: ApiDependencies, principal: Principal, body: bytes
+    request: web.Request, dependencies: ApiDependencies, principal: Principal, body: bytes
 ) -> web.Response:
+    """Handle a JSON submission. Receipts that exceed the response size limit are left out."""
     batches_once = _wants_batches_once(request)
     submission = parse_json_body(body, TransactionsRequest)
-    raws = [bytes.fromhex(text.removeprefix("0x")) for text in submission.transactions]
-    throttle, wait = request.app[CPU_THROTTLE], _WAIT_BY_NAME[submission.wait]
-    credentials = dict(zip(raws, submission.payee_credentials, strict=False))
+    bodies = [bytes.fromhex(text.removeprefix("0x")) for text in submission.transactions]
+    throttle = request.app[CPU_THROTTLE]
+    wait = _WAIT_BY_NAME[submission.wait]
+    credentials = dict(zip(bodies, submission.payee_credentials, strict=False))
     answers, counts = await _submit_and_count(
-        parts, throttle, principal, raws, wait, submission.timeout_ms, payee_credentials=credentials
+        dependencies,
+        throttle,
+        principal,
+        bodies,
+        wait,
+        submission.timeout_ms,
+        payee_credentials=credentials,
     )
     if refusal := build_overload_response(answers):
         return refusal
     results: list[schemas.TransactionResult] = []
     batches: dict[bytes, schemas.Batch] = {}
     bytes_left = bounds.RECEIPTS_BYTES_PER_ANSWER_MAX
-    for number, (raw, answer) in enumerate(zip(raws, answers, strict=True), start=1):
+    for number, (raw, answer) in enumerate(zip(bodies, answers, strict=True), start=1):
         if answer.batch and answer.batch not in batches:
             batches[answer.batch] = _build_batch(answer)
-        reported = answer if bytes_left > 0 else _downgrade_to_received(answer)
+        reported_answer = answer if bytes_left > 0 else _downgrade_to_received(answer)
         batch = None if batches_once else batches.get(answer.batch)
-        result = await build_transaction_result(request, raw, reported, batch)
+        result = await build_transaction_result(request, raw, reported_answer, batch)
         if result.receipt is not None:
             bytes_left -= len(msgspec.json.encode(result.receipt))
         results.append(result)
-        if not number % RESULTS_PER_ITERATION:
-            await asyncio.sleep(0)
+        if number % RESULTS_PER_ITERATION == 0:
+            await asyncio.sleep(0)  # let other tasks run
     if len(answers) == 1:
         log_single_submission(principal.name, results[0])
     else:
@@ -196,11 +212,13 @@ def _build_batch(answer: Answer) -> schemas.Batch:
     )
 
 
-def _refuse_if_overloaded(parts: ApiDependencies) -> None:
+def _refuse_if_overloaded(dependencies: ApiDependencies) -> None:
     """Raise `Refused(OVERLOADED)` if the node is not accepting transactions. aiohttp then discards
     the rest of the body.
     """
-    if not require_present(parts.submitter, "the submit route has no submitter").has_capacity:
+    if not require_present(
+        dependencies.submitter, "the submit route has no submitter"
+    ).has_capacity:
         raise Refused(RejectReason.OVERLOADED)
 
 
@@ -244,10 +262,10 @@ def _parse_bulk_request(body: bytes) -> BulkRequest:
 
 
 async def _submit_and_count(
-    parts: ApiDependencies,
+    dependencies: ApiDependencies,
     throttle: CpuThrottle,
     principal: Principal,
-    raws: Sequence[bytes],
+    bodies: Sequence[bytes],
     wait: Wait,
     timeout_ms: int,
     allow_partial: bool = False,
@@ -263,36 +281,37 @@ async def _submit_and_count(
     refusal: Refused | None = None
     try:
         answers = await _submit_within_quota(
-            parts, principal, raws, wait, timeout_ms, allow_partial, payee_credentials
+            dependencies, principal, bodies, wait, timeout_ms, allow_partial, payee_credentials
         )
     except Refused as error:
         if error.reason not in TEMPORARY_REASONS:
             raise
-        refusal, answers = error, ()
-    if len(answers) < len(raws):
+        refusal = error
+        answers = ()
+    if len(answers) < len(bodies):
         reason = RejectReason.QUOTA_SPENT if refusal is None else refusal.reason
-        unsubmitted = [
-            Answer("refused", body_id, reason) for body_id in body_ids(raws[len(answers) :])
-        ]
-        answers = (*answers, *unsubmitted)
+        unsubmitted_ids = body_ids(bodies[len(answers) :])
+        refused_answers = [Answer("refused", body_id, reason) for body_id in unsubmitted_ids]
+        answers = (*answers, *refused_answers)
     counts = count_results(answers)
-    if not TEMPORARY_REASONS.isdisjoint([reason for _, reason in counts]):
-        resolved = await resolve_duplicates(parts, throttle, principal, raws, answers)
-        if refusal is not None and resolved == answers:
-            raise refusal
-        answers = resolved
-        counts = count_results(resolved)
-    for (state, reject_reason), count in counts.items():
-        parts.meters.transaction_series(state, reject_reason.code if reject_reason else "").inc(
-            count
+    if any(reason in TEMPORARY_REASONS for _, reason in counts):
+        resolved_answers = await resolve_duplicates(
+            dependencies, throttle, principal, bodies, answers
         )
+        if refusal is not None and resolved_answers == answers:
+            raise refusal
+        answers = resolved_answers
+        counts = count_results(resolved_answers)
+    for (state, reject_reason), count in counts.items():
+        reason_code = reject_reason.code if reject_reason else ""
+        dependencies.meters.transaction_series(state, reason_code).inc(count)
     return answers, counts
 
 
 async def _submit_within_quota(
-    parts: ApiDependencies,
+    dependencies: ApiDependencies,
     principal: Principal,
-    raws: Sequence[bytes],
+    bodies: Sequence[bytes],
     wait: Wait,
     timeout_ms: int,
     allow_partial: bool,
@@ -304,24 +323,29 @@ async def _submit_within_quota(
     the start of the list. Raises `Refused` if a limit is exceeded or too many submissions are
     waiting.
     """
-    submitter = require_present(parts.submitter, "the submit route has no submitter")
-    quotas, principal_name, bank = parts.quotas, principal.name, principal.participant
+    submitter = require_present(dependencies.submitter, "the submit route has no submitter")
+    quotas = dependencies.quotas
+    principal_name = principal.name
+    bank = principal.participant
     if allow_partial:
-        raws = raws[: quotas.consume_up_to(principal_name, bank, len(raws))]
-    elif len(raws) > quotas.transactions_per_request_max(bank):
-        raise TooManyTransactions(len(raws), quotas.transactions_per_request_max(bank))
+        allowed_count = quotas.consume_up_to(principal_name, bank, len(bodies))
+        bodies = bodies[:allowed_count]
+    elif len(bodies) > quotas.transactions_per_request_max(bank):
+        raise TooManyTransactions(len(bodies), quotas.transactions_per_request_max(bank))
     else:
-        quotas.consume_transactions(principal_name, bank, len(raws))
+        quotas.consume_transactions(principal_name, bank, len(bodies))
     with quotas.waiting.reserve(principal_name, 1):
         timeout_s = timeout_ms / 1000
-        if payee_credentials and parts.assessor is not None:
-            answers = await parts.assessor.submit(raws, wait, bank, timeout_s, payee_credentials)
+        if payee_credentials and dependencies.assessor is not None:
+            answers = await dependencies.assessor.submit(
+                bodies, wait, bank, timeout_s, payee_credentials
+            )
         else:
-            answers = await submitter.submit(raws, wait, bank, timeout_s)
+            answers = await submitter.submit(bodies, wait, bank, timeout_s)
     invariant(
-        len(answers) == len(raws),
+        len(answers) == len(bodies),
         "the number of results differs from the number of transactions submitted",
-        sent=len(raws),
+        sent=len(bodies),
         got=len(answers),
     )
     return answers
@@ -367,15 +391,18 @@ async def build_transaction_result(
     If `batch` is given, the result lists the validators that store the transaction. AML findings,
     such as the fraud score, are removed for customers.
     """
-    parts, throttle = request.app[PARTS], request.app[CPU_THROTTLE]
-    account, payment_id, digest = identify_transaction(parts.network, raw)
-    receipt, state, status = None, answer.state, None
+    dependencies = request.app[PARTS]
+    throttle = request.app[CPU_THROTTLE]
+    account, payment_id, digest = identify_transaction(dependencies.network, raw)
+    receipt = None
+    state = answer.state
+    status = None
     reason = answer.reason.code if answer.reason else None
     detail = (
         retry_later_message(answer.reason) if answer.reason in TEMPORARY_REASONS else answer.detail
     )
     if answer.state == "final":
-        full_receipt = await throttle.receipt(parts.node.reader, answer.height, answer.index)
+        full_receipt = await throttle.receipt(dependencies.node.reader, answer.height, answer.index)
         if request[PRINCIPAL].is_customer:
             full_receipt = strip_findings(full_receipt)
         receipt = receipt_to_document(full_receipt)
@@ -417,14 +444,18 @@ def identify_transaction(network: Network, raw: bytes) -> tuple[str | None, str 
 
 
 async def _build_bulk_response(
-    parts: ApiDependencies, throttle: CpuThrottle, principal: Principal, answers: Sequence[Answer]
+    dependencies: ApiDependencies,
+    throttle: CpuThrottle,
+    principal: Principal,
+    answers: Sequence[Answer],
 ) -> web.Response:
     """Build the msgpack response to a bulk submission: one result per transaction, followed by the
     receipts grouped by block.
 
     Each result is [state, body id, reason number, height, index].
     """
-    reader, is_customer = parts.node.reader, principal.is_customer
+    reader = dependencies.node.reader
+    is_customer = principal.is_customer
     indexes_by_height: dict[int, set[int]] = {}
     for answer in answers:
         if answer.state == "final":
@@ -440,15 +471,8 @@ async def _build_bulk_response(
         bytes_left -= len(bundles[height])
     rows = []
     for answer in answers:
-        reported = answer if answer.height in bundles else _downgrade_to_received(answer)
-        reason = reported.reason.number if reported.reason else 0
-        rows.append(
-            (
-                STATE_NUMBERS[reported.state],
-                reported.body_id,
-                reason,
-                reported.height,
-                reported.index,
-            )
-        )
+        result = answer if answer.height in bundles else _downgrade_to_received(answer)
+        reason_number = result.reason.number if result.reason else 0
+        state_number = STATE_NUMBERS[result.state]
+        rows.append((state_number, result.body_id, reason_number, result.height, result.index))
     return PlainResponse(_encode((rows, list(bundles.values()))), MSGPACK)

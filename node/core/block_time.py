@@ -152,14 +152,14 @@ def describe_clock_skew(skew_ms: int, final_time_ms: int, parameters: Parameters
         return None
     if skew_ms > 0:
         return (
-            f"this node's clock is {format_seconds(skew_ms)} ahead of the ledger's time; the node will "
-            "not vote for new blocks until its clock is corrected"
+            f"this node's clock is {format_seconds(skew_ms)} ahead of the ledger's time; the node "
+            "will not vote for new blocks until its clock is corrected"
         )
     return (
-        f"this node's clock is {format_seconds(-skew_ms)} behind the ledger's time. If the clock is "
-        "wrong, correct it. If it is right, other nodes' clocks were ahead: the ledger's time "
-        f"will not advance until clocks reach {format_timestamp(final_time_ms)}, and until then only "
-        "payments with a later deadline can settle"
+        f"this node's clock is {format_seconds(-skew_ms)} behind the ledger's time. If the clock "
+        "is wrong, correct it. If it is right, other nodes' clocks were ahead: the ledger's time "
+        f"will not advance until clocks reach {format_timestamp(final_time_ms)}, and until then "
+        "only payments with a later deadline can settle"
     )
 
 

@@ -89,11 +89,11 @@ class Step(Struct):
         `clients_wait` is False if every client of this node waits for a final outcome, and none
         only for its transactions to be stored.
         """
-        persist = None
+        disk_batch = None
         if token is not None:
             client_awaits_write = clients_wait and self.durable.received
-            awaited = bool(self.after or self.guard or self.durable.own or client_awaits_write)
-            persist = DiskBatch(token, self.pairs, self.guard, awaited)
+            is_awaited = bool(self.after or self.guard or self.durable.own or client_awaits_write)
+            disk_batch = DiskBatch(token, self.pairs, self.guard, is_awaited)
         return Effects(
-            persist, tuple(self.after), tuple(self.now), deadline_ms, tuple(self.trace_events)
+            disk_batch, tuple(self.after), tuple(self.now), deadline_ms, tuple(self.trace_events)
         )

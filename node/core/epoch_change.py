@@ -23,7 +23,7 @@ NON_VOTER_POLL_MS = 200
 
 def discard_epoch_state(
     ledger: Ledger,
-    previous: MemberSet,
+    previous_members: MemberSet,
     validator: ProposalValidator,
     pool: Mempool,
     forwarding: Forwarding,
@@ -33,11 +33,12 @@ def discard_epoch_state(
     """
     validator.on_view_entered()
     pool.requeue_proposed()
-    unchanged = dict(previous.vote_keys.items() & ledger.members.vote_keys.items())
+    unchanged_keys = dict(previous_members.vote_keys.items() & ledger.members.vote_keys.items())
     for batch in forwarding.sent_batches.values():
         for signatures in (batch.claims, batch.holders):
-            for member in [signer for signer in signatures if signer not in unchanged]:
-                del signatures[member]
+            stale_signers = [signer for signer in signatures if signer not in unchanged_keys]
+            for signer in stale_signers:
+                del signatures[signer]
 
 
 def refuse_submission(submit: Submit, submissions: Submissions) -> None:

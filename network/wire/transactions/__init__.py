@@ -473,5 +473,6 @@ def all_parties(transaction: Transaction) -> tuple[bytes, ...]:
         parties += tuple(
             account for leg in transaction.legs for account in (leg.debtor, leg.creditor)
         )
-        parties += (transaction.capturer,) if transaction.is_authorization else ()
+        if transaction.is_authorization:
+            parties += (transaction.capturer,)
     return tuple(dict.fromkeys(parties))

@@ -63,21 +63,22 @@ def find_keys_error(keys: tuple[bytes, ...], threshold: int) -> str | None:
 
 def find_member_change_error(change: ChangeMembers) -> str | None:
     """Return an error message if the fields of a validator set change are invalid, else None."""
-    joining = [entry.id for entry in change.joining]
-    spares = [spare.id for spare in change.spares]
-    if not (change.leaving or joining or spares):
+    joining_ids = [entry.id for entry in change.joining]
+    spare_ids = [spare.id for spare in change.spares]
+    if not (change.leaving or joining_ids or spare_ids):
         return "nobody leaves or joins, and no spare is approved"
-    for ids in (change.leaving, joining, spares):
+    for ids in (change.leaving, joining_ids, spare_ids):
         if any(left >= right for left, right in pairwise(ids)):
             return "ids must ascend, each once"
-    if len({*change.leaving, *joining, *spares}) < len(change.leaving) + len(joining) + len(spares):
+    all_ids = [*change.leaving, *joining_ids, *spare_ids]
+    if len(set(all_ids)) < len(all_ids):
         return "an id stands in two lists"
     for entry in change.joining:
         if not is_valid_name(entry.name):
             return f"the name of member {entry.id} has characters that do not show"
-    if max([*joining, *spares], default=0) > bounds.MEMBER_ID_MAX:
+    if max([*joining_ids, *spare_ids], default=0) > bounds.MEMBER_ID_MAX:
         return f"a member's id is at most {bounds.MEMBER_ID_MAX}"
-    return _find_checkpoint_keys_error(change.checkpoint_keys, joining)
+    return _find_checkpoint_keys_error(change.checkpoint_keys, joining_ids)
 
 
 def _find_appointment_error(appointment: Appoint) -> str | None:
@@ -137,11 +138,9 @@ def find_field_error(transaction: Transaction) -> str | None:
     """Return a message for the first inconsistency in a transaction's fields, or None if valid."""
     if isinstance(transaction, _AssetTransaction):
         # Needed only for directly constructed structs; decoding checks the full pattern.
-        return (
-            None
-            if is_valid_code(transaction.asset)
-            else "the asset code must contain only capital letters and digits"
-        )
+        if not is_valid_code(transaction.asset):
+            return "the asset code must contain only capital letters and digits"
+        return None
     if isinstance(transaction, OpenAccount | ReplaceKeys):
         return find_keys_error(transaction.keys, transaction.threshold)
     # The contract checks validator keys after it authorizes the sender. Checking them here would
@@ -151,11 +150,9 @@ def find_field_error(transaction: Transaction) -> str | None:
     if isinstance(transaction, RaiseLevel):
         member_ids = [statement.member for statement in transaction.ready]
         is_sorted = all(left < right for left, right in pairwise(member_ids))
-        return (
-            None
-            if is_sorted
-            else "readiness statements must be sorted by validator id, with no duplicates"
-        )
+        if not is_sorted:
+            return "readiness statements must be sorted by validator id, with no duplicates"
+        return None
     if isinstance(transaction, Change):
         return _find_change_error(transaction)
     if isinstance(transaction, ChangePolicy):
@@ -171,9 +168,8 @@ def find_field_error(transaction: Transaction) -> str | None:
     if isinstance(transaction, SetSigningLimits):
         return find_signing_limits_error(transaction)
     if isinstance(transaction, ChangeBank):
-        return find_bank_change_error(transaction) or find_keys_error(
-            transaction.keys, transaction.threshold
-        )
+        change_error = find_bank_change_error(transaction)
+        return change_error or find_keys_error(transaction.keys, transaction.threshold)
     if isinstance(transaction, Attest | LiftEpochLimit | ReplaceSeed):
         return None
     return find_member_change_error(transaction)

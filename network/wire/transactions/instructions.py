@@ -157,7 +157,8 @@ def find_instruction_error(instruction: Instruction) -> str | None:
 
 
 def _find_pending_options_error(instruction: Instruction, reserves_funds: bool) -> str | None:
-    options, settle_by_ms = instruction.options, instruction.settle_by_ms
+    options = instruction.options
+    settle_by_ms = instruction.settle_by_ms
     may_queue = options & InstructionOption.MAY_QUEUE
     if reserves_funds and options:
         return "an authorization or deal cannot also be held for review or queued"

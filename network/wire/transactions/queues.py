@@ -118,14 +118,16 @@ def find_calendar_error(days: Sequence[BusinessDay]) -> str | None:
         if error := _find_closing_time_error(day):
             return error
         if day.open_ms >= day.customer_cutoff_ms:
-            return (
-                f"business day {date_from_number(day.date)} must open before its customer cut-off"
-            )
+            business_date = date_from_number(day.date)
+            return f"business day {business_date} must open before its customer cut-off"
     for previous_day, next_day in pairwise(days):
         previous_date = date_from_number(previous_day.date)
         next_date = date_from_number(next_day.date)
         if previous_date >= next_date:
-            return f"business day {next_date} follows {previous_date}; list each date once, in ascending order"
+            return (
+                f"business day {next_date} follows {previous_date}; list each date once, in "
+                "ascending order"
+            )
         if next_day.open_ms < previous_day.close_ms:
             return f"business day {next_date} opens before {previous_date} has closed"
     return None
@@ -142,9 +144,10 @@ def _find_closing_time_error(day: BusinessDay | ExtendDay) -> str | None:
         )
     if day.interbank_cutoff_ms > day.close_ms:
         return f"the interbank cut-off of {business_date} must not be later than its close"
-    if abs(day.close_ms // _DAY_MS - (business_date - _EPOCH).days) > bounds.CLOSE_OFFSET_DAYS_MAX:
+    close_offset_days = day.close_ms // _DAY_MS - (business_date - _EPOCH).days
+    if abs(close_offset_days) > bounds.CLOSE_OFFSET_DAYS_MAX:
         return (
-            f"business day {business_date} must close within {bounds.CLOSE_OFFSET_DAYS_MAX} days of that "
-            "date; give instants in milliseconds since 1970 UTC"
+            f"business day {business_date} must close within {bounds.CLOSE_OFFSET_DAYS_MAX} days "
+            "of that date; give instants in milliseconds since 1970 UTC"
         )
     return None

@@ -47,7 +47,7 @@ def compute_account_leaves(rows: Iterable[tuple[bytes, AccountRow]]) -> dict[byt
 class AccountCache:
     """Cached read access to the certified accounts of one ledger."""
 
-    __slots__ = ("_busy", "_changed", "_fetched", "_read", "_row", "_rows")
+    __slots__ = ("_changed", "_fetched", "_hot_accounts", "_read", "_read_row", "_rows")
 
     def __init__(
         self,
@@ -58,13 +58,13 @@ class AccountCache:
 
         `read_row` reads one certified row, durable or not, and `rows` reads several in bulk.
         """
-        self._row = read_row
+        self._read_row = read_row
         self._rows = rows
         self._fetched: dict[bytes, bytes] = {}
-        """Rows prefetched by `fetch`."""
+        """Rows loaded by `prefetch`."""
         # An account is in at most one of these two caches. Otherwise a stale version would reappear
         # when the newer one is evicted.
-        self._busy: dict[bytes, Account] = {}
+        self._hot_accounts: dict[bytes, Account] = {}
         self._read: dict[bytes, Account] = {}
         self._changed: dict[bytes, None] = {}
         """Ids of accounts that a recent block changed. Their contents are not cached: few are read
@@ -73,7 +73,7 @@ class AccountCache:
 
     def get(self, account: bytes) -> Account | None:
         """Return the account, or None if it does not exist. Callers must not modify it."""
-        cached = self._busy.get(account) or self._read.get(account)
+        cached = self._hot_accounts.get(account) or self._read.get(account)
         if cached is None:
             row = self.get_row(account)
             if row is None:
@@ -87,7 +87,7 @@ class AccountCache:
         """Prefetch the rows of accounts that are about to be used, because a bulk read is
         faster.
         """
-        missing = accounts.difference(self._busy, self._read)
+        missing = accounts.difference(self._hot_accounts, self._read)
         self._fetched = self._rows({schema.ACCOUNT + account for account in missing})
 
     def get_row(self, account: bytes) -> AccountRow | None:
@@ -95,27 +95,29 @@ class AccountCache:
         if len(account) != 20:
             return None
         key = schema.ACCOUNT + account
-        stored = self._fetched.pop(key, None) or self._row(key)
+        stored = self._fetched.pop(key, None) or self._read_row(key)
         return None if stored is None else decode_row(stored)
 
-    def update(self, changed: Mapping[bytes, Account]) -> None:
+    def update(self, changed_accounts: Mapping[bytes, Account]) -> None:
         """Update the cache with the accounts that a final block changed.
 
         An account that also changed in another recent block is promoted to the cache of frequently
         used accounts.
         """
-        hot, changed_once, recently_read = self._busy, self._changed, self._read
+        hot_accounts = self._hot_accounts
+        changed_once = self._changed
+        recently_read = self._read
         self._fetched = {}
-        for account_id, account in changed.items():
+        for account_id, account in changed_accounts.items():
             recently_read.pop(account_id, None)
-            if account_id in hot:
-                hot[account_id] = account
+            if account_id in hot_accounts:
+                hot_accounts[account_id] = account
             elif account_id in changed_once:
                 del changed_once[account_id]
-                hot[account_id] = account
+                hot_accounts[account_id] = account
             else:
                 changed_once[account_id] = None
-        _evict_oldest(hot, HOT_ACCOUNTS_MAX)
+        _evict_oldest(hot_accounts, HOT_ACCOUNTS_MAX)
         _evict_oldest(changed_once, RECENT_ACCOUNTS_MAX)
 
 
