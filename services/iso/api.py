@@ -56,6 +56,8 @@ from tallystick.wallet.transport.secret_file import read_secret_text
 XML: Final = "application/xml"
 POLL_INTERVAL_S: Final = 2.0
 """Interval at which a waiting request polls for its payment's outcome if it is not notified."""
+FIRST_POLL_S: Final = 5.0
+"""Delay before the first poll for a new message, which rarely ends before its request waits."""
 DECLARATION_END: Final = b"?>\n"
 
 ERROR_STYLE: Final = ErrorStyle(
@@ -212,7 +214,7 @@ async def _submit_messages(request: web.Request) -> web.Response:
     parts.worker.call()
     deadline_s = time.monotonic() + parts.answer_s
     if not result.repeated:  # the worker passes the responses on, so the store need not be read
-        timeout_s = min(POLL_INTERVAL_S, parts.answer_s)
+        timeout_s = min(FIRST_POLL_S, parts.answer_s)
         if responses := await parts.answers.wait_for_final(result.numbers, timeout_s):
             return _xml_response(responses)
     numbers = [*result.repeated, *result.numbers]
@@ -265,15 +267,14 @@ async def _await_responses(
     pending.
     """
     deadline_s = time.monotonic() + timeout_s
-    while unanswered := await parts.database.read(store.read_open_messages, numbers):
+    while unanswered := await parts.answers.list_open_messages(numbers):
         remaining_s = deadline_s - time.monotonic()
         if remaining_s <= 0:
             await parts.worker.report_pending(unanswered)
             break
         open_numbers = [row.number for row in unanswered]
         await parts.answers.wait_for_final(open_numbers, min(POLL_INTERVAL_S, remaining_s))
-    responses = await parts.answers.of(numbers)
-    return [content for number in numbers for _, content in responses.get(number, [])]
+    return await parts.answers.read_contents(numbers)
 
 
 def _xml_response(messages: Sequence[bytes]) -> web.Response:

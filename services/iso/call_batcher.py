@@ -5,7 +5,7 @@ A call never waits for others to arrive. Those that arrive while a batch runs fo
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
 from typing import Generic, TypeVar
 
@@ -52,6 +52,24 @@ class CallBatcher(Generic[Item, Result]):
             finally:
                 for future in futures:
                     future.cancel()
+
+
+def batch_lookups(
+    look_up: Callable[[Sequence[Item]], Awaitable[Mapping[Item, Result]]], size_max: int
+) -> Callable[[Sequence[Item]], Awaitable[list[Result]]]:
+    """Return a function whose concurrent calls share one call of `look_up`.
+
+    Each caller gets the values of its own keys, in order. Keys without a value are skipped.
+    """
+
+    async def look_up_together(
+        calls: Sequence[Sequence[Item]],
+    ) -> AsyncGenerator[list[Result], None]:
+        values = await look_up(list({key for keys in calls for key in keys}))
+        for keys in calls:
+            yield [values[key] for key in keys if key in values]
+
+    return CallBatcher(look_up_together, size_max).submit
 
 
 def _resolve_future(future: asyncio.Future[Result], result: Result | Exception) -> None:

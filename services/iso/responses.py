@@ -18,6 +18,7 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.services.books.database.connections import Database
 from tallystick.services.iso import store
+from tallystick.services.iso.call_batcher import batch_lookups
 from tallystick.services.iso.intake import INVALID_FILE, NOT_ACCEPTED_REASON, FileRejection
 from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
 from tallystick.services.iso.message_ids import response_message_id
@@ -69,6 +70,9 @@ class GatewayResponses:
         """The requests that wait for a message's final responses, by its number."""
         self._has_unpublished = False
         """True if an error may have left stored responses unpublished."""
+        # Under overload, hundreds of requests stop waiting and read the store together.
+        self._look_up_open = batch_lookups(self._read_open_rows, store.KEYS_PER_QUERY_MAX)
+        self._look_up_responses = batch_lookups(self.of, store.KEYS_PER_QUERY_MAX)
 
     async def begin(self) -> None:
         """Recover the output folder at startup: publish the response files that the database has
@@ -228,6 +232,19 @@ class GatewayResponses:
             if content is not None:
                 answers[response.message].append((response.id, content))
         return answers
+
+    async def read_contents(self, numbers: Sequence[int]) -> list[bytes]:
+        """Return the current responses to these messages, in order."""
+        by_message = await self._look_up_responses(numbers)
+        return [content for responses in by_message for _, content in responses]
+
+    async def list_open_messages(self, numbers: Sequence[int]) -> list[store.MessageRow]:
+        """Return those of these messages that have no final response yet."""
+        return await self._look_up_open(numbers)
+
+    async def _read_open_rows(self, numbers: Sequence[int]) -> dict[int, store.MessageRow]:
+        rows = await self._database.read(store.read_open_messages, numbers)
+        return {row.number: row for row in rows}
 
     async def wait_for_final(self, numbers: Sequence[int], timeout_s: float) -> list[bytes] | None:
         """Wait until all of these messages end, and return their stored final responses.
