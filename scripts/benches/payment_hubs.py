@@ -16,7 +16,7 @@ from localnet.network import ScriptError
 from tallystick.network.transport.https_client import pinned_tls_context
 from tallystick.server.bounds import IDLE_CONNECTION_S, REQUESTS_PER_PRINCIPAL_MAX
 
-POLL_S = 0.01
+POLL_S = 0.025
 RETRY_S = 0.1
 """Pause before a request is sent again after a 429, a PDNG or a connection error."""
 KEEP_ALIVE_S = IDLE_CONNECTION_S - 15

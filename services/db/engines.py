@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from sqlalchemy import Connection, Engine, create_engine, event
+from sqlalchemy import Engine, create_engine, event
 from sqlalchemy.engine import URL
 from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
 
@@ -41,10 +41,11 @@ def create_sqlite_engine(
         for pragma in pragmas:
             connection.execute(f"PRAGMA {pragma}")
 
-    @event.listens_for(engine, "begin")
-    def start_transaction(connection: Connection) -> None:
-        connection.exec_driver_sql(begin)
+    def start_transaction(dbapi_connection: Any) -> None:
+        dbapi_connection.execute(begin)
 
+    # A listener for the "begin" event would make every statement dispatch events.
+    engine.dialect.do_begin = start_transaction  # type: ignore[method-assign]
     return engine
 
 

@@ -35,8 +35,10 @@ PAYMENTS_MAX: Final = 500
 """Maximum number of payments per database read."""
 SLICE_SIZE: Final = 10
 """Number of payments processed before yielding to score requests; about one millisecond of work."""
-POLL_INTERVAL_S: Final = 0.1
-"""Polling interval when the books database has no new payments."""
+POLL_INTERVAL_S: Final = 0.25
+"""Polling interval when the books database has no new payments. Under load, the block follower
+commits at about this interval.
+"""
 RETRY_DELAY_S: Final = 1.0
 """Retry delay when the books database is unavailable."""
 WRITE_INTERVAL_S: Final = 1.0

@@ -16,7 +16,7 @@ import re
 import stat
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from itertools import groupby
 from pathlib import Path
@@ -111,6 +111,17 @@ class Inbox:
         while True:
             await self.process_ready_files(SETTLE_S)
             await asyncio.sleep(SETTLE_S if self.problem else self._pause_s)
+            if not self._stamps:
+                await asyncio.to_thread(self._wait_while_empty)
+
+    def _wait_while_empty(self) -> None:
+        """Block until the folder has an entry, for at most `SETTLE_S`. This costs less than scans,
+        because the event loop is not woken.
+        """
+        deadline_s = time.monotonic() + SETTLE_S
+        with suppress(OSError):  # the next scan reports it
+            while not any(self._folder.iterdir()) and time.monotonic() < deadline_s:
+                time.sleep(SCAN_INTERVAL_S)
 
     async def process_ready_files(self, settle_s: float = 0.0) -> None:
         """Process the files that are ready. A file that fails does not delay the others.

@@ -25,6 +25,10 @@ from tallystick.services.iso.report_entries import build_booked_entries
 
 POLL_INTERVAL_S: Final = 0.2
 """Interval between polls of the books database when there is nothing new."""
+BATCH_PAUSE_S: Final = 1.0
+"""Pause after a batch that reached the latest block, so that the next blocks share their queries
+and disk syncs.
+"""
 ENTRIES_PER_BATCH: Final = 1_000
 """Number of entries per batch. A batch is synced to disk together."""
 RETRY_S: Final = 1.0
@@ -64,6 +68,7 @@ class Notifier:
     ending: asyncio.Event = field(default_factory=asyncio.Event)
     """Set this event to stop after the current batch."""
     _blocked_reason: str = ""
+    _is_caught_up: bool = False
 
     async def run(self, once: bool = False) -> None:
         """Write notifications until `ending` is set or, with `once`, until there are no new
@@ -78,6 +83,8 @@ class Notifier:
                 if once:
                     return
                 await sleep_unless_stopped(POLL_INTERVAL_S, self.ending)
+            elif self._is_caught_up and not once:
+                await sleep_unless_stopped(BATCH_PAUSE_S, self.ending)
 
     def _log_blocked(self, reason: str) -> None:
         """Log why notifications are blocked, once per reason."""
@@ -125,6 +132,7 @@ class Notifier:
             page = list_entries(snapshot, reporter.viewer, query)
             lines += page.lines
             query = query.next(page)
+        self._is_caught_up = query is None
         if self.accounts is not None:
             lines = [line for line in lines if line.account in self.accounts]
         network_hash = genesis_hash(snapshot.genesis)

@@ -28,7 +28,7 @@ from tallystick.services.iso.store import MessageRow
 from tallystick.services.iso.stored_messages import split_subject_ids
 from tallystick.services.personal_data.vault import PersonId, Vault
 
-POLL_S: Final = 0.05
+POLL_S: Final = 0.15
 UNWAITED_MAX: Final = 100
 """Up to this many payments are submitted at once. The service screens them when a node asks."""
 STALL_S: Final = 10.0
@@ -89,11 +89,11 @@ class MessageScreening:
         pending = len(keys)
         deadline_s = time.monotonic() + STALL_S
         while pending and time.monotonic() < deadline_s:
+            await asyncio.sleep(POLL_S)
             previous = pending
             pending = await self._database.read(self._count_pending, keys)
             if pending < previous:
                 deadline_s = time.monotonic() + STALL_S
-            await asyncio.sleep(POLL_S if pending else 0)
 
     def _count_pending(self, connection: Connection, keys: Sequence[bytes]) -> int:
         progress = load_progress(connection, self._bank)

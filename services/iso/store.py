@@ -79,7 +79,7 @@ def find_messages(connection: Connection, keys: Iterable[bytes]) -> dict[bytes, 
     """Return the stored messages that have these keys."""
     rows: dict[bytes, MessageRow] = {}
     for chunk in _iter_chunks(keys):
-        for row in connection.execute(select(*_COLUMNS).where(MESSAGES.c.key.in_(chunk))):
+        for row in connection.execute(_BY_KEYS, {"keys": chunk}).all():
             rows[row.key] = _to_message_row(row)
     return rows
 
@@ -217,9 +217,9 @@ def add_final_responses(connection: Connection, answers: Sequence[Answer]) -> li
 
 def mark_complete(connection: Connection, numbers: Sequence[int]) -> None:
     """Mark these messages as complete."""
-    if numbers:
-        statement = _BY_NUMBER.values(state=State.ENDED, due_ms=None)
-        connection.execute(statement, [{"of": number} for number in numbers])
+    for chunk in _iter_chunks(numbers):
+        statement = update(MESSAGES).where(MESSAGES.c.number.in_(chunk))
+        connection.execute(statement.values(state=State.ENDED, due_ms=None))
 
 
 def add_interim_responses(
@@ -344,6 +344,7 @@ _COLUMNS: Final = [
     MESSAGES.c[name]
     for name in ("number", "key", "name", "state", "people", "sealed", "signed", "came_ms")
 ]
+_BY_KEYS: Final = select(*_COLUMNS).where(MESSAGES.c.key.in_(bindparam("keys", expanding=True)))
 _BY_NUMBER: Final = update(MESSAGES).where(MESSAGES.c.number == bindparam("of"))
 
 
@@ -359,7 +360,8 @@ def _lock_rows_in_state(connection: Connection, numbers: Sequence[int], *states:
 
 
 def _to_message_row(row: SqlRow[Any]) -> MessageRow:
-    return MessageRow(**{**row._mapping, "state": State(row.state)})
+    number, key, name, state, people, ciphertext, signed, received_ms = row
+    return MessageRow(number, key, name, State(state), people, ciphertext, signed, received_ms)
 
 
 def _to_answer_row(answer: Answer) -> dict[str, object]:

@@ -83,4 +83,6 @@ def normalize_account_number(text: str) -> str:
 
 
 def _alphanumeric_upper(text: str) -> str:
+    if text.isascii() and text.isalnum():
+        return text.upper()
     return re.sub(r"[\W_]", "", normalize("NFKC", text)).upper()

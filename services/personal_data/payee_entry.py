@@ -7,6 +7,7 @@ ownership is not checked here.
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
 from tallystick.network.card_numbers import holds_card_number
@@ -165,6 +166,7 @@ def compact_iban(text: str) -> str:
     return "".join(plain(text).upper().split()).removeprefix("IBAN").removeprefix(":")
 
 
+@lru_cache(maxsize=1_024)
 def normalize_bank_code(text: str) -> str:
     """Normalize a bank code to upper case, and remove the head office suffix from a BIC."""
     code = parse_typed_bic(plain(text)) or "".join(plain(text).upper().split())

@@ -7,11 +7,12 @@ transaction can be repeated safely, so after a restart or an unknown outcome it 
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import lru_cache
 from secrets import token_bytes
-from typing import Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import structlog
-from sqlalchemy import Connection
+from sqlalchemy import Connection, Select, Table, exists, select
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.governance_records import ATTESTER
@@ -97,6 +98,9 @@ class HitEnforcement:
 
     async def run_round(self) -> bool:
         """Do one step of each task, and return whether more work is waiting."""
+        if not await self._books.ask(_may_have_work):
+            self._applied.clear()
+            return False
         if (bank := await self._books.ask(self._find_bank)) is None:
             return False
         has_more = await self._rescreen_payments(bank)
@@ -258,6 +262,16 @@ class HitEnforcement:
         return build_envelope(
             self._terms, self._account, new_id, self._clock_ms(), valid_ms, payload_root
         )
+
+
+def _may_have_work(snapshot: ReadSnapshot) -> bool:
+    """Return whether any bank has a pending payment or a due freeze."""
+    return bool(snapshot.connection.scalar(_select_any_work(snapshot.tables.waits)))
+
+
+@lru_cache(maxsize=2)
+def _select_any_work(waits: Table) -> Select[Any]:
+    return select(exists().where(waits.c.ended.is_(None)) | exists().where(freezes.IS_DUE))
 
 
 def _choose_action(states: Collection[HitState]) -> PauseAction:

@@ -30,7 +30,9 @@ from tallystick.services.fraud.screening.loaded_lists import LoadedLists
 from tallystick.services.fraud.screening.screener import Screener
 
 PAGE_SIZE: Final = 50
-"""Number of directory entries or requests that are screened in one step."""
+"""Number of directory entries that are screened in one step."""
+REQUEST_PAGE_SIZE: Final = 250
+"""Number of requests that are screened in one step."""
 REQUEST_POLL_S: Final = 0.1
 DIRECTORY_POLL_S: Final = 1.0
 RETRY_DELAY_S: Final = 5.0
@@ -97,6 +99,8 @@ class BackgroundScreening:
         def read_pending_requests(
             connection: Connection,
         ) -> list[screening_requests.ScreeningRequest]:
+            if not screening_requests.has_unscreened_requests(connection):
+                return []
             # An incoming payment is screened only here, so it must wait for the current lists.
             versions = list_versions(connection)
             current = [
@@ -105,7 +109,7 @@ class BackgroundScreening:
                 if loaded.is_current([version for version in versions if version.bank == bank])
             ]
             return screening_requests.list_unscreened_requests(
-                connection, self._vault, list(lists), current, PAGE_SIZE
+                connection, self._vault, list(lists), current, REQUEST_PAGE_SIZE
             )
 
         pending = await database.read(read_pending_requests)
@@ -123,7 +127,7 @@ class BackgroundScreening:
 
         if pending:
             await (database.write_durably if findings else database.write)(write_findings)
-        return len(pending) == PAGE_SIZE
+        return len(pending) == REQUEST_PAGE_SIZE
 
     async def screen_directories(self) -> bool:
         """Screen one page of each bank's directory, and return whether more are waiting."""

@@ -100,7 +100,6 @@ async def open_interbank(
     local_gateway = LocalGateway(files.card, files.keys)
     async with open_descriptor_store(config, books) as descriptors:
         sender = InterbankSender(local_gateway, descriptors, books.database, vault)
-        receiver = EnvelopeReceiver(local_gateway, descriptors, books, vault, directory, sender)
         delivery = InboundDelivery(
             books,
             vault,
@@ -108,6 +107,9 @@ async def open_interbank(
             writer,
             _log_disputed_payment,
             screening=screening,
+        )
+        receiver = EnvelopeReceiver(
+            local_gateway, descriptors, books, vault, directory, sender, on_stored=delivery.wake
         )
         handovers = TimeLimitedSender(sender)
         lost_messages = LostMessages(books, sender, local_gateway.card.bank)

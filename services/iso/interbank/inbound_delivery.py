@@ -21,6 +21,7 @@ from tallystick.network.iso20022.status_writer import build_forwarded_file
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.services.books.app.reader import sleep_unless_stopped
 from tallystick.services.books.compliance.screening.requests import incoming_key
 from tallystick.services.books.database.cursor import Place, decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
@@ -39,10 +40,14 @@ POLL_INTERVAL_S: Final = 0.5
 """Longest interval between two polls for settled payments."""
 HEIGHT_POLL_S: Final = 0.05
 """Interval at which the books' height is read, so that a new block is delivered sooner."""
+IDLE_POLL_S: Final = 5.0
+"""Interval between two polls while no message awaits delivery."""
 RETRY_DELAY_S: Final = 5.0
 RETENTION_MARGIN_MS: Final = 3_600_000
 """How long a message is kept after its payment's deadline, measured in ledger time."""
 CLEANUP_INTERVAL_MS: Final = 60_000
+
+_ANY_UNDELIVERED: Final = select(PASSED.c.until_ms).where(PASSED.c.until_ms.is_not(None)).limit(1)
 
 log = structlog.get_logger("iso")
 
@@ -109,6 +114,11 @@ class InboundDelivery:
         """The height of the books at the last pass."""
         self._last_cleanup_ms = 0
         """The ledger time at which expired messages were last deleted."""
+        self._message_stored = asyncio.Event()
+
+    def wake(self) -> None:
+        """Resume polling, because a message has been stored."""
+        self._message_stored.set()
 
     async def run(self) -> None:
         """Poll and deliver until cancelled."""
@@ -117,12 +127,19 @@ class InboundDelivery:
             try:
                 if await self.deliver_settled() < DELIVERY_BATCH_MAX:
                     await asyncio.sleep(max(HEIGHT_POLL_S, time.monotonic() - started_s))
+                    await self._wait_for_message()
                     await self._wait_for_block(started_s + POLL_INTERVAL_S)
             except (OperationalError, Refused, OSError) as error:
                 log.warning(
                     "cannot deliver the messages of settled payments; will retry", why=str(error)
                 )
                 await asyncio.sleep(RETRY_DELAY_S)
+
+    async def _wait_for_message(self) -> None:
+        """Return once a message awaits delivery, or after `IDLE_POLL_S`."""
+        self._message_stored.clear()
+        if not await self._books.database.read(_has_undelivered_messages):
+            await sleep_unless_stopped(IDLE_POLL_S, self._message_stored)
 
     async def _wait_for_block(self, deadline_s: float) -> None:
         """Return once the books have a block that the last pass did not see, or at the deadline."""
@@ -310,6 +327,10 @@ def _read_overdue_pending_keys(snapshot: ReadSnapshot, before_ms: int) -> list[K
     pending = select(waits.request).where(waits.ended.is_(None), waits.request.is_not(None))
     overdue = select(PASSED.c.key).where(PASSED.c.until_ms < before_ms, PASSED.c.root.in_(pending))
     return [store.decode_key(key) for key in snapshot.connection.scalars(overdue)]
+
+
+def _has_undelivered_messages(connection: Connection) -> bool:
+    return connection.scalar(_ANY_UNDELIVERED) is not None
 
 
 def _read_staged_keys(connection: Connection) -> list[Key]:

@@ -80,7 +80,9 @@ class EnvelopeReceiver:
         directory: Directory,
         sender: InterbankSender,
         clock_ms: Callable[[], int] = unix_ms,
+        on_stored: Callable[[], None] = lambda: None,
     ) -> None:
+        self._on_stored = on_stored
         self._own = local
         self._descriptors = descriptors
         self._books = books
@@ -216,6 +218,7 @@ class EnvelopeReceiver:
         )
         rows = await asyncio.to_thread(store.encrypt_messages, self._vault, new_messages, originals)
         stored_rows = await self._books.database.write_durably(_insert_messages, rows)
+        self._on_stored()
         earlier_rows = [
             stored_rows[row.key] for row in rows if stored_rows[row.key].sealed != row.sealed
         ]
@@ -258,12 +261,9 @@ def _insert_messages(connection: Connection, rows: Sequence[Row]) -> dict[Key, R
 
     Existing rows take on the later deadline, because their payments may be submitted again.
     """
-    store.insert_rows(connection, rows)
-    stored_rows = store.fetch_rows(connection, [row.key for row in rows])
-    store.extend_deadlines(
-        connection, [row for row in rows if stored_rows[row.key].sealed != row.sealed]
-    )
-    return stored_rows
+    earlier_rows = store.insert_rows(connection, rows)
+    store.extend_deadlines(connection, [row for row in rows if row.key in earlier_rows])
+    return {row.key: row for row in rows} | earlier_rows
 
 
 def _reject_unsettled_notices(

@@ -152,12 +152,12 @@ def _build_search_tokens(vault: Vault, message: NewMessage) -> SearchTokens:
     )
 
 
-def insert_rows(connection: Connection, rows: Sequence[Row]) -> None:
-    """Insert rows, leaving existing ones unchanged."""
+def insert_rows(connection: Connection, rows: Sequence[Row]) -> dict[Key, Row]:
+    """Insert the rows whose keys are new, and return the existing rows of the other keys."""
     existing = fetch_rows(connection, [row.key for row in rows])
     new_rows = [row for row in rows if row.key not in existing]
     if not new_rows:
-        return
+        return existing
     values = [
         {
             "key": row.key.raw,
@@ -175,6 +175,7 @@ def insert_rows(connection: Connection, rows: Sequence[Row]) -> None:
     link_records(
         connection, KIND, [(person, row.key.raw) for row in new_rows for person in row.people]
     )
+    return existing
 
 
 def upsert_rows(connection: Connection, rows: Sequence[Row]) -> None:
@@ -182,12 +183,12 @@ def upsert_rows(connection: Connection, rows: Sequence[Row]) -> None:
 
     The commitment changes if the other bank deleted the message and then received it again.
     """
-    existing = fetch_rows(connection, [row.key for row in rows])
-    outdated_keys = [
-        row.key.raw for row in rows if row.key in existing and existing[row.key].root != row.root
+    existing = insert_rows(connection, rows)
+    changed_rows = [
+        row for row in rows if row.key in existing and existing[row.key].root != row.root
     ]
-    delete_rows(connection, outdated_keys)
-    insert_rows(connection, rows)
+    delete_rows(connection, [row.key.raw for row in changed_rows])
+    insert_rows(connection, changed_rows)
 
 
 def fetch_rows(connection: Connection, keys: Sequence[Key]) -> dict[Key, Row]:

@@ -22,6 +22,8 @@ from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.vault import Vault
 
+IS_DUE: Final = HITS.c.freeze_state.in_(("due", "lift"))
+"""Selects the hits whose freeze must still be applied or lifted on the ledger."""
 FREEZE_FLAGS: Final = RestrictionFlag.NO_DEBITS | RestrictionFlag.NO_CREDITS
 
 
@@ -76,7 +78,7 @@ def list_unfrozen_accounts(
 
 def list_due_freezes(connection: Connection, vault: Vault, bank: int) -> list[Hit]:
     """Return the bank's hits whose freeze must still be applied or lifted on the ledger."""
-    query = select(HITS.c.id).where(HITS.c.bank == bank, HITS.c.freeze_state.in_(("due", "lift")))
+    query = select(HITS.c.id).where(HITS.c.bank == bank, IS_DUE)
     ids = connection.scalars(query).all()
     return load_hits(connection, vault, bank, ids) if ids else []
 

@@ -21,6 +21,7 @@ DELETED_MAX: Final = 5_000
 """Maximum number of expired requests that one transaction deletes."""
 _PARTIES: Final = msgspec.msgpack.Decoder(tuple[ScreenedParty, ...])
 _BY_KEYS: Final = select(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))
+_ANY_UNSCREENED: Final = select(REQUESTS.c.until_ms).filter_by(is_screened=False).limit(1)
 
 
 class ScreeningRequest(NamedTuple):
@@ -98,6 +99,11 @@ def load_requests(
         for batch in batched(keys)
         for request in _read_requests(connection, vault, _BY_KEYS, keys=batch)
     ]
+
+
+def has_unscreened_requests(connection: Connection) -> bool:
+    """Return whether any request awaits screening. This is cheap enough for frequent polls."""
+    return connection.scalar(_ANY_UNSCREENED) is not None
 
 
 def list_unscreened_requests(
