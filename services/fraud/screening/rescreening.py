@@ -30,7 +30,9 @@ from tallystick.services.fraud.screening.loaded_lists import LoadedLists
 from tallystick.services.fraud.screening.screener import Screener
 
 PAGE_SIZE: Final = 50
-"""Number of directory entries or requests that are screened in one step."""
+"""Number of directory entries that are screened in one step."""
+REQUEST_PAGE_SIZE: Final = 250
+"""Number of requests that are screened in one step."""
 REQUEST_POLL_S: Final = 0.1
 DIRECTORY_POLL_S: Final = 1.0
 RETRY_DELAY_S: Final = 5.0
@@ -98,6 +100,8 @@ class BackgroundScreening:
         def read_pending_requests(
             connection: Connection,
         ) -> list[screening_requests.ScreeningRequest]:
+            if not screening_requests.has_unscreened_requests(connection):
+                return []
             # An incoming payment is screened only here, so it must wait for the current lists.
             versions = list_versions(connection)
             up_to_date_banks = [
@@ -106,7 +110,7 @@ class BackgroundScreening:
                 if bank_lists.is_current([version for version in versions if version.bank == bank])
             ]
             return screening_requests.list_unscreened_requests(
-                connection, self._vault, list(lists), up_to_date_banks, PAGE_SIZE
+                connection, self._vault, list(lists), up_to_date_banks, REQUEST_PAGE_SIZE
             )
 
         requests = await database.read(read_pending_requests)
@@ -128,7 +132,7 @@ class BackgroundScreening:
             await database.write_durably(write_findings)
         elif requests:
             await database.write(write_findings)
-        return len(requests) == PAGE_SIZE
+        return len(requests) == REQUEST_PAGE_SIZE
 
     async def screen_directories(self) -> bool:
         """Screen one page of each bank's directory, and return whether more are waiting."""
