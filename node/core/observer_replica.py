@@ -92,7 +92,8 @@ class ObserverReplica:
         step.pairs.update(self.ledger.rows.drain())
         token = None
         if step.must_persist:
-            token = self._token = self._token + 1
+            self._token += 1
+            token = self._token
             self._store.stage(step.pairs)
         deadline_ms = max(self.catch_up.deadline_ms or self._next_poll_ms, now_ms + TICK_MS_MIN)
         return step.to_effects(token, deadline_ms)
@@ -101,8 +102,8 @@ class ObserverReplica:
         match event:
             case PeerFrame(peer, frame):
                 self._on_frame(peer, frame, now_ms, step)
-            case BodiesChecked(_, verdicts):
-                for layer in self.catch_up.on_checked(verdicts):
+            case BodiesChecked(_, results):
+                for layer in self.catch_up.on_checked(results):
                     self._last_progress_ms = now_ms
                     self.blocks_executed += 1
                     self.reader.cache_block(layer)
@@ -114,8 +115,8 @@ class ObserverReplica:
             case PeerDown(peer):
                 self.peers_up.discard(peer)
                 self._stall_times.on_peer_down(peer, now_ms)
-            case PruneRows(pairs, read_at):
-                self.ledger.prune_rows(pairs, read_at)
+            case PruneRows(deletions, read_height):
+                self.ledger.prune_rows(deletions, read_height)
             case ClockSet(ahead_ms):
                 self._clock.ahead_ms = ahead_ms
             case Tick():
@@ -130,7 +131,8 @@ class ObserverReplica:
             channel, payload = unpack(frame)
             message = CATCH_UP_MESSAGE.decode(payload) if channel is Channel.CATCH_UP else None
         except Refused as error:
-            return step.trace("peer-garbage", peer=peer, reason=error.reason.code)
+            step.trace("peer-garbage", peer=peer, reason=error.reason.code)
+            return
         if isinstance(message, Blocks | BelowSnapshot) and self.catch_up.take_pending_request(peer):
             bodies = self.catch_up.on_blocks(message)
             if bodies is None:
@@ -138,7 +140,6 @@ class ObserverReplica:
             else:
                 self._check_token += 1
                 step.check(self._check_token, bodies, body_ids(bodies))
-        return None
 
     def _request_blocks(self, now_ms: int, step: Step) -> None:
         if now_ms < self._next_poll_ms:
@@ -160,28 +161,33 @@ class ObserverReplica:
         return False
 
     def status(self) -> NodeStatus:
-        ledger, clock = self.ledger, self._clock
-        header, certificate = ledger.blocks.header, ledger.blocks.certificate
-        waiting = self._describe_wait()
-        down = self._stall_times.down_since_ms.items()
+        ledger = self.ledger
+        clock = self._clock
+        header = ledger.blocks.header
+        certificate = ledger.blocks.certificate
+        wait_status = self._describe_wait()
+        peers_down = sorted(
+            (peer, clock.to_wall_ms(since_ms))
+            for peer, since_ms in self._stall_times.down_since_ms.items()
+        )
         return NodeStatus(
-            self.me,
-            ledger.genesis.engine,
-            ledger.members.epoch,
-            certificate.view if certificate is not None else 0,
-            NodeId(header.proposer if header is not None else 0),
-            ledger.height,
-            ledger.link,
-            ledger.state.root,
-            ledger.time_ms,
-            0,
-            tuple(sorted(self.peers_up)),
-            0,
-            replace(waiting, since_ms=clock.to_wall_ms(waiting.since_ms)),
-            None,
-            self.halted,
-            self.blocks_executed,
-            tuple(sorted((peer, clock.to_wall_ms(since_ms)) for peer, since_ms in down)),
+            node=self.me,
+            engine=ledger.genesis.engine,
+            epoch=ledger.members.epoch,
+            view=certificate.view if certificate is not None else 0,
+            leader=NodeId(header.proposer if header is not None else 0),
+            height=ledger.height,
+            link=ledger.link,
+            state_root=ledger.state.root,
+            block_time_ms=ledger.time_ms,
+            pool_size=0,
+            peers_up=tuple(sorted(self.peers_up)),
+            in_flight=0,
+            waiting=replace(wait_status, since_ms=clock.to_wall_ms(wait_status.since_ms)),
+            alarm=None,
+            halted=self.halted,
+            blocks_executed=self.blocks_executed,
+            peers_down=tuple(peers_down),
             final_since_start=self.blocks_executed > 0,
             first=ledger.first,
             clock_ahead_ms=clock.off_ms,
@@ -191,18 +197,23 @@ class ObserverReplica:
         )
 
     def _describe_wait(self) -> WaitStatus:
-        connected = tuple(sorted(self.peers_up & set(self.ledger.members.ids)))
-        disconnected = tuple(sorted(self._stall_times.down_since_ms))
-        phase = Phase.CATCH_UP if connected else Phase.CONNECTIONS
-        description = (
-            "the next certified block"
-            if connected
-            else f"a connection to one of {format_members(disconnected)}"
-        )
+        connected_ids = tuple(sorted(self.peers_up & set(self.ledger.members.ids)))
+        disconnected_ids = tuple(sorted(self._stall_times.down_since_ms))
+        if connected_ids:
+            phase = Phase.CATCH_UP
+            description = "the next certified block"
+        else:
+            phase = Phase.CONNECTIONS
+            description = f"a connection to one of {format_members(disconnected_ids)}"
         since_ms = self._last_progress_ms + self.ledger.genesis.parameters.idle_block_ms
-        waiting = WaitStatus(
-            phase, connected or disconnected, 1, since_ms, self.ledger.height + 1, description
+        wait_status = WaitStatus(
+            phase,
+            awaited=connected_ids or disconnected_ids,
+            needed=1,
+            since_ms=since_ms,
+            height=self.ledger.height + 1,
+            unblocks=description,
         )
         return refine_stall(
-            waiting, self._stall_times, None, self.catch_up, list(connected), self.halted
+            wait_status, self._stall_times, None, self.catch_up, list(connected_ids), self.halted
         )

@@ -75,9 +75,11 @@ def load_engine_state(
     Raises `OperationalError` if the database is inconsistent with what this key has signed.
     """
     store = ledger.store
-    record = store.get(schema.ENGINE)
+    engine_record = store.get(schema.ENGINE)
     stored_guard = store.get(schema.GUARD)
-    if guard_error := find_guard_error(ledger.members.epoch, guard.read(), stored_guard, record):
+    if guard_error := find_guard_error(
+        ledger.members.epoch, guard.read(), stored_guard, engine_record
+    ):
         raise OperationalError(
             f"{guard_error}. The node must not vote under this id with this database, because it "
             "could contradict its earlier votes. Restore the node's own latest database, or "
@@ -87,18 +89,19 @@ def load_engine_state(
         raise OperationalError(guard_error)
     blocks: list[engine_api.Block] = []
     for key, value in store.scan(schema.PENDING):
+        block_hash = Link(key[1:])
         try:
             data = BLOCK_DATA.decode(value)
         except Refused as error:
             raise damaged_voting_record_error(
-                f"cannot decode pending block {key[1:].hex()}, which this node saved in order "
+                f"cannot decode pending block {block_hash.hex()}, which this node saved in order "
                 f"to vote on it: {error}"
             ) from None
         if data.header.height > ledger.height and data.header.epoch == ledger.members.epoch:
-            validator.cache(Link(key[1:]), data, needed=True)
+            validator.cache(block_hash, data, needed=True)
             blocks.append(encode_block(data))
     return engine_api.Restored(
-        record,
+        engine_record,
         _adopt_generation(ledger, stored_guard),
         ledger.blocks.certificate,
         ledger.height,
@@ -116,7 +119,10 @@ def _find_ledger_conflict(
         generation = find_ledger_generation(ledger)
         if generation > generation_of(GUARD_RECORD.decode(stored_guard).floor):
             return describe_missed_recovery(generation)
-    if file_guard is not None or (height := find_own_vote(ledger, node_id)) is None:
+    if file_guard is not None:
+        return None
+    height = find_own_vote(ledger, node_id)
+    if height is None:
         return None
     return (
         f"the double-sign guard is blank, but this validator voted for block {height:,}, so it "

@@ -102,7 +102,8 @@ class Replica:
         try:
             if not self._started:
                 self._start(now_ms)
-            if not self._dispatch(event, now_ms) and now_ms < self._quiet_until_ms:
+            state_changed = self._dispatch(event, now_ms)
+            if not state_changed and now_ms < self._quiet_until_ms:
                 return step.to_effects(None, min(self._engine.deadline_ms, self._quiet_until_ms))
             self._run_follow_up(now_ms)
         except InvariantError as error:
@@ -110,12 +111,14 @@ class Replica:
             return Effects(immediate=(Halt(self.halted),), deadline_ms=now_ms)
         if self.ledger.rows.unsaved:
             step.pairs.update(self.ledger.rows.drain())
-        if (submissions := self._batches.submissions).replies:
+        submissions = self._batches.submissions
+        if submissions.replies:
             step.after.extend(submissions.drain())
         token = None
         if step.must_persist:
             step.merge_postponed_writes()
-            token = self._token = self._token + 1
+            self._token += 1
+            token = self._token
             self._store.stage(step.pairs)
             self._after_sync_work[token] = step.durable
             self.stall_times.on_write_started(now_ms)
@@ -126,7 +129,8 @@ class Replica:
     def _start_engine(self, restored: engine_api.Restored, now_ms: int) -> None:
         """Start the consensus engine for the ledger's current epoch."""
         ledger = self.ledger
-        self._members, self._work = ledger.members, (0, 0, 0)
+        self._members = ledger.members
+        self._pending_counts = (0, 0, 0)
         self._has_voted |= self.is_voter
         self.stall_times = StallTimes.from_members(
             self.me, ledger.members.ids, ledger.height, now_ms
@@ -142,13 +146,14 @@ class Replica:
         """Replace the consensus engine once an epoch's last block is final. The new engine starts
         with no signed statements.
         """
-        step, previous = self._step, self._members
+        step = self._step
+        old_members = self._members
         self.checkpoints.signer = self.select_keys(self.ledger.members)
         guard = step.pairs.get(schema.GUARD) or self._store.get(schema.GUARD)
         step.pairs[schema.ENGINE] = None
         self._start_engine(recovery.build_next_epoch_state(self.ledger, self.me, guard), now_ms)
         epoch_change.discard_epoch_state(
-            self.ledger, previous, self.proposal_validator, self.pool, self._batches.forwarding
+            self.ledger, old_members, self.proposal_validator, self.pool, self._batches.forwarding
         )
         step.trace("epoch", epoch=self._members.epoch, votes=self.is_voter)
         for peer in self.peers.members:
@@ -176,12 +181,12 @@ class Replica:
                 return self._on_frame(peer, frame, now_ms)
             case events.Persisted(token):
                 return self._on_persisted(token, now_ms)
-            case events.BodiesChecked(token, verdicts):
+            case events.BodiesChecked(token, results):
                 known_bodies = self._catch_up_checks.pop(token, None)
                 if known_bodies is not None:
-                    self._apply_fetched_blocks(known_bodies, verdicts, now_ms)
+                    self._apply_fetched_blocks(known_bodies, results, now_ms)
                 else:
-                    self.intake.on_checked(token, verdicts, now_ms, self._step)
+                    self.intake.on_checked(token, results, now_ms, self._step)
             case events.Submit():
                 self._on_submit((event,), now_ms)
             case events.SubmitMany(submits):
@@ -191,8 +196,8 @@ class Replica:
                 self.reads.remove_reader(token)
             case events.ReadAtQuorum(token):
                 self.reads.register_read(token)
-            case events.PruneRows(pairs, read_at):
-                self.ledger.prune_rows(pairs, read_at)
+            case events.PruneRows(deletions, read_height):
+                self.ledger.prune_rows(deletions, read_height)
             case events.HandOver(to):
                 self._drive_engine(engine_api.HandOver(to), now_ms)
             case events.ClockSet(ahead_ms):
@@ -215,7 +220,8 @@ class Replica:
         """Run the follow-up work for an event: retry validations, forward transactions, serve
         readers and request missing data.
         """
-        batches, validator = self._batches, self.proposal_validator
+        batches = self._batches
+        validator = self.proposal_validator
         if batches.arrived:
             validator.on_bodies_arrived(batches.arrived)
             batches.arrived.clear()
@@ -224,9 +230,10 @@ class Replica:
         target = self.catch_up.target
         if target is not None and self.catch_up.is_behind and target.link in self.ledger.layers:
             self._retry_validation(now_ms)  # the leader has sent the block we were about to fetch
-        while (work := self.intake.upgrades.get_pending_counts(self._engine)) != self._work:
-            self._work = work
-            self._drive_engine(engine_api.WorkWaiting(*work), now_ms)
+        upgrades = self.intake.upgrades
+        while (counts := upgrades.get_pending_counts(self._engine)) != self._pending_counts:
+            self._pending_counts = counts
+            self._drive_engine(engine_api.WorkWaiting(*counts), now_ms)
         if batches.forwarding.outgoing:
             batches.flush(now_ms, self._step)
         if self.reads.has_waiting_readers:
@@ -234,8 +241,10 @@ class Replica:
         if not self.is_voter and not self.catch_up.needs_request:
             self.catch_up.schedule_poll(now_ms + epoch_change.NON_VOTER_POLL_MS)
         if validator.has_missing_data or self.catch_up.needs_request:
-            is_in_transit, step = self.intake.members.is_being_checked, self._step
-            request_missing_data(validator, self.catch_up, is_in_transit, now_ms, self.peers, step)
+            is_in_transit = self.intake.members.is_being_checked
+            request_missing_data(
+                validator, self.catch_up, is_in_transit, now_ms, self.peers, self._step
+            )
 
     def _on_submit(self, submits: tuple[events.Submit, ...], now_ms: int) -> None:
         if self.is_voter:
@@ -258,14 +267,12 @@ class Replica:
             self._next_resend_ms = now_ms + RESEND_MS
             leader = self._engine.status().leader
             if leader in self.peers.up:
-                members, arrived_before = self.intake.members, self._arrived
-                up_to = members.resend_oldest(leader, arrived_before, RESEND_COUNT, self._step)
-                self.censorship_detector.record_resend(up_to)
-            if (
-                censorship_event := self.intake.upgrades.detect_censorship(
-                    self._engine, self.peers.up
+                last_resent = self.intake.members.resend_oldest(
+                    leader, self._arrived, RESEND_COUNT, self._step
                 )
-            ) is not None:
+                self.censorship_detector.record_resend(last_resent)
+            censorship_event = self.intake.upgrades.detect_censorship(self._engine, self.peers.up)
+            if censorship_event is not None:
                 self._drive_engine(censorship_event, now_ms)
             self._arrived = self.pool.arrived
             self._batches.submissions.sweep()
@@ -355,15 +362,16 @@ class Replica:
     def _apply_fetched_blocks(
         self,
         known_bodies: list[events.CheckedBody | None],
-        new_verdicts: tuple[events.BodyVerdict, ...],
+        new_results: tuple[events.BodyVerdict, ...],
         now_ms: int,
     ) -> None:
-        remaining = iter(new_verdicts)
-        verdicts = [body if body is not None else next(remaining) for body in known_bodies]
-        applied = self.catch_up.on_checked(tuple(verdicts))
-        self._on_blocks_final(applied, now_ms, voted=False)
+        """Apply fetched blocks. Each new check result fills one gap in `known_bodies`."""
+        result_iter = iter(new_results)
+        results = [body if body is not None else next(result_iter) for body in known_bodies]
+        applied_blocks = self.catch_up.on_checked(tuple(results))
+        self._on_blocks_final(applied_blocks, now_ms, voted=False)
         certificate = self.ledger.blocks.certificate
-        if applied and certificate is not None:
+        if applied_blocks and certificate is not None:
             if not self.is_voter:
                 self.catch_up.schedule_poll(now_ms)  # there may be more blocks
             self._drive_engine(engine_api.CaughtUp(certificate), now_ms)
@@ -374,7 +382,8 @@ class Replica:
         """Deliver an event to the consensus engine and perform the resulting effects. Return False
         if there were none.
         """
-        queue, had_effects = [event], False
+        queue = [event]
+        had_effects = False
         for queued_event in queue:  # responses are appended during iteration
             for effect in self._engine.handle(queued_event, now_ms):
                 had_effects = True
@@ -386,6 +395,7 @@ class Replica:
         return had_effects
 
     def _perform_effect(self, effect: engine_api.Effect, now_ms: int) -> engine_api.Event | None:
+        """Perform one of the engine's effects, and return the event that answers it, if any."""
         step = self._step
         match effect:
             case engine_api.Trace(name, facts):
@@ -461,13 +471,15 @@ class Replica:
         return engine_api.CaughtUp(target)
 
     def _apply_final_block(
-        self, link: Link, certificate: Certificate, now_ms: int
+        self, block_hash: Link, certificate: Certificate, now_ms: int
     ) -> engine_api.Event | None:
         """Apply a block that votes have finalized. Return a censorship event for the engine if the
         leader has skipped pending payments too often.
         """
-        served = self.censorship_detector.latest_arrivals_by_bank(self.ledger.layers[link].bodies)
-        self._on_blocks_final([self.ledger.apply(link, certificate)], now_ms, voted=True)
+        served = self.censorship_detector.latest_arrivals_by_bank(
+            self.ledger.layers[block_hash].bodies
+        )
+        self._on_blocks_final([self.ledger.apply(block_hash, certificate)], now_ms, voted=True)
         return (
             None
             if served is None

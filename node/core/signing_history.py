@@ -61,8 +61,8 @@ def _find_admission_epoch(ledger: Ledger, node_id: NodeId) -> int:
     if entry is None:
         return epoch + 1
     while epoch > 0:
-        earlier = ledger.get_epoch_step(epoch - 1).members if epoch > 1 else ledger.genesis
-        if not any(is_same_validator(member, entry) for member in earlier.members):
+        previous_set = ledger.get_epoch_step(epoch - 1).members if epoch > 1 else ledger.genesis
+        if not any(is_same_validator(member, entry) for member in previous_set.members):
             break
         epoch -= 1
     return epoch

@@ -16,7 +16,7 @@ from tallystick.node.core.sync.catch_up import CatchUp
 
 
 def refine_stall(
-    waiting: WaitStatus,
+    status: WaitStatus,
     stall_times: StallTimes,
     validator: ProposalValidator | None,
     catch_up: CatchUp,
@@ -28,37 +28,35 @@ def refine_stall(
     `peers` contains the connected validators. `validator` is None for an observer.
     """
     if halted is not None:
-        return replace(waiting, phase=Phase.PEOPLE, awaited=(), needed=0, unblocks=_READ_DIAGNOSIS)
+        return replace(status, phase=Phase.PEOPLE, awaited=(), needed=0, unblocks=_READ_DIAGNOSIS)
     target = catch_up.target
     if peers and catch_up.pruned_responses >= len(peers):  # every peer has been asked
-        return replace(waiting, phase=Phase.PEOPLE, awaited=(), needed=0, unblocks=_BLOCKS_PRUNED)
+        return replace(status, phase=Phase.PEOPLE, awaited=(), needed=0, unblocks=_BLOCKS_PRUNED)
     if target is not None and catch_up.is_behind:
         awaited_peers = tuple(sorted(catch_up.awaited_peers & set(peers))) or tuple(peers)
-        description = (
-            f"final blocks up to height {target.height} from "
-            f"{format_members(awaited_peers) if awaited_peers else 'any member'}"
-        )
+        sources = format_members(awaited_peers) if awaited_peers else "any member"
+        description = f"final blocks up to height {target.height} from {sources}"
         return replace(
-            waiting,
+            status,
             phase=Phase.CATCH_UP,
             awaited=awaited_peers,
             needed=min(1, len(awaited_peers)),
             since_ms=stall_times.behind_since_ms,
             unblocks=description,
         )
-    if waiting.phase is Phase.JUDGEMENT and validator is not None:
-        return _describe_validation_stall(waiting, validator, peers)
-    if stall_times.disk_since_ms is not None and stall_times.me in waiting.awaited:
+    if status.phase is Phase.JUDGEMENT and validator is not None:
+        return _describe_validation_stall(status, validator, peers)
+    if stall_times.disk_since_ms is not None and stall_times.me in status.awaited:
         return replace(
-            waiting,
+            status,
             phase=Phase.DISK,
             awaited=(stall_times.me,),
             needed=1,
-            since_ms=max(waiting.since_ms, stall_times.disk_since_ms),
+            since_ms=max(status.since_ms, stall_times.disk_since_ms),
             unblocks="this node's disk: pending writes must be synced before the node can send its "
             "messages",
         )
-    return waiting
+    return status
 
 
 _BLOCKS_PRUNED = (
@@ -73,34 +71,34 @@ _READ_DIAGNOSIS = "operator action: the node has halted; read its diagnosis befo
 
 
 def _describe_validation_stall(
-    waiting: WaitStatus, validator: ProposalValidator, peers: list[NodeId]
+    status: WaitStatus, validator: ProposalValidator, peers: list[NodeId]
 ) -> WaitStatus:
     """Return the reason why the leader's block has not been validated yet."""
     last_peer = validator.last_requested_peer(peers)
     awaited = () if last_peer is None else (last_peer,)
-    request_note = (
-        ""
-        if last_peer is None
-        else f"; last requested from member {last_peer}, and the next member will be tried"
-    )
+    request_note = ""
+    if last_peer is not None:
+        request_note = (
+            f"; last requested from member {last_peer}, and the next member will be tried"
+        )
     if validator.missing_blocks:
         description = f"the contents of {len(validator.missing_blocks)} blocks{request_note}"
         return replace(
-            waiting, phase=Phase.BLOCKS, awaited=awaited, needed=len(awaited), unblocks=description
+            status, phase=Phase.BLOCKS, awaited=awaited, needed=len(awaited), unblocks=description
         )
     if validator.missing_bodies:
         description = (
             f"{len(validator.missing_bodies)} transactions of the proposed block{request_note}"
         )
         return replace(
-            waiting, phase=Phase.BODIES, awaited=awaited, needed=len(awaited), unblocks=description
+            status, phase=Phase.BODIES, awaited=awaited, needed=len(awaited), unblocks=description
         )
     wake_ms = validator.wake_ms
     if wake_ms is not None:
-        until = format_timestamp(validator.clock.to_wall_ms(wake_ms))
+        wake_time = format_timestamp(validator.clock.to_wall_ms(wake_ms))
         description = (
-            f"this node's clock to reach {until}, when the proposed block's timestamp becomes "
+            f"this node's clock to reach {wake_time}, when the proposed block's timestamp becomes "
             "acceptable"
         )
-        return replace(waiting, phase=Phase.CLOCK, unblocks=description)
-    return waiting
+        return replace(status, phase=Phase.CLOCK, unblocks=description)
+    return status

@@ -42,12 +42,16 @@ def build_node_status(
     """Return a validator's status. Times are converted from the monotonic clock to wall-clock
     time.
     """
-    waiting = refine_stall(engine.waiting, stall_times, validator, catch_up, peers.members, halted)
+    wait_status = refine_stall(
+        engine.waiting, stall_times, validator, catch_up, peers.members, halted
+    )
     if stall_times.me not in ledger.members and (has_voted or was_removed(ledger, stall_times.me)):
-        waiting = replace(
-            waiting, phase=Phase.PEOPLE, awaited=(), needed=0, unblocks=REMOVED_FROM_VALIDATORS
+        wait_status = replace(
+            wait_status, phase=Phase.PEOPLE, awaited=(), needed=0, unblocks=REMOVED_FROM_VALIDATORS
         )
-    disconnected = stall_times.down_since_ms.items()
+    peers_down = sorted(
+        (peer, clock.to_wall_ms(since_ms)) for peer, since_ms in stall_times.down_since_ms.items()
+    )
     return NodeStatus(
         node=stall_times.me,
         engine=ledger.genesis.engine,
@@ -61,12 +65,10 @@ def build_node_status(
         pool_size=pool_size,
         peers_up=tuple(sorted(peers.up)),
         in_flight=engine.in_flight,
-        waiting=replace(waiting, since_ms=clock.to_wall_ms(waiting.since_ms)),
+        waiting=replace(wait_status, since_ms=clock.to_wall_ms(wait_status.since_ms)),
         alarm=engine.alarm,
         halted=halted,
-        peers_down=tuple(
-            sorted((peer, clock.to_wall_ms(since_ms)) for peer, since_ms in disconnected)
-        ),
+        peers_down=tuple(peers_down),
         catch_up_to=catch_up.target.height if catch_up.target and catch_up.is_behind else None,
         final_since_start=ledger.height > stall_times.began_at_height,
         first=ledger.first,

@@ -90,8 +90,9 @@ def build_block_record(
     A block without separately stored AML findings uses the format that earlier releases can also
     read.
     """
-    parts = header, result, certificate, bodies, tuple(outcomes)
-    return BlockRecord2(*parts, tuple(findings)) if any(findings) else BlockRecord(*parts)
+    if any(findings):
+        return BlockRecord2(header, result, certificate, bodies, tuple(outcomes), tuple(findings))
+    return BlockRecord(header, result, certificate, bodies, tuple(outcomes))
 
 
 def attach_ended_payments(record: BlockRecord, ended: Sequence[bytes]) -> BlockRecord:

@@ -151,35 +151,40 @@ class CertifiedState:
             require_present(self.record(MEMBERS_KEY), "the ledger has no validator set record")
         )
         for key, value in self._rows.store.scan(schema.REJECTED):
-            valid_until_ms = schema.unpack_position(value, 0)[2]
+            _, _, valid_until_ms = schema.unpack_position(value, 0)
             if valid_until_ms >= time_ms:
-                self._rejected_deadlines[key[1:]] = valid_until_ms
+                body_id = key[1:]  # without the table prefix
+                self._rejected_deadlines[body_id] = valid_until_ms
         self.windows.drop_closed_windows()
 
     def apply(self, layer: Layer) -> None:
         """Apply the changes of a block that has become final. Its rows are written with the next
         write batch.
         """
-        changes, writes = layer.changes, self._rows.unsaved
-        height, time_ms, taken = layer.header.height, layer.header.time_ms, changes.taken
+        changes = layer.changes
+        writes = self._rows.unsaved
+        height = layer.header.height
+        time_ms = layer.header.time_ms
+        used_ids = changes.taken
         self.map.commit(layer.state)
         writes.update(layer.rows)
-        table, pack_position = schema.TAKEN, schema.pack_position
+        used_ids_table = schema.TAKEN
+        pack_position = schema.pack_position
         writes.update(
             {
-                table + body.key: body.digest + pack_position(height, index, time_ms)
+                used_ids_table + body.key: body.digest + pack_position(height, index, time_ms)
                 for index, body in enumerate(layer.bodies)
-                if taken.get(body.key) == body.digest
+                if used_ids.get(body.key) == body.digest
             }
         )
         self._record_rejections_without_id(layer)
-        self.ids.unwatch(taken)
+        self.ids.unwatch(used_ids)
         self.accounts.update(changes.accounts)
         self.records.update(changes.records)
         if ChangePolicy in {type(body.transaction) for body in layer.bodies}:
             self.records.detect_attested_limits(changes.records.items())
-        for index, ended in enumerate(changes.ended, start=len(layer.bodies)):
-            writes[schema.ENDED + ended.digest] = pack_position(height, index, time_ms)
+        for index, ended_payment in enumerate(changes.ended, start=len(layer.bodies)):
+            writes[schema.ENDED + ended_payment.digest] = pack_position(height, index, time_ms)
         for netting_pass in changes.passes:
             self.netting_totals[netting_pass.asset, "passes"] += 1
             self.netting_totals[netting_pass.asset, "steps"] += netting_pass.steps
@@ -192,13 +197,12 @@ class CertifiedState:
         self.windows.preload_next_window()
 
     def _record_rejections_without_id(self, layer: Layer) -> None:
-        rejected = layer.changes.rejected_without_id
-        indexes = (
-            {body.body_id: position for position, body in enumerate(layer.bodies)}
-            if rejected
-            else {}
-        )
-        for body_id in rejected:
+        """Store the block's rejections that used no id, and periodically forget expired ones."""
+        rejected_ids = layer.changes.rejected_without_id
+        indexes: dict[BodyId, int] = {}
+        if rejected_ids:
+            indexes = {body.body_id: position for position, body in enumerate(layer.bodies)}
+        for body_id in rejected_ids:
             index = indexes[BodyId(body_id)]
             valid_until_ms = layer.bodies[index].transaction.valid_until_ms
             self._rejected_deadlines[body_id] = valid_until_ms
@@ -220,20 +224,17 @@ def build_rows_and_leaves(
     of None marks a deletion.
     """
     rows: Pairs = {}
-    accounts: list[tuple[bytes, AccountRow]] = []
-    for account_id, content in changes.accounts.items():
-        row = AccountRow(height, content.seed, content.encode())
+    account_rows: list[tuple[bytes, AccountRow]] = []
+    for account_id, account in changes.accounts.items():
+        row = AccountRow(height, account.seed, account.encode())
         rows[schema.ACCOUNT + account_id] = _encode(row)
-        accounts.append((account_id, row))
-    leaves: dict[bytes, bytes | None] = {**compute_account_leaves(accounts)}
+        account_rows.append((account_id, row))
+    leaves: dict[bytes, bytes | None] = {**compute_account_leaves(account_rows)}
     for key, value in changes.records.items():
         rows[schema.RECORD + key] = value
         leaves[sha256(key).digest()] = None if value is None else leaf_hash(key, value, ZERO)
     for start_ms, entries in changes.consumed.items():
-        open_window = OPEN_WINDOW.decode(
-            require_present(
-                changes.records[window_key(start_ms)], "the expiry window has no record"
-            )
-        )
+        record = changes.records[window_key(start_ms)]
+        open_window = OPEN_WINDOW.decode(require_present(record, "the expiry window has no record"))
         rows[schema.consumed_row_key(start_ms, open_window.blocks - 1)] = entries
     return rows, leaves

@@ -69,29 +69,30 @@ class FinalBlocks:
         `final_row` is the value of the `schema.FINAL` row, which identifies that block. Raises
         `OperationalError` if the stored block hashes do not lead to that block.
         """
-        self.height, self.link = Height(int.from_bytes(final_row[:8], "big")), Link(final_row[8:40])
+        self.height = Height(int.from_bytes(final_row[:8], "big"))
+        self.link = Link(final_row[8:40])
         record = self.get(self.height)
         if self.height and record is None:
             raise OperationalError(f"block {self.height} is missing from the database")
         if record is not None:
-            self.header, self.certificate = record.header, record.certificate
+            self.header = record.header
+            self.certificate = record.certificate
             self.time_ms = record.header.time_ms
         self.history = pruning_boundary.load_history(self._rows.store)
-        if self.history.size != self.height + 1 or (
-            record is not None and compute_link(record.header, record.result) != self.link
-        ):
+        hash_matches = record is None or compute_link(record.header, record.result) == self.link
+        if self.history.size != self.height + 1 or not hash_matches:
             raise OperationalError("the stored block hashes do not match the last final block")
         return record
 
-    def initialize(self, link: Link) -> None:
+    def initialize(self, block_hash: Link) -> None:
         """Initialize a new chain at height 0."""
-        self.link = link
-        self.history.append(tree_leaf(link))
+        self.link = block_hash
+        self.history.append(tree_leaf(block_hash))
 
-    def append(self, link: Link, header: Header, certificate: Certificate) -> None:
+    def append(self, block_hash: Link, header: Header, certificate: Certificate) -> None:
         """Append the next final block."""
-        self.history.append(tree_leaf(link))
-        self.height, self.link, self.header = Height(header.height), link, header
+        self.history.append(tree_leaf(block_hash))
+        self.height, self.link, self.header = Height(header.height), block_hash, header
         self.certificate, self.time_ms = certificate, header.time_ms
 
     def advance_pruning_boundary(self, boundary: PruningBoundary) -> None:

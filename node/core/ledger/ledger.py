@@ -173,25 +173,25 @@ class Ledger:
         """Return the height of the highest executed block, whether or not it is final."""
         return max((layer.header.height for layer in self.layers.values()), default=self.height)
 
-    def has_block(self, link: Link) -> bool:
-        return link == self.link or link in self.layers
+    def has_block(self, block_hash: Link) -> bool:
+        return block_hash == self.link or block_hash in self.layers
 
-    def height_and_time(self, link: Link) -> tuple[int, int]:
+    def height_and_time(self, block_hash: Link) -> tuple[int, int]:
         """Return the height and timestamp of the block with the given hash. It must be the last
         final block or an executed block that is not final yet.
         """
-        if link == self.link:
+        if block_hash == self.link:
             return self.height, self.time_ms
-        header = self.layers[link].header
+        header = self.layers[block_hash].header
         return header.height, header.time_ms
 
-    def next_block_epoch(self, link: Link) -> Epoch:
+    def next_block_epoch(self, block_hash: Link) -> Epoch:
         """Return the epoch of the block that would follow the given block. The given block must be
         the last final block or an executed block that is not final yet.
         """
-        if link == self.link:
+        if block_hash == self.link:
             return self.members.epoch
-        layer = self.layers[link]
+        layer = self.layers[block_hash]
         return Epoch(layer.header.epoch + layer.closes_epoch)
 
     def get_epoch_step(self, epoch: int) -> EpochStep:
@@ -211,8 +211,10 @@ class Ledger:
             next_members.members,
         )
 
-    def layered_state(self, link: Link) -> LayeredState:
-        return LayeredState(self.state, None if link == self.link else self.layers[link])
+    def layered_state(self, block_hash: Link) -> LayeredState:
+        return LayeredState(
+            self.state, None if block_hash == self.link else self.layers[block_hash]
+        )
 
     def history_root_after(self, link: Link) -> bytes:
         """Return the Merkle root of all block hashes up to and including the given block. The next
@@ -222,12 +224,12 @@ class Ledger:
             [tree_leaf(block_hash) for block_hash in self._pending_block_hashes(link)]
         )
 
-    def _pending_block_hashes(self, link: Link) -> list[Link]:
-        links: list[Link] = []
-        while link != self.link:
-            links.append(link)
-            link = Link(self.layers[link].header.parent_link)
-        return links[::-1]
+    def _pending_block_hashes(self, block_hash: Link) -> list[Link]:
+        block_hashes: list[Link] = []
+        while block_hash != self.link:
+            block_hashes.append(block_hash)
+            block_hash = Link(self.layers[block_hash].header.parent_link)
+        return block_hashes[::-1]
 
     def block_fault(
         self, parent: Link, time_ms: int, bodies: Sequence[CheckedBody]
@@ -253,48 +255,56 @@ class Ledger:
         block = self._build_block_input(parent, time_ms, bodies)
         self.state.accounts.prefetch(_collect_parties(bodies))
         changes = execute_block(LayeredState(self.state, parent_layer), block)
-        bodies = bodies[: len(changes.reasons)]
+        executed_count = len(changes.reasons)
+        bodies = bodies[:executed_count]
         rows, leaves = build_rows_and_leaves(changes, block.height)
-        state = self.state.map.create_layer(
-            parent_layer.state if parent_layer is not None else None, leaves
-        )
-        transactions = Tree([body.body_id for body in bodies])
-        outcomes = Tree(leaf_hashes(changes.outcomes))
-        genesis = self.genesis
+        parent_state = None if parent_layer is None else parent_layer.state
+        state = self.state.map.create_layer(parent_state, leaves)
+        transaction_tree = Tree([body.body_id for body in bodies])
+        outcome_tree = Tree(leaf_hashes(changes.outcomes))
         header = Header(
-            VERSION,
-            self.chain,
-            genesis.lane,
-            self.next_block_epoch(parent),
-            block.height,
-            parent,
-            self.history_root_after(parent),
-            time_ms,
-            proposer,
-            transactions.root,
+            version=VERSION,
+            chain=self.chain,
+            lane=self.genesis.lane,
+            epoch=self.next_block_epoch(parent),
+            height=block.height,
+            parent_link=parent,
+            history_root=self.history_root_after(parent),
+            time_ms=time_ms,
+            proposer=proposer,
+            tx_root=transaction_tree.root,
         )
         next_members = changes.next_members
         next_epoch = NO_CHANGE if next_members is None else members_digest(next_members)
-        result = Result(state.root, outcomes.root, next_epoch)
-        link = compute_link(header, result)
-        existing = self.layers.get(link)
-        if existing is not None:
-            return existing  # other layers may be built on it
+        result = Result(state.root, outcome_tree.root, next_epoch)
+        block_hash = compute_link(header, result)
+        existing_layer = self.layers.get(block_hash)
+        if existing_layer is not None:
+            return existing_layer  # other layers may be built on it
         layer = Layer(
-            parent_layer, header, result, link, bodies, changes, rows, state, transactions, outcomes
+            parent_layer,
+            header,
+            result,
+            block_hash,
+            bodies,
+            changes,
+            rows,
+            state,
+            transaction_tree,
+            outcome_tree,
         )
-        self.layers[link] = layer
+        self.layers[block_hash] = layer
         return layer
 
     def _build_block_input(
         self, parent: Link, time_ms: int, bodies: Sequence[CheckedBody]
     ) -> BlockInput:
         genesis = self.genesis
-        height = self.height_and_time(parent)[0] + 1
+        parent_height, _ = self.height_and_time(parent)
         return BlockInput(
             self.chain,
             genesis.lane,
-            height,
+            parent_height + 1,
             time_ms,
             genesis.engine,
             genesis.parameters,
@@ -305,26 +315,27 @@ class Ledger:
 
     # -- Finalization ------------------------------------------------------------------------------
 
-    def apply(self, link: Link, certificate: Certificate) -> Layer:
+    def apply(self, block_hash: Link, certificate: Certificate) -> Layer:
         """Finalize the executed block that directly follows the last final block, and return it.
         Its changes are persisted with the next database write batch.
         """
-        layer = self.layers[link]
-        invariant(layer.parent is None, "a block became final before its parent", link=link)
+        layer = self.layers[block_hash]
+        invariant(layer.parent is None, "a block became final before its parent", link=block_hash)
         invariant(
             layer.header.parent_link == self.link,
             "the final block's parent is not the last final block",
-            link=link,
+            link=block_hash,
         )
         # The block and its certificate are always from the same epoch, because an epoch's last
         # block has no child until it is final.
         epochs = (layer.header.epoch, certificate.epoch)
         invariant(
-            epochs == (self.members.epoch,) * 2,
+            layer.header.epoch == certificate.epoch == self.members.epoch,
             "the final block or its certificate is from a different epoch",
             epochs=epochs,
         )
-        height, writes = layer.header.height, self.rows.unsaved
+        height = layer.header.height
+        writes = self.rows.unsaved
         self.state.apply(layer)
         bodies = tuple([body.raw for body in layer.bodies])
         changes = layer.changes
@@ -332,21 +343,20 @@ class Ledger:
             layer.header, layer.result, certificate, bodies, changes.outcomes, changes.findings
         )
         if changes.ended and self.state.record(CONTROLS_FROM_KEY) is not None:
-            layer.record = attach_ended_payments(
-                layer.record, [payment.raw for payment in changes.ended]
-            )
+            ended_payments = [payment.raw for payment in changes.ended]
+            layer.record = attach_ended_payments(layer.record, ended_payments)
         if changes.incoming:
             layer.record = attach_incoming_findings(layer.record, changes.incoming)
         writes[schema.height_key(schema.BLOCK, height)] = _encode(layer.record)
-        writes[schema.height_key(schema.LINK, height)] = link
-        writes[schema.FINAL] = height.to_bytes(8, "big") + link
-        writes[schema.PENDING + link] = None
-        self.blocks.append(link, layer.header, certificate)
+        writes[schema.height_key(schema.LINK, height)] = block_hash
+        writes[schema.FINAL] = height.to_bytes(8, "big") + block_hash
+        writes[schema.PENDING + block_hash] = None
+        self.blocks.append(block_hash, layer.header, certificate)
         self.layers = find_descendants(layer, self.layers)
         next_members = layer.changes.next_members
         if next_members is not None:
             invariant(
-                certificate.link == link,
+                certificate.link == block_hash,
                 "the last block of an epoch was finalized without its own certificate",
             )
             step = EpochStep(layer.header, layer.result, certificate, next_members)

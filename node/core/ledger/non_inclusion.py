@@ -73,10 +73,10 @@ class AbsenceProver:
         `Refused(ALREADY_ORDERED)`, with the body id, if the window contains the digest.
         """
         ledger = self._ledger
-        stored = require_present(
+        mark_record = require_present(
             ledger.state.record(WINDOWS_KEY), "the expiry windows' marker record is missing"
         )
-        mark = WINDOWS_MARK.decode(stored)
+        mark = WINDOWS_MARK.decode(mark_record)
         start_ms = window_start(valid_until_ms, ledger.genesis.parameters.window_ms)
         if start_ms >= mark.oldest_ms:
             raise Refused(
@@ -91,31 +91,43 @@ class AbsenceProver:
         window_proof = ledger.state.map.prove(sha256(key).digest())
         record = ledger.state.record(key)
         if record is None:
-            proof = AbsenceProof(mark, mark_proof, None, window_proof, None, None, block)
+            proof = AbsenceProof(
+                mark,
+                mark_proof,
+                window=None,
+                window_proof=window_proof,
+                before=None,
+                after=None,
+                block=block,
+            )
             return lambda: proof
         window = CLOSED_WINDOW.decode(record)
         search_key = lowest_authorized_entry(account, id_, digest)
-        cached = self._cached_window
-        cached_window = cached[1] if cached is not None and cached[0] == start_ms else None
+        cached_window = self._get_cached_window(start_ms)
         rows = [] if cached_window is not None else self._read_window_rows(start_ms, window.count)
 
         def build_proof() -> AbsenceProof:
-            sorted_window = (
-                cached_window
-                if cached_window is not None
-                else self._build_sorted_window(start_ms, window, rows)
-            )
+            sorted_window = cached_window
+            if sorted_window is None:
+                sorted_window = self._build_sorted_window(start_ms, window, rows)
             before, after = _find_neighbours(sorted_window, search_key)
             return AbsenceProof(mark, mark_proof, window, window_proof, before, after, block)
 
         return build_proof
 
-    def _read_window_rows(self, start_ms: int, count: int) -> list[bytes]:
+    def _get_cached_window(self, start_ms: int) -> _SortedWindow | None:
+        cache_entry = self._cached_window
+        if cache_entry is None:
+            return None
+        cached_start_ms, window = cache_entry
+        return window if cached_start_ms == start_ms else None
+
+    def _read_window_rows(self, start_ms: int, entries_left: int) -> list[bytes]:
         """Return the database rows that list the ordered transactions whose deadlines fall in one
         time window.
         """
         rows: list[bytes] = []
-        while count > 0:
+        while entries_left > 0:
             row = self._ledger.rows.get(schema.consumed_row_key(start_ms, len(rows)))
             if row is None and (start_ms, len(rows)) < first_stored_window_row(self._ledger.store):
                 raise Refused(
@@ -123,12 +135,11 @@ class AbsenceProver:
                     "This node has pruned the records that it needs to prove whether a "
                     "payment with this deadline was ordered. Try another node.",
                 )
-            rows.append(
-                require_present(
-                    row, "a row of a closed expiry window is missing", start_ms=start_ms
-                )
+            row = require_present(
+                row, "a row of a closed expiry window is missing", start_ms=start_ms
             )
-            count -= len(rows[-1]) // ENTRY_BYTES
+            rows.append(row)
+            entries_left -= len(row) // ENTRY_BYTES
         return rows
 
     def _build_sorted_window(
@@ -154,18 +165,19 @@ class AbsenceProver:
 def _find_neighbours(
     window: _SortedWindow, search_key: bytes
 ) -> tuple[Neighbour | None, Neighbour | None]:
+    """Return the entries on both sides of `search_key`, or raise `Refused` if it was ordered."""
     entries = window.entries
-    index = bisect_left(window.entries, search_key)
+    index = bisect_left(entries, search_key)
     if (
         index < len(entries)
         and entries[index][:ENTRY_PREFIX_BYTES] == search_key[:ENTRY_PREFIX_BYTES]
     ):
         body_id = entries[index][-32:]
         raise Refused(RejectReason.ALREADY_ORDERED, body_id=body_id)
-    before = (
-        Neighbour(index - 1, entries[index - 1], window.tree.path(index - 1)) if index else None
-    )
-    after = (
-        Neighbour(index, entries[index], window.tree.path(index)) if index < len(entries) else None
-    )
+    before = None
+    if index > 0:
+        before = Neighbour(index - 1, entries[index - 1], window.tree.path(index - 1))
+    after = None
+    if index < len(entries):
+        after = Neighbour(index, entries[index], window.tree.path(index))
     return before, after

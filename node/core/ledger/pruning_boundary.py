@@ -85,15 +85,16 @@ def load_history(store: Store) -> Log:
     block. Raises `OperationalError` if a hash is missing.
     """
     boundary = load_boundary(store)
-    history = Log() if boundary is None else Log((), boundary.first, boundary.peaks)
-    for key, link in store.scan(schema.LINK):
-        if schema.height_from_key(key) < history.begin:
+    history = Log() if boundary is None else Log(begin=boundary.first, peaks=boundary.peaks)
+    for key, block_hash in store.scan(schema.LINK):
+        height = schema.height_from_key(key)
+        if height < history.begin:
             continue  # the genesis hash is always kept
-        if schema.height_from_key(key) != history.size:
+        if height != history.size:
             raise OperationalError(
                 f"the block hash for height {history.size} is missing from the database"
             )
-        history.append(leaf_hash(link))
+        history.append(leaf_hash(block_hash))
     return history
 
 
@@ -131,7 +132,10 @@ def exclude_reused_ids(
     """
 
     def is_reused(key: bytes) -> bool:
-        stored = get_row(key) if key[:1] == schema.TAKEN else None
-        return stored is not None and schema.unpack_position(stored, 32)[0] > read_height
+        row = get_row(key) if key[:1] == schema.TAKEN else None
+        if row is None:
+            return False
+        used_height, _, _ = schema.unpack_position(row, 32)  # the position follows the digest
+        return used_height > read_height
 
     return {key: value for key, value in deletions.items() if not is_reused(key)}

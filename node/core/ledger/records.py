@@ -46,14 +46,14 @@ LOOKUPS_CACHED_MAX: Final = 256
 them for records that do not exist.
 """
 
-_FILTERED: Final = CONTROLS, PENDING
-_COUNTED: Final = CONTROLS, CUSTOMER, SIGNING_LIMITS_KEY
+_FILTERED_PREFIXES: Final = CONTROLS, PENDING
+_COUNTED_PREFIXES: Final = CONTROLS, CUSTOMER, SIGNING_LIMITS_KEY
 _PER_ITEM: Final = WAITING, ATTESTED, PENDING, APPROVAL, APPROVAL_SEEDS, PAUSE, DEAL, FORMER_KEYS
-_UNCACHED: Final = *_PER_ITEM, DUE, TIER_KEY, RETIRED_TLS_KEY, RETIRED_VOTE_KEY
+_UNCACHED_PREFIXES: Final = *_PER_ITEM, DUE, TIER_KEY, RETIRED_TLS_KEY, RETIRED_VOTE_KEY
 """Key prefixes of records that are not cached, because they can be numerous and each is read only a
 few times.
 """
-_NOT_REPEATED: Final = *_COUNTED, *_PER_ITEM
+_UNSHARED_PREFIXES: Final = *_COUNTED_PREFIXES, *_PER_ITEM
 """Key prefixes of records that belong to one account or payment."""
 _WITH_LIMIT_ROWS: Final = CONTROLS, NETWORK_LIMITS, BANK_LIMITS
 
@@ -84,7 +84,7 @@ class Records:
         self._lookups: dict[bytes, bytes | None] = {}
         """Results of recent lookups that no block has changed since. None means no record."""
         self._filter = KeyFilter()
-        """The keys of all records under `_FILTERED`."""
+        """The keys of all records under `_FILTERED_PREFIXES`."""
         self.may_need_assessments = False
         """Whether any limit row has needed an attestation since startup."""
 
@@ -93,14 +93,13 @@ class Records:
         value = self._recent.get(key) or self.cached.get(key)
         if value is not None:
             return value
-        if key.startswith(_FILTERED) and not self._filter.may_contain(key):
+        if key.startswith(_FILTERED_PREFIXES) and not self._filter.may_contain(key):
             return None
         if key in self._lookups:
             return self._lookups[key]
-        value = (
-            self._get_row(schema.RECORD + key) if self._map.contains(sha256(key).digest()) else None
-        )
-        if not key.startswith(_NOT_REPEATED):
+        if self._map.contains(sha256(key).digest()):
+            value = self._get_row(schema.RECORD + key)
+        if not key.startswith(_UNSHARED_PREFIXES):
             if len(self._lookups) >= LOOKUPS_CACHED_MAX:
                 self._lookups.clear()
             self._lookups[key] = value
@@ -108,30 +107,31 @@ class Records:
 
     def index_loaded_record(self, key: bytes, value: bytes) -> None:
         """Index a record that was found in the database at startup."""
-        if key.startswith(_FILTERED):
+        if key.startswith(_FILTERED_PREFIXES):
             self._filter.add(key)
         self.detect_attested_limits(((key, value),))
 
     def update(self, changes: Mapping[bytes, bytes | None]) -> None:
         """Apply a final block's changes to the caches. None means that a record was deleted."""
-        recent = self._recent
+        recent_records = self._recent
         for key, value in changes.items():
             self._lookups.pop(key, None)
-            if (previous := recent.pop(key, None)) is not None:
-                self._recent_bytes -= ENTRY_BYTES + len(previous)
-            elif key.startswith(_FILTERED):
+            if (old_value := recent_records.pop(key, None)) is not None:
+                self._recent_bytes -= ENTRY_BYTES + len(old_value)
+            elif key.startswith(_FILTERED_PREFIXES):
                 self._filter.add(key)
-            if key.startswith(_COUNTED):
+            if key.startswith(_COUNTED_PREFIXES):
                 if value is not None and len(value) <= RECORD_BYTES_MAX:
-                    recent[key] = value
+                    recent_records[key] = value
                     self._recent_bytes += ENTRY_BYTES + len(value)
             elif value is None:
                 self.cached.pop(key, None)
-            elif not key.startswith(_UNCACHED):
+            elif not key.startswith(_UNCACHED_PREFIXES):
                 self.cached[key] = value
         if self._recent_bytes > RECENT_BYTES_MAX:
-            for key in list(recent):
-                self._recent_bytes -= ENTRY_BYTES + len(recent.pop(key))
+            # Evict the oldest records until an eighth of the cache is free.
+            for key in list(recent_records):
+                self._recent_bytes -= ENTRY_BYTES + len(recent_records.pop(key))
                 if self._recent_bytes <= RECENT_BYTES_MAX * 7 // 8:
                     break
 

@@ -34,14 +34,14 @@ def iter_state_leaves(
     `decode_account` is called with each account's id and stored row, and returns the decoded row.
     `on_record` is called with the key and value of every other state entry.
     """
-    rows = (
-        (key[1:], decode_account(key[1:], stored)) for key, stored in store.scan(schema.ACCOUNT)
-    )
+    # The first byte of a database key is its table's prefix.
+    rows = ((key[1:], decode_account(key[1:], row)) for key, row in store.scan(schema.ACCOUNT))
     while batch := list(islice(rows, ACCOUNTS_PER_BATCH)):
         yield from compute_account_leaves(batch).items()
     for key, value in store.scan(schema.RECORD):
-        on_record(key[1:], value)
-        yield sha256(key[1:]).digest(), leaf_hash(key[1:], value)
+        record_key = key[1:]
+        on_record(record_key, value)
+        yield sha256(record_key).digest(), leaf_hash(record_key, value)
 
 
 def check_network(store: Store, genesis: Genesis) -> None:
@@ -54,16 +54,17 @@ def check_network(store: Store, genesis: Genesis) -> None:
     chain = chain_of(genesis_hash(genesis))
     try:
         final_row = store.get(schema.FINAL) or b""
-        stored = store.get(schema.height_key(schema.BLOCK, int.from_bytes(final_row[:8], "big")))
-        stored_chain = chain if stored is None else BLOCK_RECORD.decode(stored).header.chain
-        record = store.get(schema.RECORD + LEVEL_KEY)
-        level = 1 if record is None else LEVEL.decode(record).level
+        final_height = int.from_bytes(final_row[:8], "big")
+        block_row = store.get(schema.height_key(schema.BLOCK, final_height))
+        stored_chain = chain if block_row is None else BLOCK_RECORD.decode(block_row).header.chain
+        level_record = store.get(schema.RECORD + LEVEL_KEY)
+        level = 1 if level_record is None else LEVEL.decode(level_record).level
     except (OperationalError, Refused, ValueError):
         return
     if stored_chain != chain:
         raise OperationalError(
-            f"this ledger belongs to a different network (chain {stored_chain}) than the genesis file "
-            f"(chain {chain}). Use the genesis file that the ledger was created with; the "
+            f"this ledger belongs to a different network (chain {stored_chain}) than the genesis "
+            f"file (chain {chain}). Use the genesis file that the ledger was created with; the "
             "ledger is not damaged"
         )
     if level > NEWEST:

@@ -21,12 +21,12 @@ class UsedIds:
     """
 
     __slots__ = (
-        "_absent",
         "_find_missing",
         "_get_highest_height",
         "_get_row",
         "_reserved_ms",
         "_reused_up_to",
+        "_unused_keys",
         "started_ms",
     )
 
@@ -51,7 +51,7 @@ class UsedIds:
         """Block time when this process started. The process has executed all later blocks
         itself.
         """
-        self._absent: set[bytes] = set()
+        self._unused_keys: set[bytes] = set()
         """Keys of pending transactions that are known to be unused."""
         self._reused_up_to = 0
         """No executed block above this height has reused an id."""
@@ -62,30 +62,31 @@ class UsedIds:
 
         A use in a block older than `since_ms` is ignored.
         """
-        if key in self._absent:
+        if key in self._unused_keys:
             return None
-        stored = self._get_row(schema.TAKEN + key)
-        if stored is None:
+        row = self._get_row(schema.TAKEN + key)
+        if row is None:
             return None
-        if schema.unpack_position(stored, 32)[2] < since_ms:
+        _, _, used_at_ms = schema.unpack_position(row, 32)  # the position follows the digest
+        if used_at_ms < since_ms:
             # The block being executed builds on one of the layers, which may be far above the last
             # final block.
             self._reused_up_to = 1 + self._get_highest_height()
             return None
-        return stored[:32]
+        return row[:32]
 
     def find_used_ids(self, keys: AbstractSet[bytes], since_ms: int = 0) -> dict[bytes, bytes]:
         """Look up several idempotency keys, and map each used key to the digest of the transaction
         that used it.
         """
-        keys_by_row = {schema.TAKEN + key: key for key in keys - self._absent}
+        keys_by_row = {schema.TAKEN + key: key for key in keys - self._unused_keys}
         if not keys_by_row:
             return {}
-        absent = self._find_missing(keys_by_row.keys())
+        missing_row_keys = self._find_missing(keys_by_row.keys())
         digests = {
             key: self.find_digest(key, since_ms)
-            for row, key in keys_by_row.items()
-            if row not in absent
+            for row_key, key in keys_by_row.items()
+            if row_key not in missing_row_keys
         }
         return {key: digest for key, digest in digests.items() if digest is not None}
 
@@ -96,14 +97,14 @@ class UsedIds:
         The unused keys are cached until `unwatch` is called.
         """
         digests = self.find_used_ids(keys)
-        self._absent |= keys - digests.keys()
+        self._unused_keys |= keys - digests.keys()
         return digests
 
     def unwatch(self, keys: Iterable[bytes]) -> None:
         """Stop caching these idempotency keys as unused, because their transactions have left the
         mempool or have just become final.
         """
-        self._absent.difference_update(keys)
+        self._unused_keys.difference_update(keys)
 
     def may_be_reused(self, time_ms: int) -> bool:
         """Return whether an idempotency key that was used at the given time may since have expired

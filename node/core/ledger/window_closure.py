@@ -89,15 +89,15 @@ class WindowEntries:
                 pending_buckets.setdefault(entry[0], []).append(entry)
         entries: list[bytes] = []
         offset = 0
-        for number, bucket in enumerate(self._buckets):
-            pending_entries = pending_buckets.get(number)
+        for first_byte, bucket in enumerate(self._buckets):
+            pending_entries = pending_buckets.get(first_byte)
             size = len(bucket) + (len(pending_entries) if pending_entries else 0)
             if offset + size > begin:
-                if number in self._unsorted:
+                if first_byte in self._unsorted:
                     bucket.sort()
-                    self._unsorted.remove(number)
-                merged = sorted(bucket + pending_entries) if pending_entries else bucket
-                entries += merged[max(0, begin - offset) : end - offset]
+                    self._unsorted.remove(first_byte)
+                merged_bucket = sorted(bucket + pending_entries) if pending_entries else bucket
+                entries += merged_bucket[max(0, begin - offset) : end - offset]
             offset += size
             if offset >= end:
                 break
@@ -123,10 +123,10 @@ class Windows:
         Call this whenever the state record that identifies the oldest open window changes in a
         final block.
         """
-        stored = require_present(
+        mark_record = require_present(
             self._record(WINDOWS_KEY), "the expiry windows' marker record is missing"
         )
-        self.oldest_ms = WINDOWS_MARK.decode(stored).oldest_ms
+        self.oldest_ms = WINDOWS_MARK.decode(mark_record).oldest_ms
         self._entries = {
             start_ms: entries
             for start_ms, entries in self._entries.items()
@@ -155,17 +155,20 @@ class Windows:
         non-final blocks, oldest first. The entries are verified against `open_window`, the window's
         record, which commits to all of its rows.
         """
-        entries = self._load_entries(start_ms, None)
-        running_hash, count = entries.running_hash, entries.count
+        entries = self._load_entries(start_ms, rows_max=None)
+        running_hash = entries.running_hash
+        entry_count = entries.count
         for row in pending_rows:
             running_hash = extend_running_hash(running_hash, row)
-            count = count + len(row) // ENTRY_BYTES
+            entry_count += len(row) // ENTRY_BYTES
+        row_count = entries.row_count + len(pending_rows)
         invariant(
-            (count, entries.row_count + len(pending_rows), running_hash)
-            == (open_window.count, open_window.blocks, open_window.running),
+            entry_count == open_window.count
+            and row_count == open_window.blocks
+            and running_hash == open_window.running,
             "the entries of a closing expiry window do not match its record",
             start_ms=start_ms,
-            entries=count,
+            entries=entry_count,
             recorded=open_window.count,
         )
         return entries.sorted_slice(begin, end, pending_rows)
@@ -180,15 +183,14 @@ class Windows:
         entries = self._entries.get(start_ms)
         if entries is None:
             entries = self._entries[start_ms] = WindowEntries()
-        stored = self._record(window_key(start_ms))
-        row_count = 0 if stored is None else OPEN_WINDOW.decode(stored).blocks
+        window_record = self._record(window_key(start_ms))
+        row_count = 0 if window_record is None else OPEN_WINDOW.decode(window_record).blocks
         if rows_max is not None:
             row_count = min(row_count, entries.row_count + rows_max)
         while entries.row_count < row_count:
             key = schema.consumed_row_key(start_ms, entries.row_count)
-            entries.add(
-                require_present(
-                    self._get_row(key), "a row of an expiry window is missing", start_ms=start_ms
-                )
+            row = require_present(
+                self._get_row(key), "a row of an expiry window is missing", start_ms=start_ms
             )
+            entries.add(row)
         return entries

@@ -78,14 +78,15 @@ class BodyChecker:
         reason = _find_witness_error(transaction.witnesses, digest)
         if reason is not None:
             return BadBody(body_id, reason)
-        return CheckedBody(raw, transaction, body_id, digest, transaction.account + transaction.id)
+        idempotency_key = transaction.account + transaction.id
+        return CheckedBody(raw, transaction, body_id, digest, idempotency_key)
 
 
 def _find_witness_error(witnesses: tuple[Witness, ...], digest: TxDigest) -> RejectReason | None:
     """Return the first problem with a transaction's signatures, or None if all of them are
     valid.
     """
-    if len(witnesses) != 1:
+    if len(witnesses) != 1:  # the usual single signature needs none of these checks
         if not witnesses:
             return RejectReason.NO_SIGNATURE
         if len(witnesses) > bounds.SIGNATURES_MAX:

@@ -81,22 +81,23 @@ class ClientIntake:
         self, submits: list[Submit], participant: ParticipantId | None, now_ms: int, step: Step
     ) -> None:
         """Request one verification for submissions from clients of the same bank."""
-        pool, submissions = self.batches.pool, self.batches.submissions
-        raws = [raw for submit in submits for raw in submit.bodies]
-        ids = body_ids(raws)
-        positions: list[tuple[int, int]] = []
+        pool = self.batches.pool
+        submissions = self.batches.submissions
+        raw_bodies = [raw for submit in submits for raw in submit.bodies]
+        ids = body_ids(raw_bodies)
+        positions: list[tuple[int, int]] = []  # (submission token, index in the submission)
         for submit in submits:
-            first = len(positions)
+            start = len(positions)
             count = len(submit.bodies)
-            submissions.open_submission(submit.token, submit.wait, ids[first : first + count])
+            submissions.open_submission(submit.token, submit.wait, ids[start : start + count])
             positions += zip(repeat(submit.token), range(count), strict=False)
         capacity = bank_capacity = self.remaining_capacity
         if participant is not None:
-            checking = self._checking_by_bank.get(participant, 0)
-            bank_capacity = max(0, pool.remaining_bank_capacity(participant) - checking)
+            checking_count = self._checking_by_bank.get(participant, 0)
+            bank_capacity = max(0, pool.remaining_bank_capacity(participant) - checking_count)
         new_indexes: list[int] = []
         pending_ids = pool.filter_pending(ids)
-        for index, (raw, body_id) in enumerate(zip(raws, ids, strict=True)):
+        for index, (raw, body_id) in enumerate(zip(raw_bodies, ids, strict=True)):
             if len(raw) > bounds.TRANSACTION_BYTES_MAX:
                 self._refuse(*positions[index], body_id, RejectReason.OVERSIZED)
             elif body_id in pending_ids and self._can_wait_for(body_id, participant):
@@ -113,21 +114,22 @@ class ClientIntake:
         if new_indexes:
             origin = FromClient(tuple([positions[index] for index in new_indexes]), participant)
             self._adjust_checking_count(participant, len(new_indexes))
-            bodies = [raws[index] for index in new_indexes]
+            bodies = [raw_bodies[index] for index in new_indexes]
             new_ids = [ids[index] for index in new_indexes]
             step.check(self.checks.begin(origin), tuple(bodies), tuple(new_ids))
 
     def on_checked(
-        self, origin: FromClient, verdicts: tuple[BodyVerdict, ...], now_ms: int, step: Step
+        self, origin: FromClient, results: tuple[BodyVerdict, ...], now_ms: int, step: Step
     ) -> None:
         """Handle verification results: respond to the transactions whose status is already known,
         and add the rest to the mempool.
         """
-        batches, used_ids = self.batches, self.batches.ledger.state.ids
-        self._adjust_checking_count(origin.participant, -len(verdicts))
-        keys = {verdict.key for verdict in verdicts if isinstance(verdict, CheckedBody)}
+        batches = self.batches
+        used_ids = batches.ledger.state.ids
+        self._adjust_checking_count(origin.participant, -len(results))
+        keys = {result.key for result in results if isinstance(result, CheckedBody)}
         used_ids.watch(keys)
-        self._add_verified(origin, verdicts, now_ms)
+        self._add_verified(origin, results, now_ms)
         used_ids.unwatch([key for key in keys if not batches.pool.waits(key)])
         # If no other verification is in progress, nothing will join this batch soon.
         batches.flush(now_ms, step, force=not self._checking_count)
@@ -146,19 +148,21 @@ class ClientIntake:
         batches.submissions.reply_with_current_status(token)
 
     def _add_verified(
-        self, origin: FromClient, verdicts: tuple[BodyVerdict, ...], now_ms: int
+        self, origin: FromClient, check_results: tuple[BodyVerdict, ...], now_ms: int
     ) -> None:
+        """Add verified transactions to the mempool, and queue the new ones for forwarding."""
         batches = self.batches
-        pool, submissions = batches.pool, batches.submissions
+        pool = batches.pool
+        submissions = batches.submissions
         new_transactions: dict[BodyId, PendingTransaction] = {}
         count_by_bank: dict[int, int] = {}
-        """Number of new transactions per bank."""
-        batches.ledger.state.accounts.prefetch(
-            {body.transaction.account for body in verdicts if isinstance(body, CheckedBody)}
-        )
-        for (token, index), verdict in zip(origin.places, verdicts, strict=True):
-            body_id = verdict.body_id
-            result = self._evaluate_transaction(verdict, origin.participant, now_ms)
+        senders = {
+            body.transaction.account for body in check_results if isinstance(body, CheckedBody)
+        }
+        batches.ledger.state.accounts.prefetch(senders)
+        for (token, index), check_result in zip(origin.places, check_results, strict=True):
+            body_id = check_result.body_id
+            result = self._evaluate_transaction(check_result, origin.participant, now_ms)
             if (
                 isinstance(result, PendingTransaction)
                 and origin.participant is None  # otherwise capacity was already reserved
@@ -175,45 +179,46 @@ class ClientIntake:
                 new_transactions[body_id] = result
                 count_by_bank[result.bank] = count_by_bank.get(result.bank, 0) + 1
         batches.add(new_transactions.values())
-        raws = {body_id: pending.body.raw for body_id, pending in new_transactions.items()}
+        raw_bodies = {body_id: pending.body.raw for body_id, pending in new_transactions.items()}
         needs_ack = submissions.accept_waiters > 0 and any(
             submissions.is_awaiting_acceptance(token) for token, _ in origin.places
         )
-        batches.forwarding.add(raws, now_ms, needs_ack)
-        batches.forwarding.alone += pool.apart.keys() & raws.keys()
+        batches.forwarding.add(raw_bodies, now_ms, needs_ack)
+        batches.forwarding.alone += pool.apart.keys() & raw_bodies.keys()
 
     def _evaluate_transaction(
-        self, verdict: BodyVerdict, participant: ParticipantId | None, now_ms: int
+        self, body: BodyVerdict, participant: ParticipantId | None, now_ms: int
     ) -> Answer | PendingTransaction:
         """Return the response for a transaction if it is already known, or otherwise the mempool
         entry to add.
         """
-        body_id, ledger = verdict.body_id, self.batches.ledger
-        if isinstance(verdict, BadBody):
-            return Answer("refused", body_id, verdict.reason, verdict.detail)
-        if is_foreign_account(ledger, verdict.transaction.account, participant):
+        body_id = body.body_id
+        ledger = self.batches.ledger
+        if isinstance(body, BadBody):
+            return Answer("refused", body_id, body.reason, body.detail)
+        if is_foreign_account(ledger, body.transaction.account, participant):
             # Check this first: the client must not learn the outcome of another bank's payment.
             return Answer("refused", body_id, RejectReason.FOREIGN_ACCOUNT)
-        known_answer = find_existing_outcome(ledger, verdict)
+        known_answer = find_existing_outcome(ledger, body)
         if known_answer is not None:
             return known_answer
-        if (name_error := find_recent_unicode_error(verdict.transaction)) is not None:
+        if (name_error := find_recent_unicode_error(body.transaction)) is not None:
             return Answer("refused", body_id, RejectReason.BAD_FIELD, name_error)
-        if verdict.body_id not in self.batches.pool and self.is_awaited(verdict.body_id):
+        if body_id not in self.batches.pool and self.is_awaited(body_id):
             # Its deadline was valid when the block was built, and a block is validated against its
             # own timestamp. Only the transaction's bytes are missing.
             return PendingTransaction(
-                verdict, lookup_payer_bank(ledger, verdict), self.batches.pool.node_id, b""
+                body, lookup_payer_bank(ledger, body), self.batches.pool.node_id, b""
             )
-        reason, bank = find_refusal_reason(ledger, verdict, self.clock, now_ms)
+        reason, bank = find_refusal_reason(ledger, body, self.clock, now_ms)
         if reason is not None:
             detail = explain_clock_skew(ledger, reason, self.clock, now_ms)
             if reason is RejectReason.TOO_FEW_READY:
-                detail = explain_readiness_error(ledger, verdict.transaction)
+                detail = explain_readiness_error(ledger, body.transaction)
             elif reason is RejectReason.WRONG_KEYS:
-                detail = explain_wrong_keys(ledger, verdict.transaction, self.clock, now_ms)
+                detail = explain_wrong_keys(ledger, body.transaction, self.clock, now_ms)
             return Answer("refused", body_id, reason, detail)
-        return PendingTransaction(verdict, bank, self.batches.pool.node_id, b"")
+        return PendingTransaction(body, bank, self.batches.pool.node_id, b"")
 
     def _report_progress(self, body_id: BodyId, token: int, index: int, now_ms: int) -> None:
         """Respond to a resubmitted pending transaction with its current status.
@@ -224,15 +229,15 @@ class ClientIntake:
         in a new batch if this client waits for `accepted`.
         """
         batches = self.batches
-        submissions, forwarding = batches.submissions, batches.forwarding
+        submissions = batches.submissions
+        forwarding = batches.forwarding
         pending = batches.pool.get(body_id)
         if pending is None or not pending.batch:
             return
         batch = forwarding.sent_batches.get(pending.batch)
         if batch is not None and batches.acknowledgements.has_enough_holders(pending.batch, batch):
-            submissions.update_status(
-                token, index, build_accepted_response(body_id, pending.batch, batch)
-            )
+            response = build_accepted_response(body_id, pending.batch, batch)
+            submissions.update_status(token, index, response)
             return
         submissions.update_status(token, index, Answer("received", body_id))
         if not submissions.is_awaiting_acceptance(token):

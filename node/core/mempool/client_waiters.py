@@ -71,12 +71,14 @@ class Submissions:
         submission = self._open.get(token)
         if submission is None:
             return
-        previous, rank = submission.answers[index], _RANK[answer.state]
-        previous_rank = 0 if previous is None else _RANK[previous.state]
+        previous_answer = submission.answers[index]
+        rank = _RANK[answer.state]
+        previous_rank = 0 if previous_answer is None else _RANK[previous_answer.state]
         if previous_rank >= rank:
             return
         submission.answers[index] = answer
-        if previous_rank < submission.wait <= rank:
+        reaches_awaited_state = previous_rank < submission.wait <= rank
+        if reaches_awaited_state:
             submission.pending_count -= 1
             if not submission.pending_count:
                 self._complete(token, submission)

@@ -79,11 +79,9 @@ class Batches:
             if body.transaction.valid_until_ms >= time_ms and body.body_id not in seen_ids
         ]
         used_ids = self.ledger.state.ids.watch({body.key for body in candidates})
-        return (
-            [body for body in candidates if used_ids.get(body.key) != body.digest]
-            if used_ids
-            else candidates
-        )
+        if not used_ids:
+            return candidates
+        return [body for body in candidates if used_ids.get(body.key) != body.digest]
 
     # -- Persisting and forwarding -----------------------------------------------------------------
 
@@ -107,10 +105,11 @@ class Batches:
             self._release(self.pool.assign_batch(ids, digest), step)
             frame = BODY_MESSAGE.encode(Forward(raw_bodies, needs_ack))
             recipients = self._allowed_recipients(ids)
-            for recipient in (
-                (None,) if recipients is None else sorted(recipients - {self.pool.node_id})
-            ):
-                step.send(Channel.BODIES, frame, recipient)
+            if recipients is None:
+                step.send(Channel.BODIES, frame, None)  # to all validators
+            else:
+                for recipient in sorted(recipients - {self.pool.node_id}):
+                    step.send(Channel.BODIES, frame, recipient)
             step.durable.received.append(ids)
 
     def _allowed_recipients(self, ids: tuple[BodyId, ...]) -> AbstractSet[NodeId] | None:

@@ -57,7 +57,7 @@ class DiskIntake:
             raw_bodies = tuple(_BODIES.decode(value))
             step.check(self.checks.begin(origin), raw_bodies, body_ids(raw_bodies))
 
-    def on_checked(self, origin: FromDisk, verdicts: tuple[BodyVerdict, ...], step: Step) -> None:
+    def on_checked(self, origin: FromDisk, results: tuple[BodyVerdict, ...], step: Step) -> None:
         """Add a restored batch's orderable transactions to the mempool, and delete its row if there
         are none.
 
@@ -69,12 +69,11 @@ class DiskIntake:
         # A client may have resubmitted one of these transactions, which needs this row until its
         # new batch is stored.
         batches.flush(0, step, force=True)
-        valid_bodies = [verdict for verdict in verdicts if isinstance(verdict, CheckedBody)]
-        if len(valid_bodies) < len(verdicts):
-            batches.forwarding.retain(origin.batch, len(verdicts) - len(valid_bodies))
-            step.trace(
-                "unreadable-kept", batch=origin.batch, count=len(verdicts) - len(valid_bodies)
-            )
+        valid_bodies = [result for result in results if isinstance(result, CheckedBody)]
+        unreadable_count = len(results) - len(valid_bodies)
+        if unreadable_count:
+            batches.forwarding.retain(origin.batch, unreadable_count)
+            step.trace("unreadable-kept", batch=origin.batch, count=unreadable_count)
         new_bodies = batches.filter_orderable(valid_bodies)
         if new_bodies:
             batches.add_stored(new_bodies, batches.pool.node_id, origin.batch)
@@ -111,23 +110,26 @@ class Intake:
         self.upgrades = PendingUpgrades(ledger, pool)
 
     def on_checked(
-        self, token: int, verdicts: tuple[BodyVerdict, ...], now_ms: int, step: Step
+        self, token: int, results: tuple[BodyVerdict, ...], now_ms: int, step: Step
     ) -> None:
         """Route verification results to the source that requested them."""
         origin = self.checks.end(token)
         if isinstance(origin, FromClient):
-            self.clients.on_checked(origin, verdicts, now_ms, step)
+            self.clients.on_checked(origin, results, now_ms, step)
         elif isinstance(origin, FromMember):
-            self.members.on_checked(origin, verdicts, now_ms, step)
+            self.members.on_checked(origin, results, now_ms, step)
         else:
-            self.disk.on_checked(origin, verdicts, step)
+            self.disk.on_checked(origin, results, step)
 
     def on_final(self, layer: Layer, step: Step) -> None:
         """Remove a final block's transactions from the mempool, and tell waiting clients where
         their receipts are.
         """
-        batches, header = self.batches, layer.header
-        ledger, pool, submissions = batches.ledger, batches.pool, batches.submissions
+        header = layer.header
+        batches = self.batches
+        ledger = batches.ledger
+        pool = batches.pool
+        submissions = batches.submissions
         body_ids = [body.body_id for body in layer.bodies]
         batches.remove(body_ids, step)
         reassign_banks(pool, ledger, layer)
@@ -136,10 +138,8 @@ class Intake:
         if duplicates:
             # Other encodings with the same digest are duplicates, so their clients get the same
             # receipt.
-            batches.remove(
-                [body_id for duplicate_ids in duplicates.values() for body_id in duplicate_ids],
-                step,
-            )
+            duplicate_ids = [body_id for ids in duplicates.values() for body_id in ids]
+            batches.remove(duplicate_ids, step)
             positions = [
                 (index, body_id)
                 for index, body in enumerate(layer.bodies)
@@ -160,19 +160,23 @@ class Intake:
             detail = explain_clock_skew(ledger, reason, self.clock, self.clock.final_ms)
             submissions.notify_waiters(Answer("refused", expired.body.body_id, reason, detail))
         if LEVEL_KEY in layer.changes.records:
-            level = decode_level(ledger.state.record(LEVEL_KEY))
-            pool.on_protocol_upgrade(allowed_transaction_types(level))
-            stale_upgrade_ids = [
-                upgrade.body.body_id
-                for upgrade in pool.pending_upgrades
-                if _target_level(upgrade) <= level.number
-            ]
-            for pending in batches.remove(stale_upgrade_ids, step):
-                submissions.notify_waiters(
-                    Answer("refused", pending.body.body_id, RejectReason.WRONG_LEVEL)
-                )
-            step.trace("level-raised", level=level.number, height=header.height)
+            self._on_protocol_upgrade(header.height, step)
         pool.promote_eligible(header.time_ms + ledger.genesis.parameters.max_validity_ms)
+
+    def _on_protocol_upgrade(self, height: int, step: Step) -> None:
+        """Allow the new level's transaction types, and refuse the upgrades that are now stale."""
+        batches = self.batches
+        level = decode_level(batches.ledger.state.record(LEVEL_KEY))
+        batches.pool.on_protocol_upgrade(allowed_transaction_types(level))
+        stale_upgrade_ids = [
+            upgrade.body.body_id
+            for upgrade in batches.pool.pending_upgrades
+            if _target_level(upgrade) <= level.number
+        ]
+        for upgrade in batches.remove(stale_upgrade_ids, step):
+            refusal = Answer("refused", upgrade.body.body_id, RejectReason.WRONG_LEVEL)
+            batches.submissions.notify_waiters(refusal)
+        step.trace("level-raised", level=level.number, height=height)
 
 
 def _target_level(pending: PendingTransaction) -> int:

@@ -51,20 +51,18 @@ def serve_transactions(
     Duplicate ids are answered once, because 512 copies of a large transaction would be 4 MB.
     """
     if not rate_limiter.is_within_limit(peer, now_ms):
-        return step.trace("peer-asks-too-much", peer=peer)
+        step.trace("peer-asks-too-much", peer=peer)
+        return
     entries = [pool.get(body_id) for body_id in dict.fromkeys(ids)]
-    bodies = tuple(
-        [
-            pending.body.raw
-            for pending in entries
-            if pending is not None and can_send_to(pending.body.transaction, peer)
-        ]
-    )
-    response = BODY_MESSAGE.encode(BodiesResponse(bodies))
+    bodies = [
+        pending.body.raw
+        for pending in entries
+        if pending is not None and can_send_to(pending.body.transaction, peer)
+    ]
+    response = BODY_MESSAGE.encode(BodiesResponse(tuple(bodies)))
     rate_limiter.charge(peer, len(response), now_ms)
     if bodies:
         step.send(Channel.BODIES, response, peer)
-    return None
 
 
 def can_send_to(transaction: Transaction, member: NodeId) -> bool:
@@ -108,8 +106,8 @@ class PeerIntake:
         the sender's limit, so only these are accepted from a response.
         """
         match BODY_MESSAGE.decode(payload):
-            case Forward(bodies, sign):
-                self._on_forward(sender, bodies, sign, step)
+            case Forward(bodies, needs_ack):
+                self._on_forward(sender, bodies, needs_ack, step)
             case BodiesResponse(bodies):
                 requested_bodies = tuple([raw for raw in bodies if id_of(raw) in requested_ids])
                 self._begin_check(sender, requested_bodies, (), step, sign=False)
@@ -123,7 +121,7 @@ class PeerIntake:
                         self.batches.notify_if_accepted(digest, batch)
 
     def on_checked(
-        self, origin: FromMember, verdicts: tuple[BodyVerdict, ...], now_ms: int, step: Step
+        self, origin: FromMember, results: tuple[BodyVerdict, ...], now_ms: int, step: Step
     ) -> None:
         """Handle the verification results for another validator's transactions, and add the new
         ones to the mempool. If the sender asked for it, send a signed acknowledgement once we have
@@ -132,13 +130,14 @@ class PeerIntake:
         self._checking.difference_update(origin.checked)
         if origin.forwarded:
             self._forwarded_by[origin.sender] -= len(origin.checked)
-        valid_bodies = [verdict for verdict in verdicts if isinstance(verdict, CheckedBody)]
+        valid_bodies = [result for result in results if isinstance(result, CheckedBody)]
         until_ms = self._deadline_ms_max(now_ms)
         timely_bodies = [
             body for body in valid_bodies if body.transaction.valid_until_ms <= until_ms
         ]
         admissible_bodies = timely_bodies
-        if not self.batches.pool.kinds >= {type(body.transaction) for body in timely_bodies}:
+        transaction_types = {type(body.transaction) for body in timely_bodies}
+        if not transaction_types <= self.batches.pool.kinds:
             admissible_bodies = [body for body in timely_bodies if self._can_admit(body, origin)]
         new_bodies = self.batches.filter_orderable(admissible_bodies)
         if new_bodies:
@@ -146,22 +145,19 @@ class PeerIntake:
             rows = step.pairs if origin.sign else step.later
             rows[schema.BATCH + digest] = encode_bodies([body.raw for body in new_bodies])
             self.batches.add_stored(new_bodies, origin.sender, digest)
-        if len(valid_bodies) != len(verdicts):
-            step.trace("bad-bodies", sender=origin.sender, bad=len(verdicts) - len(valid_bodies))
+        if len(valid_bodies) != len(results):
+            step.trace("bad-bodies", sender=origin.sender, bad=len(results) - len(valid_bodies))
             # An honest validator verifies what it forwards, and an invalid transaction costs us as
             # much to verify as a valid one.
-            return step.trace("peer-garbage", peer=origin.sender, reason="bad-bodies")
-        if len(timely_bodies) != len(valid_bodies):
-            return step.trace(
-                "too-far-bodies", sender=origin.sender, bad=len(valid_bodies) - len(timely_bodies)
-            )
-        if origin.sign:
+            step.trace("peer-garbage", peer=origin.sender, reason="bad-bodies")
+        elif len(timely_bodies) != len(valid_bodies):
+            too_far_count = len(valid_bodies) - len(timely_bodies)
+            step.trace("too-far-bodies", sender=origin.sender, bad=too_far_count)
+        elif origin.sign:
             known_ids = self.batches.pool.filter_known(origin.forwarded)
-            if known_ids.union([body.body_id for body in admissible_bodies]).issuperset(
-                origin.forwarded
-            ):
+            held_ids = known_ids.union([body.body_id for body in admissible_bodies])
+            if held_ids.issuperset(origin.forwarded):
                 self._send_acknowledgement(origin.sender, origin.forwarded, step)
-        return None
 
     def _can_admit(self, body: CheckedBody, origin: FromMember) -> bool:
         """Return whether a transaction of this type may enter the mempool.
@@ -186,8 +182,9 @@ class PeerIntake:
         Return the arrival number up to which all pending transactions have now been sent to it.
         """
         raw_bodies, last_number = self.batches.pool.oldest(arrived_before, count)
-        for start in range(0, len(raw_bodies), 4 * FLUSH_BODIES):
-            forward = Forward(tuple(raw_bodies[start : start + 4 * FLUSH_BODIES]), sign=False)
+        chunk_size = 4 * FLUSH_BODIES
+        for start in range(0, len(raw_bodies), chunk_size):
+            forward = Forward(tuple(raw_bodies[start : start + chunk_size]), sign=False)
             step.send(Channel.BODIES, BODY_MESSAGE.encode(forward), peer)
         for upgrade in self.batches.pool.pending_upgrades:
             if can_send_to(upgrade.body.transaction, peer):
@@ -207,7 +204,7 @@ class PeerIntake:
         self,
         sender: NodeId,
         bodies: tuple[bytes, ...],
-        forwarded: tuple[BodyId, ...],
+        forwarded_ids: tuple[BodyId, ...],
         step: Step,
         sign: bool,
     ) -> None:
@@ -215,18 +212,19 @@ class PeerIntake:
         verified.
         """
         pool = self.batches.pool
-        ids = forwarded or body_ids(bodies)
+        ids = forwarded_ids or body_ids(bodies)
         new_bodies = dict(zip(ids, bodies, strict=True))
-        for body_id in pool.filter_known(ids) | (self._checking & new_bodies.keys()):
+        known_ids = pool.filter_known(ids) | (self._checking & new_bodies.keys())
+        for body_id in known_ids:
             del new_bodies[body_id]
         if new_bodies:
-            origin = FromMember(sender, forwarded, tuple(new_bodies), sign)
+            origin = FromMember(sender, forwarded_ids, tuple(new_bodies), sign)
             self._checking.update(new_bodies)
-            if forwarded:
+            if forwarded_ids:
                 self._forwarded_by[sender] = self._forwarded_by.get(sender, 0) + len(new_bodies)
             step.check(self.checks.begin(origin), tuple(new_bodies.values()), origin.checked)
-        elif sign and pool.filter_known(forwarded).issuperset(forwarded):
-            self._send_acknowledgement(sender, forwarded, step)
+        elif sign and pool.filter_known(forwarded_ids).issuperset(forwarded_ids):
+            self._send_acknowledgement(sender, forwarded_ids, step)
 
     def _deadline_ms_max(self, now_ms: int) -> int:
         """Return the latest deadline that an honest validator could have accepted from a client,

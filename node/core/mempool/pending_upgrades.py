@@ -43,11 +43,12 @@ def explain_readiness_error(ledger: Ledger, transaction: Transaction) -> str:
     invariant(isinstance(transaction, RaiseLevel), "the transaction is not a protocol upgrade")
     members = ledger.members
     ready_ids = allowed_recipients(transaction) or ()
-    missing = [str(member_id) for member_id in members.ids if member_id not in ready_ids]
-    if len(members) - len(missing) < ready_count_required(members):
+    missing_ids = [str(member_id) for member_id in members.ids if member_id not in ready_ids]
+    required_count = ready_count_required(members)
+    if len(members) - len(missing_ids) < required_count:
         return (
-            f"{ready_count_required(members)} of {len(members)} members must be ready for the level, "
-            f"but the upgrade has no readiness statement from {', '.join(missing)}"
+            f"{required_count} of {len(members)} members must be ready for the level, "
+            f"but the upgrade has no readiness statement from {', '.join(missing_ids)}"
         )
     return (
         "A member's readiness statement is invalid: it is for a different upgrade, is too old, or "
@@ -86,14 +87,13 @@ class PendingUpgrades:
             return pool.proposable_count, pool.orderable_count, pool.arrived
         self._leader = leader = engine.status().leader
         upgrade = self._find_unproposed_upgrade(leader)
-        can_propose_upgrade = (
-            leader == pool.node_id and upgrade is not None and upgrade.body_id not in pool.proposed
-        )
-        return (
-            pool.proposable_count + can_propose_upgrade,
-            pool.orderable_count + (upgrade is not None),
-            pool.arrived,
-        )
+        proposable_count = pool.proposable_count
+        orderable_count = pool.orderable_count
+        if upgrade is not None:
+            orderable_count += 1
+            if leader == pool.node_id and upgrade.body_id not in pool.proposed:
+                proposable_count += 1
+        return proposable_count, orderable_count, pool.arrived
 
     def claim_upgrade(self, parent: Link, time_ms: int) -> CheckedBody | None:
         """Return the protocol upgrade to propose in our next block as leader, or None. Each upgrade
@@ -119,13 +119,13 @@ class PendingUpgrades:
         self.pool.requeue_proposed()
 
     def detect_censorship(
-        self, engine: Engine, up: Collection[NodeId]
+        self, engine: Engine, connected_peers: Collection[NodeId]
     ) -> CensorshipDetected | None:
         """Return an event that tells the engine to replace a leader who has not proposed a pending
         upgrade, or None.
 
-        Called about once per second, after pending transactions were resent to the leader. `up`
-        contains the connected validators.
+        Called about once per second, after pending transactions were resent to the leader.
+        `connected_peers` contains the connected validators.
         """
         if not self.pool.apart:
             self._tried_leaders.clear()
@@ -146,7 +146,7 @@ class PendingUpgrades:
             candidates = [
                 member_id
                 for member_id in recipients
-                if member_id == self.pool.node_id or member_id in up
+                if member_id == self.pool.node_id or member_id in connected_peers
             ]
             if not leader_is_unable or self.pool.node_id != min(candidates, default=None):
                 return None  # only one validator campaigns, to avoid a split vote

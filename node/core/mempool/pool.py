@@ -223,12 +223,12 @@ class Mempool:
             for body_id, pending in new_by_id.items():
                 if pending.body.transaction.valid_until_ms > latest_deadline_ms:
                     self._too_early[body_id] = self._proposable.pop(body_id)
-        if not self.kinds >= {type(pending.body.transaction) for pending in new_transactions}:
+        new_types = {type(pending.body.transaction) for pending in new_transactions}
+        if not new_types <= self.kinds:
             self._defer_unsupported(new_by_id)
         entry_node = arrivals[0].entry
-        self._count_by_entry_node[entry_node] = self._count_by_entry_node.get(entry_node, 0) + len(
-            new_transactions
-        )
+        previous_count = self._count_by_entry_node.get(entry_node, 0)
+        self._count_by_entry_node[entry_node] = previous_count + len(new_transactions)
         if entry_node == self.node_id:
             for bank in map(self.bank, new_transactions):
                 self._own_count_by_bank[bank] = self._own_count_by_bank.get(bank, 0) + 1
@@ -254,13 +254,13 @@ class Mempool:
             del self.apart[body_id]
             self._requeue_as_new(body_id)
 
-    def bank(self, waiting: PendingTransaction) -> int:
+    def bank(self, pending: PendingTransaction) -> int:
         """Return the bank under which a pending transaction is queued, looking it up if
         necessary.
         """
-        if waiting.bank == BANK_NOT_LOOKED_UP:
-            waiting.bank = self.look_up_bank(waiting.body)
-        return waiting.bank
+        if pending.bank == BANK_NOT_LOOKED_UP:
+            pending.bank = self.look_up_bank(pending.body)
+        return pending.bank
 
     def list_for_accounts(self, accounts: Container[bytes]) -> list[PendingTransaction]:
         """Return the pending transactions of these accounts."""
@@ -270,14 +270,14 @@ class Mempool:
             if pending.body.transaction.account in accounts
         ]
 
-    def reassign_bank(self, waiting: PendingTransaction, bank: int) -> None:
+    def reassign_bank(self, pending: PendingTransaction, bank: int) -> None:
         """Move a pending transaction to another bank's queue, keeping its place in the order of
         arrival.
         """
-        if waiting.entry == self.node_id:
-            self._own_count_by_bank[waiting.bank] -= 1
+        if pending.entry == self.node_id:
+            self._own_count_by_bank[pending.bank] -= 1
             self._own_count_by_bank[bank] = self._own_count_by_bank.get(bank, 0) + 1
-        waiting.bank = bank
+        pending.bank = bank
 
     def assign_batch(self, body_ids: Iterable[BodyId], batch: bytes) -> list[bytes]:
         """Assign transactions to a stored batch. Return the previous batch digest of each
@@ -302,19 +302,21 @@ class Mempool:
         total_cost = 0
         queues = {bank: iter(queue) for bank, queue in self._build_bank_queues().items()}
         if self._last_fitted_count:
+            # The last block ran out of budget, so start with the least recently served banks.
             queues = dict(sorted(queues.items(), key=lambda entry: self._turns.get(entry[0], 0)))
             transactions_max = min(transactions_max, max(2 * self._last_fitted_count, len(queues)))
         share = 1  # one per bank first, so that expensive transactions cannot crowd out a bank
         while queues and len(selected) < transactions_max:
             cost_share = max(1, (work_max - total_cost) // len(queues))
             for bank in list(queues):
-                served, cost_before = 0, total_cost
-                for served, pending in enumerate(islice(queues[bank], share), start=1):  # noqa: B007  # read below
+                served_count = 0
+                cost_before = total_cost
+                for pending in islice(queues[bank], share):
+                    served_count += 1  # noqa: SIM113  # also read after the loop
                     body = pending.body
                     cost = work_of(body.transaction)
-                    if len(selected) == transactions_max or (
-                        selected and total_cost + cost > work_max
-                    ):
+                    exceeds_budget = total_cost + cost > work_max
+                    if len(selected) == transactions_max or (selected and exceeds_budget):
                         return self._mark_selected(selected)
                     if body.digest not in digests:
                         digests.add(body.digest)
@@ -323,7 +325,7 @@ class Mempool:
                     if total_cost - cost_before >= cost_share:
                         break  # leave capacity for the other banks
                 else:
-                    if served < share:
+                    if served_count < share:  # the bank's queue is exhausted
                         del queues[bank]
             share = max(1, (transactions_max - len(selected)) // max(1, len(queues)))
         return self._mark_selected(selected)
@@ -388,16 +390,16 @@ class Mempool:
             for pending in self._transactions.values()
             if pending.body.body_id not in excluded_ids
         )
-        oldest = [
+        selected = [
             pending for pending in islice(orderable, count) if pending.number <= arrived_before
         ]
-        last_number = oldest[-1].number if oldest and len(oldest) == count else arrived_before
-        remaining = count - len(oldest)
-        early_transactions = islice(too_early.values(), remaining)
-        oldest.extend(
+        last_number = selected[-1].number if selected and len(selected) == count else arrived_before
+        remaining_count = count - len(selected)
+        early_transactions = islice(too_early.values(), remaining_count)
+        selected.extend(
             [pending for pending in early_transactions if pending.number <= arrived_before]
         )
-        return [pending.body.raw for pending in oldest], last_number
+        return [pending.body.raw for pending in selected], last_number
 
     def mark_proposed(self, body_ids: Collection[BodyId]) -> None:
         """Mark transactions as included in a proposal, so that they are not proposed again."""
@@ -466,16 +468,13 @@ class Mempool:
         pending.
         """
         if len(self._recently_removed) + len(body_ids) > RECENTLY_REMOVED_MAX // 2:
-            self._previously_removed, self._recently_removed = self._recently_removed, set()
+            self._previously_removed = self._recently_removed
+            self._recently_removed = set()
         self._recently_removed.update(body_ids)
         keys_are_unique = len(self._keys) == len(self._transactions)
         pending_by_id = self._transactions
-        removed = list(
-            map(
-                pending_by_id.pop,
-                [removed_id for removed_id in body_ids if removed_id in pending_by_id],
-            )
-        )
+        pending_ids = [body_id for body_id in body_ids if body_id in pending_by_id]
+        removed = list(map(pending_by_id.pop, pending_ids))
         if not removed:
             return removed
         self.mark_proposed(body_ids)
@@ -487,9 +486,10 @@ class Mempool:
             self._keys.difference_update([pending.body.key for pending in removed])
         else:
             self._keys = {pending.body.key for pending in pending_by_id.values()}
-        by_entry, own_id = self._count_by_entry_node, self.node_id
+        count_by_entry_node = self._count_by_entry_node
+        own_id = self.node_id
         for pending in removed:
-            by_entry[pending.entry] -= 1
+            count_by_entry_node[pending.entry] -= 1
             if pending.entry == own_id:
                 self._own_count_by_bank[pending.bank] -= 1
         return removed

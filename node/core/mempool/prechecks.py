@@ -43,19 +43,22 @@ def find_existing_outcome(ledger: Ledger, body: CheckedBody) -> Answer | None:
     """Return the location of the receipt if the transaction has already been ordered, or None. A
     transaction is never ordered twice.
     """
-    used_id = ledger.state.ids.find_digest(body.key) == body.digest
+    has_used_id = ledger.state.ids.find_digest(body.key) == body.digest
     # An instruction can end after the block that ordered it, and its id's row, were pruned.
-    if used_id or type(body.transaction) is Instruction:
+    if has_used_id or type(body.transaction) is Instruction:
         final_position = ledger.state.find_resolution_position(body.digest)
         if final_position is not None:
-            return Answer("final", body.body_id, height=final_position[0], index=final_position[1])
-        position = ledger.state.find_used_id(body.key) if used_id else None
+            height, index = final_position
+            return Answer("final", body.body_id, height=height, index=index)
+        position = ledger.state.find_used_id(body.key) if has_used_id else None
         if position is not None:
-            return Answer("final", body.body_id, height=position[1], index=position[2])
+            _, height, index = position
+            return Answer("final", body.body_id, height=height, index=index)
     if ledger.state.was_rejected_without_id(body.body_id):
-        rejected_at = ledger.state.find_rejection_position(body.body_id)
-        if rejected_at is not None:
-            return Answer("final", body.body_id, height=rejected_at[0], index=rejected_at[1])
+        rejection_position = ledger.state.find_rejection_position(body.body_id)
+        if rejection_position is not None:
+            height, index = rejection_position
+            return Answer("final", body.body_id, height=height, index=index)
     return None
 
 
@@ -67,9 +70,8 @@ def find_refusal_reason(
     """
     transaction = body.transaction
     deadline_reason = _find_deadline_error(ledger, transaction.valid_until_ms, clock, now_ms)
-    if deadline_reason is RejectReason.PAST_DEADLINE and ledger.may_have_pruned(
-        transaction.valid_until_ms
-    ):
+    is_expired = deadline_reason is RejectReason.PAST_DEADLINE
+    if is_expired and ledger.may_have_pruned(transaction.valid_until_ms):
         # PAST_DEADLINE would imply it was never ordered.
         deadline_reason = RejectReason.BELOW_SNAPSHOT
     if deadline_reason is not None:
@@ -128,15 +130,15 @@ def _find_deadline_error(
     PAST_DEADLINE is decided by the estimated time of the next block, and TOO_FAR_DEADLINE by the
     later of block time and our clock.
     """
-    time_ms, validity_ms = ledger.time_ms, ledger.genesis.parameters.max_validity_ms
+    time_ms = ledger.time_ms
+    validity_ms = ledger.genesis.parameters.max_validity_ms
     block_ms = clock.estimate_block_time(now_ms, time_ms)
     if find_deadline_error(valid_until_ms, block_ms, validity_ms) is RejectReason.PAST_DEADLINE:
         return RejectReason.PAST_DEADLINE
     # Just after startup, the latest block may be old. A transaction that is too far ahead of that
     # block's time stays pending until it can be ordered.
-    reason = find_deadline_error(
-        valid_until_ms, max(time_ms, clock.to_wall_ms(now_ms)), validity_ms
-    )
+    latest_time_ms = max(time_ms, clock.to_wall_ms(now_ms))
+    reason = find_deadline_error(valid_until_ms, latest_time_ms, validity_ms)
     return reason if reason is RejectReason.TOO_FAR_DEADLINE else None
 
 

@@ -40,9 +40,8 @@ class BlockBuilder:
         parameters = self.ledger.genesis.parameters
         if not ledger.has_block(parent) or ledger.next_block_epoch(parent) != ledger.members.epoch:
             return None
-        time_ms = choose_block_timestamp(
-            self.clock.to_wall_ms(now_ms), ledger.height_and_time(parent)[1]
-        )
+        _, parent_time_ms = ledger.height_and_time(parent)
+        time_ms = choose_block_timestamp(self.clock.to_wall_ms(now_ms), parent_time_ms)
         selected: list[CheckedBody] = []
         upgrade = None if request.empty else self.raises.claim_upgrade(parent, time_ms)
         if upgrade is not None:
@@ -59,9 +58,8 @@ class BlockBuilder:
             return None
         left_out = bodies[len(layer.bodies) :]
         self.pool.requeue_left_out(layer.bodies, left_out)
-        return engine_api.BlockMade(
-            parent, encode_block(layer.to_block_data()), len(selected) - len(left_out)
-        )
+        block = encode_block(layer.to_block_data())
+        return engine_api.BlockMade(parent, block, len(selected) - len(left_out))
 
     def _filter_orderable(
         self, bodies: list[CheckedBody], state: LayeredState, time_ms: int
@@ -73,11 +71,11 @@ class BlockBuilder:
         earliest_ms, latest_ms = get_valid_deadline_range(time_ms, parameters.max_validity_ms)
         since_ms = id_reuse_cutoff_ms(time_ms, parameters)
         used_ids = state.find_used_ids({body.key for body in bodies}, since_ms)
-        rejected = state.find_rejected_without_id({body.body_id for body in bodies})
+        rejected_ids = state.find_rejected_without_id({body.body_id for body in bodies})
         return [
             body
             for body in bodies
             if earliest_ms <= body.transaction.valid_until_ms <= latest_ms
             and used_ids.get(body.key) != body.digest
-            and body.body_id not in rejected
+            and body.body_id not in rejected_ids
         ]

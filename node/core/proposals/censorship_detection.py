@@ -84,13 +84,13 @@ class CensorshipDetector:
         """
         if len(self._resend_marks) < 2 or self.pool.oldest_number > min(self._resend_marks):
             return None
-        served: dict[int, int] = {}
+        latest_arrivals: dict[int, int] = {}
         for body in bodies:
             entry = self.pool.get(body.body_id)
             if entry is not None:
                 bank = self.pool.bank(entry)
-                served[bank] = max(served.get(bank, 0), entry.number)
-        return served
+                latest_arrivals[bank] = max(latest_arrivals.get(bank, 0), entry.number)
+        return latest_arrivals
 
     def _total_head_cost(self, heads: dict[int, tuple[BodyId, int]]) -> int:
         """Return the total execution cost of each bank's oldest transaction."""
@@ -98,37 +98,38 @@ class CensorshipDetector:
         return sum(work_of(entry.body.transaction) for entry in entries if entry is not None)
 
     def detect_censorship(
-        self, served: dict[int, int], engine: Engine
+        self, latest_arrivals: dict[int, int], engine: Engine
     ) -> CensorshipDetected | None:
         """Return a censorship event for the engine if a bank has been skipped too often, or None.
         Call this after the block's transactions have left the mempool.
         """
-        bank = self.count_unfair_block(served)
+        bank = self.count_unfair_block(latest_arrivals)
         return None if bank is None else CensorshipDetected(engine.status().view, bank)
 
-    def count_unfair_block(self, served: dict[int, int]) -> int | None:
+    def count_unfair_block(self, latest_arrivals: dict[int, int]) -> int | None:
         """Count the block against the leader for each bank whose overdue transaction it skipped.
         Return a bank that has been skipped too often, or None.
         """
         heads = self.pool.oldest_by_bank()
         if len(heads) > self.transactions_max or 2 * self._total_head_cost(heads) > self.work_max:
             return None
-        for bank in [bank for bank in self._banks if bank not in heads]:
+        idle_banks = [bank for bank in self._banks if bank not in heads]
+        for bank in idle_banks:
             del self._banks[bank]
         overdue_up_to = min(self._resend_marks)
-        for bank, (body_id, number) in sorted(heads.items()):
-            if bank == UNKNOWN_BANK or number > overdue_up_to:
+        for bank, (body_id, arrival_number) in sorted(heads.items()):
+            if bank == UNKNOWN_BANK or arrival_number > overdue_up_to:
                 self._banks.pop(bank, None)
                 continue
-            tracked = self._banks.get(bank)
-            if tracked is None or (tracked.oldest != body_id and bank in served):
+            bank_state = self._banks.get(bank)
+            if bank_state is None or (bank_state.oldest != body_id and bank in latest_arrivals):
                 self._banks[bank] = _BankState(body_id, self.pool.arrived)
                 continue
             # The previous oldest transaction may have expired, which does not count as serving the
             # bank.
-            tracked.oldest = body_id
-            if bank not in served or served[bank] > tracked.since:
-                tracked.unfair += 1
-            if tracked.unfair >= UNFAIR_BLOCKS_MAX:
+            bank_state.oldest = body_id
+            if bank not in latest_arrivals or latest_arrivals[bank] > bank_state.since:
+                bank_state.unfair += 1
+            if bank_state.unfair >= UNFAIR_BLOCKS_MAX:
                 return bank
         return None

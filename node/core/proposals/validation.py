@@ -77,18 +77,17 @@ class ProposalValidator:
         """Validate a proposed block and return the result. Return None if something is missing, in
         which case `retry` returns the result later.
         """
-        link = request.block.link
-        if link in self.ledger.layers:
-            return BlockValidated(request.view, link, ValidationResult.AGREE, link)
-        deferred = self._deferred.get(link)
+        block_hash = request.block.link
+        if block_hash in self.ledger.layers:
+            return BlockValidated(request.view, block_hash, ValidationResult.AGREE, block_hash)
+        deferred = self._deferred.get(block_hash)
         if deferred is None:
             data = get_block_content(request.block)
-            deferred = self._deferred[link] = _DeferredValidation(
-                request, data, data.body_ids(), now_ms
-            )
+            deferred = _DeferredValidation(request, data, data.body_ids(), now_ms)
+            self._deferred[block_hash] = deferred
         deferred.request = request
-        self.cache(link, deferred.data, needed=True)
-        return self._try_validate(link, now_ms, step)
+        self.cache(block_hash, deferred.data, needed=True)
+        return self._try_validate(block_hash, now_ms, step)
 
     def retry_deferred(self, now_ms: int, step: Step) -> list[BlockValidated]:
         """Retry the deferred validations, and return the results of those that can now complete."""
@@ -105,14 +104,14 @@ class ProposalValidator:
         """True if any transactions or blocks need to be requested, now or later."""
         return bool(self.missing_bodies or self.missing_blocks)
 
-    def cache(self, link: Link, data: BlockData, *, needed: bool) -> None:
+    def cache(self, block_hash: Link, data: BlockData, *, needed: bool) -> None:
         """Cache a proposed block that is not final yet, unless the cache is full.
 
         `needed` is True if we vote for the block, validate it or requested it. Other blocks may use
         only part of the cache.
         """
         if len(self.uncommitted) < (UNCOMMITTED_MAX if needed else UNSOLICITED_BLOCKS_MAX):
-            self.uncommitted[link] = data
+            self.uncommitted[block_hash] = data
 
     def on_block_response(self, encoded: bytes) -> bool:
         """Cache a block that a peer sent. Return False if we did not request it."""
@@ -145,14 +144,17 @@ class ProposalValidator:
         """
         height = self.ledger.height
         self.uncommitted = {
-            link: data for link, data in self.uncommitted.items() if data.header.height > height
+            block_hash: data
+            for block_hash, data in self.uncommitted.items()
+            if data.header.height > height
         }
-        for link in [
-            link
-            for link, deferred in self._deferred.items()
+        stale_hashes = [
+            block_hash
+            for block_hash, deferred in self._deferred.items()
             if deferred.data.header.height <= height
-        ]:
-            del self._deferred[link]
+        ]
+        for block_hash in stale_hashes:
+            del self._deferred[block_hash]
         self._missing_by_block.clear()
         if not self._deferred and not keep_requests:
             self.missing_bodies.clear()
@@ -160,66 +162,72 @@ class ProposalValidator:
 
     # -- Validation --------------------------------------------------------------------------------
 
-    def _try_validate(self, link: Link, now_ms: int, step: Step) -> BlockValidated | None:
-        deferred = self._deferred[link]
+    def _try_validate(self, block_hash: Link, now_ms: int, step: Step) -> BlockValidated | None:
+        deferred = self._deferred[block_hash]
         deferred.wake_ms = None
-        if link in self.ledger.layers:
-            verdict, own_link = ValidationResult.AGREE, link
+        if block_hash in self.ledger.layers:
+            validation_result, computed_hash = ValidationResult.AGREE, block_hash
         else:
-            result = self._compute_verdict(link, deferred, now_ms, step)
+            result = self._compute_verdict(block_hash, deferred, now_ms, step)
             if result is None:
                 return None
-            verdict, own_link = result
-        del self._deferred[link]
-        return BlockValidated(deferred.request.view, link, verdict, own_link)
+            validation_result, computed_hash = result
+        del self._deferred[block_hash]
+        return BlockValidated(deferred.request.view, block_hash, validation_result, computed_hash)
 
     def _compute_verdict(
-        self, link: Link, deferred: _DeferredValidation, now_ms: int, step: Step
+        self, block_hash: Link, deferred: _DeferredValidation, now_ms: int, step: Step
     ) -> tuple[ValidationResult, Link] | None:
-        if self._missing_by_block.get(link):
+        """Return a proposal's validation result and block hash, or None if it has to wait."""
+        if self._missing_by_block.get(block_hash):
             return None
-        ledger, data, header = self.ledger, deferred.data, deferred.data.header
+        ledger = self.ledger
+        data = deferred.data
+        header = data.header
         parent = Link(header.parent_link)
         if not self._is_well_formed(header) or len(set(deferred.ids)) != len(deferred.ids):
-            return ValidationResult.REFUSE, link
+            return ValidationResult.REFUSE, block_hash
         if not self.execute_with_ancestors(parent, now_ms, step):
             return None
         parent_height, parent_time_ms = ledger.height_and_time(parent)
         if header.epoch != ledger.next_block_epoch(parent):
-            return ValidationResult.REFUSE, link  # its parent closes an epoch and is not final yet
+            return (
+                ValidationResult.REFUSE,
+                block_hash,
+            )  # its parent closes an epoch and is not final yet
         if header.height != parent_height + 1 or header.time_ms < parent_time_ms:
-            return ValidationResult.REFUSE, link
+            return ValidationResult.REFUSE, block_hash
         if deferred.request.fresh:
             parameters = ledger.genesis.parameters
-            clock, final_ms = self.clock, ledger.time_ms
-            wake_ms = clock.earliest_vote_ms(header.time_ms, parent_time_ms, final_ms, parameters)
+            wake_ms = self.clock.earliest_vote_ms(
+                header.time_ms, parent_time_ms, ledger.time_ms, parameters
+            )
             if now_ms < wake_ms:
                 deferred.wake_ms = wake_ms
                 return None
             view_age = deferred.request.view_age
-            if is_timestamp_too_old(
-                header.time_ms, clock.to_wall_ms(deferred.first_seen_ms), view_age, parameters
-            ):
-                return ValidationResult.REFUSE, link
-        bodies = self._collect_bodies(link, deferred.ids, now_ms)
+            first_seen_ms = self.clock.to_wall_ms(deferred.first_seen_ms)
+            if is_timestamp_too_old(header.time_ms, first_seen_ms, view_age, parameters):
+                return ValidationResult.REFUSE, block_hash
+        bodies = self._collect_bodies(block_hash, deferred.ids, now_ms)
         if bodies is None:
             return None
         error = ledger.block_fault(parent, header.time_ms, bodies)
         if error is not None:
             step.trace("invalid-block", height=header.height, reason=error.code)
-            return ValidationResult.REFUSE, link
+            return ValidationResult.REFUSE, block_hash
         layer = self._execute_block(parent, data, bodies, step)
         if layer is None:
             return ValidationResult.DISAGREE, Link(bytes(32))
         if len(layer.bodies) < len(bodies):
             reason = RejectReason.BLOCK_TOO_LARGE
             step.trace("invalid-block", height=header.height, reason=reason.code)
-            return ValidationResult.REFUSE, link
-        if layer.link == link:
+            return ValidationResult.REFUSE, block_hash
+        if layer.link == block_hash:
             self.pool.mark_proposed(deferred.ids)
-            return ValidationResult.AGREE, link
+            return ValidationResult.AGREE, block_hash
         if layer.header != header:
-            return ValidationResult.REFUSE, link
+            return ValidationResult.REFUSE, block_hash
         return ValidationResult.DISAGREE, layer.link
 
     def _is_well_formed(self, header: Header) -> bool:
@@ -244,47 +252,46 @@ class ProposalValidator:
             return None
 
     def _collect_bodies(
-        self, link: Link, ids: list[BodyId], now_ms: int
+        self, block_hash: Link, ids: list[BodyId], now_ms: int
     ) -> list[CheckedBody] | None:
         """Return a block's transactions from the mempool. If any are missing, schedule requests for
         them and return None.
         """
-        if self._missing_by_block.get(link):
+        if self._missing_by_block.get(block_hash):
             return None
         bodies = self.pool.get_bodies(ids)
         if len(bodies) == len(ids):
             return bodies
-        missing = [body_id for body_id in ids if body_id not in self.pool]
-        self._missing_by_block[link] = set(missing)
+        missing_ids = [body_id for body_id in ids if body_id not in self.pool]
+        self._missing_by_block[block_hash] = set(missing_ids)
         request_ms = now_ms + REQUEST_DELAY_MS
-        self._next_request_ms = (
-            min(self._next_request_ms, request_ms) if self.missing_bodies else request_ms
-        )
-        for body_id in missing:
+        if self.missing_bodies:
+            self._next_request_ms = min(self._next_request_ms, request_ms)
+        else:
+            self._next_request_ms = request_ms
+        for body_id in missing_ids:
             self.missing_bodies.setdefault(body_id, request_ms)
         return None
 
-    def execute_with_ancestors(self, link: Link, now_ms: int, step: Step) -> bool:
-        """Execute the block `link`, after any unexecuted ancestors. Return False if something is
-        still missing.
-        """
+    def execute_with_ancestors(self, block_hash: Link, now_ms: int, step: Step) -> bool:
+        """Execute a block after any unexecuted ancestors. Return False if something is missing."""
         ledger = self.ledger
-        if ledger.has_block(link):
+        if ledger.has_block(block_hash):
             return True
-        data = self.uncommitted.get(link)
+        data = self.uncommitted.get(block_hash)
         if data is None:
-            self.missing_blocks.setdefault(link, now_ms)
+            self.missing_blocks.setdefault(block_hash, now_ms)
             return False
         if data.header.height <= ledger.height:
             return False
         parent = Link(data.header.parent_link)
         if not self.execute_with_ancestors(parent, now_ms, step):
             return False
-        bodies = self._collect_bodies(link, data.body_ids(), now_ms)
+        bodies = self._collect_bodies(block_hash, data.body_ids(), now_ms)
         if bodies is None:
             return False
         layer = self._execute_block(parent, data, bodies, step)
-        return layer is not None and layer.link == link
+        return layer is not None and layer.link == block_hash
 
     # -- Requests for missing data -----------------------------------------------------------------
 
@@ -296,18 +303,19 @@ class ProposalValidator:
         """
         if not peers or not self.has_missing_data:
             return None
-        ids = (
-            self._select_bodies_to_request(now_ms, is_in_transit)
-            if now_ms >= self._next_request_ms
-            else []
-        )
-        links = [link for link, due_ms in self.missing_blocks.items() if due_ms <= now_ms]
-        if not ids and not links:
+        ids: list[BodyId] = []
+        if now_ms >= self._next_request_ms:
+            ids = self._select_bodies_to_request(now_ms, is_in_transit)
+        block_hashes = [
+            block_hash for block_hash, due_ms in self.missing_blocks.items() if due_ms <= now_ms
+        ]
+        if not ids and not block_hashes:
             return None
-        for link in links:
-            self.missing_blocks[link] = now_ms + REQUEST_RETRY_MS
+        for block_hash in block_hashes:
+            self.missing_blocks[block_hash] = now_ms + REQUEST_RETRY_MS
         self._request_count += 1
-        return peers[self._request_count % len(peers)], tuple(ids), tuple(links)
+        peer = peers[self._request_count % len(peers)]  # round-robin
+        return peer, tuple(ids), tuple(block_hashes)
 
     def _select_bodies_to_request(
         self, now_ms: int, is_in_transit: Callable[[BodyId], bool]

@@ -101,7 +101,7 @@ def estimate_outline_size(outline: BlockOutline) -> int:
 
 
 def build_outlines_response(
-    ledger: Ledger, request: OutlinesRequest, run_bytes_max: int
+    ledger: Ledger, request: OutlinesRequest, range_bytes_max: int
 ) -> tuple[Outlines | BelowSnapshot, int]:
     """Build the response to a peer's request for block outlines (blocks without most of their
     transactions). Return it with the number of bytes read from the database.
@@ -113,7 +113,7 @@ def build_outlines_response(
         return BelowSnapshot(request.height, ledger.first), 0
     blocks: list[BlockOutline] = []
     certificate: Certificate | None = None
-    complete_count = bytes_read = size = 0
+    complete_count = bytes_read = response_size = 0
     next_members = None
     height = max(1, request.height)
     while height <= min(ledger.height, request.last) and len(blocks) < 2 * RANGE_BLOCKS_MAX:
@@ -122,8 +122,8 @@ def build_outlines_response(
             break
         outline = build_outline(record)
         bytes_read += BLOCK_BYTES + sum(map(len, record.bodies)) + sum(map(len, record.outcomes))
-        size += estimate_outline_size(outline)
-        if size > run_bytes_max:
+        response_size += estimate_outline_size(outline)
+        if response_size > range_bytes_max:
             break
         blocks.append(outline)
         has_own_certificate = record.certificate.height == height
@@ -149,31 +149,32 @@ def check_outline(outline: BlockOutline) -> list[Outcome]:
 
     Raises `Refused` with a description of any mismatch.
     """
-    header, result, height = outline.header, outline.result, outline.header.height
+    header = outline.header
+    result = outline.result
+    height = header.height
     outcomes = [OUTCOME.decode(encoded) for encoded in outline.outcomes]
     if merkle_root([leaf_hash(encoded) for encoded in outline.outcomes]) != result.receipts_root:
         raise _bad_proof_error(
             f"the transaction outcomes of block {height} do not match its receipts root"
         )
-    ordered = [outcome for outcome in outcomes if outcome.cause == Cause.TRANSACTION]
-    if merkle_root([outcome.body_id for outcome in ordered]) != header.tx_root:
+    own_outcomes = [outcome for outcome in outcomes if outcome.cause == Cause.TRANSACTION]
+    if merkle_root([outcome.body_id for outcome in own_outcomes]) != header.tx_root:
         raise _bad_proof_error(
             f"the transaction outcomes of block {height} do not match its transactions"
         )
-    if [(outcome.height, outcome.index) for outcome in outcomes] != [
-        (height, index) for index in range(len(outcomes))
-    ]:
+    positions = [(outcome.height, outcome.index) for outcome in outcomes]
+    if positions != [(height, index) for index in range(len(outcomes))]:
         raise _bad_proof_error(
             f"the transaction outcomes of block {height} have the wrong heights or indexes"
         )
-    if ordered != outcomes[: len(ordered)]:
+    if own_outcomes != outcomes[: len(own_outcomes)]:
         raise _bad_proof_error(
             f"the peer sent the outcomes of block {height} out of order: the outcomes of the "
             "block's own transactions must come first, followed by those of payments "
             "submitted in earlier blocks"
         )
     expected_ids = [
-        outcome.body_id for outcome in ordered if outcome.reason in ID_NOT_CONSUMED_REASONS
+        outcome.body_id for outcome in own_outcomes if outcome.reason in ID_NOT_CONSUMED_REASONS
     ]
     if [body_id(raw) for raw in outline.alone] != expected_ids:
         raise _bad_proof_error(
@@ -205,9 +206,8 @@ def build_outline_rows(
         if outcome.reason in ID_NOT_CONSUMED_REASONS:
             raw = next(included_bodies)
             valid_until_ms = decode(raw).valid_until_ms
-            rows[schema.REJECTED + outcome.body_id] = schema.pack_position(
-                height, index, valid_until_ms
-            )
+            position = schema.pack_position(height, index, valid_until_ms)
+            rows[schema.REJECTED + outcome.body_id] = position
         else:
             raw = _OMITTED_BODY
             position = schema.pack_position(height, index, time_ms)

@@ -44,43 +44,41 @@ _decode_stored_block = msgspec.msgpack.Decoder(_StoredBlock).decode
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def run_from(ledger: Ledger, first: int) -> bytes:
+def run_from(ledger: Ledger, first_height: int) -> bytes:
     """Return a range of final blocks from the given height, encoded together with the data needed
     to verify them.
 
     The result is an encoded `BlockRangeResponse`. Raises `Refused(BELOW_SNAPSHOT)` if this node no
     longer has the blocks' transactions.
     """
-    if first < ledger.blocks.complete_from_height:
+    if first_height < ledger.blocks.complete_from_height:
         raise Refused(
             RejectReason.BELOW_SNAPSHOT,
             f"This node has complete blocks only from height {ledger.blocks.complete_from_height} "
             "onward. Try another node.",
             whole_from=ledger.blocks.complete_from_height,
         )
-    if first > ledger.height:
+    if first_height > ledger.height:
         return _encode((ledger.height, None))
     blocks: list[tuple[Header, Result, Raw, Raw, Raw]] = []
     size = 0
     while True:
-        height = first + len(blocks)
+        height = first_height + len(blocks)
         row = ledger.rows.get(schema.height_key(schema.BLOCK, height))
-        stored = _decode_stored_block(
-            require_present(row, "a final block is missing from the database", height=height)
-        )
-        blocks.append(
-            (stored.header, stored.result, stored.bodies, stored.outcomes, stored.findings)
-        )
-        size += len(stored.bodies) + len(stored.outcomes) + len(stored.findings)
-        closes_epoch = stored.result.next_epoch != NO_CHANGE
+        row = require_present(row, "a final block is missing from the database", height=height)
+        block = _decode_stored_block(row)
+        blocks.append((block.header, block.result, block.bodies, block.outcomes, block.findings))
+        size += len(block.bodies) + len(block.outcomes) + len(block.findings)
+        closes_epoch = block.result.next_epoch != NO_CHANGE
         is_full = (
             size >= RANGE_BYTES_MAX or len(blocks) >= RANGE_BLOCKS_MAX or height == ledger.height
         )
-        if (is_full or closes_epoch) and stored.certificate.height == height:
+        if (is_full or closes_epoch) and block.certificate.height == height:
             break
-    peaks = ledger.blocks.history.peaks(first) if len(blocks) > 1 else b""
-    next_members = ledger.get_epoch_step(stored.header.epoch + 1).members if closes_epoch else None
-    return _encode((ledger.height, (1, blocks, stored.certificate, peaks, next_members)))
+    peaks = ledger.blocks.history.peaks(first_height) if len(blocks) > 1 else b""
+    next_members = ledger.get_epoch_step(block.header.epoch + 1).members if closes_epoch else None
+    block_range = (1, blocks, block.certificate, peaks, next_members)  # a version 1 `BlockRun`
+    return _encode((ledger.height, block_range))
 
 
 def encode_incoming_batches(ledger: Ledger, height: int, after: int) -> bytes:
@@ -98,7 +96,8 @@ def encode_incoming_batches(ledger: Ledger, height: int, after: int) -> bytes:
         and len(batches) < RANGE_BLOCKS_MAX
     ):
         row = ledger.rows.get(schema.height_key(schema.BLOCK, height))
-        if row is None or not (batch := _decode_stored_block(row).incoming):
+        batch = None if row is None else _decode_stored_block(row).incoming
+        if row is None or not batch:
             break
         batches.append(batch)
         size += len(row)

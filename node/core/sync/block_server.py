@@ -67,21 +67,24 @@ class CatchUpServer:
                 request, peer, ledger, now_ms, catch_up.RANGE_BYTES_MAX
             )
             if snapshot_response is None:
-                return step.trace("peer-asks-too-much", peer=peer)
-            return _send_response(CATCH_UP_MESSAGE.encode(snapshot_response), peer, step)
+                step.trace("peer-asks-too-much", peer=peer)
+            else:
+                _send_response(CATCH_UP_MESSAGE.encode(snapshot_response), peer, step)
+            return
         if not self.allowance.is_within_limit(peer, now_ms):
-            return step.trace("peer-asks-too-much", peer=peer)
+            step.trace("peer-asks-too-much", peer=peer)
+            return
         if isinstance(request, BlocksRequest):
             response = CATCH_UP_MESSAGE.encode(serve_block_range(ledger, request.height))
         elif isinstance(request, BlockDataRequest):
             data = validator.uncommitted.get(Link(request.link))
             if data is None:
-                return None
+                return
             response = CATCH_UP_MESSAGE.encode(BlockDataResponse(BLOCK_DATA.encode(data)))
         else:
-            return None
+            return
         self.allowance.charge(peer, len(response), now_ms)
-        return _send_response(response, peer, step)
+        _send_response(response, peer, step)
 
 
 def _send_response(response: bytes, peer: NodeId, step: Step) -> None:
@@ -99,15 +102,15 @@ def serve_block_range(ledger: Ledger, height: int) -> Blocks | BelowSnapshot:
         return BelowSnapshot(height, ledger.blocks.complete_from_height)
     blocks: list[FinalBlock] = []
     certificate: Certificate | None = None
-    complete_count = size = stored_size = 0
+    complete_count = response_size = stored_size = 0
     next_height = max(1, height)
     while next_height <= ledger.height and len(blocks) < 2 * bounds.CATCH_UP_BLOCKS_MAX:
         record = ledger.block(next_height)
         if record is None or not has_all_bodies(record):
             break
         block = FinalBlock(record.header, record.result, record.bodies)
-        size += estimate_block_size(block)
-        if size > catch_up.RANGE_BYTES_MAX:
+        response_size += estimate_block_size(block)
+        if response_size > catch_up.RANGE_BYTES_MAX:
             break
         blocks.append(block)
         # The peer stores the range under one certificate, and must serve it whole to the books.

@@ -121,13 +121,15 @@ class CatchUp:
             return None
         if self._requested_ms is not None:
             self._peer_index += 1  # the previous peer did not respond
-        self._requested_ms, self._polled = now_ms, not self.is_behind
-        hinted_peer, self._hinted_by, self._poll_ms = self._hinted_by, None, None
-        peer = (
-            hinted_peer
-            if hinted_peer in peers and not self.is_behind
-            else peers[self._peer_index % len(peers)]
-        )
+        self._requested_ms = now_ms
+        self._polled = not self.is_behind
+        hinted_peer = self._hinted_by
+        self._hinted_by = None
+        self._poll_ms = None
+        if hinted_peer is not None and hinted_peer in peers and not self.is_behind:
+            peer = hinted_peer
+        else:
+            peer = peers[self._peer_index % len(peers)]
         self.awaited_peers.add(peer)
         return peer, BlocksRequest(self.ledger.height + 1)
 
@@ -170,9 +172,10 @@ class CatchUp:
         self._requested_ms = None
         if self.checking is not None:
             return None
-        self.pruned_responses = (
-            self.pruned_responses + 1 if isinstance(response, BelowSnapshot) else 0
-        )
+        if isinstance(response, BelowSnapshot):
+            self.pruned_responses += 1
+        else:
+            self.pruned_responses = 0
         block_range = self._extract_valid_range(response) if isinstance(response, Blocks) else None
         if block_range is None:
             self._peer_index += 1
@@ -184,25 +187,27 @@ class CatchUp:
         """Return the part of a response that is above our last final block, or None if it is not a
         valid certified chain.
         """
-        ledger, certificate = self.ledger, response.certificate
-        skip = ledger.height + 1 - response.height
-        if certificate is None or not 0 <= skip < len(response.blocks):
+        ledger = self.ledger
+        certificate = response.certificate
+        known_count = ledger.height + 1 - response.height
+        if certificate is None or not 0 <= known_count < len(response.blocks):
             return None
-        blocks = response.blocks[skip:]
+        blocks = response.blocks[known_count:]
         if sum(map(estimate_block_size, blocks)) > RANGE_BYTES_MAX:
             return None
-        link, epoch = ledger.link, ledger.members.epoch
+        tip_hash = ledger.link
+        epoch = ledger.members.epoch
         if certificate.epoch != epoch:
             return None
         for height, block in enumerate(blocks, ledger.height + 1):
             if block.header.epoch != epoch:
                 return None  # a range must not cross into another validator set's epoch
-            if block.header.height != height or block.header.parent_link != link:
+            if block.header.height != height or block.header.parent_link != tip_hash:
                 return None
             if block.header.tx_root != merkle_root(body_ids(block.bodies)):
                 return None  # the transactions do not match the header
-            link = compute_link(block.header, block.result)
-        if certificate.link != link or not certificate.commits:
+            tip_hash = compute_link(block.header, block.result)
+        if certificate.link != tip_hash or not certificate.commits:
             return None
         try:
             check_certificate(
@@ -219,7 +224,7 @@ class CatchUp:
 
     # -- Execution ---------------------------------------------------------------------------------
 
-    def on_checked(self, verdicts: tuple[BodyVerdict, ...]) -> list[Layer]:
+    def on_checked(self, results: tuple[BodyVerdict, ...]) -> list[Layer]:
         """Execute and finalize the fetched blocks once their transactions have been verified, and
         return the executed blocks.
 
@@ -227,34 +232,36 @@ class CatchUp:
         more than f validators then computed a wrong result, and the node must halt.
         """
         block_range, self.checking = self.checking, None
-        applied: list[Layer] = []
+        applied_blocks: list[Layer] = []
         if block_range is None:
-            return applied
+            return applied_blocks
         offset = 0
         for block in block_range.blocks:
             bodies: list[CheckedBody] = []
-            for verdict in verdicts[offset : offset + len(block.bodies)]:
-                if not isinstance(verdict, CheckedBody):
+            for result in results[offset : offset + len(block.bodies)]:
+                if not isinstance(result, CheckedBody):
                     raise InvariantError(
                         "a certified block contains a transaction that this node considers "
                         "invalid. If the validators run a newer release, install that release "
                         "on this node",
                         height=block.header.height,
-                        reason=verdict.reason.code,
+                        reason=result.reason.code,
                     )
-                bodies.append(verdict)
+                bodies.append(result)
             offset += len(block.bodies)
             if block.header.height <= self.ledger.height:
                 continue  # finalized by votes in the meantime
-            applied.append(self._apply_block(block, bodies, block_range.certificate))
-        return applied
+            applied_blocks.append(self._apply_block(block, bodies, block_range.certificate))
+        return applied_blocks
 
     def _apply_block(
         self, block: FinalBlock, bodies: list[CheckedBody], certificate: Certificate
     ) -> Layer:
-        ledger, header = self.ledger, block.header
-        certified_link = compute_link(header, block.result)
-        layer = ledger.layers.get(certified_link)
+        """Finalize a certified block, after executing it if this node has not done so yet."""
+        ledger = self.ledger
+        header = block.header
+        certified_hash = compute_link(header, block.result)
+        layer = ledger.layers.get(certified_hash)
         if layer is None:
             parent = Link(header.parent_link)
             error = ledger.block_fault(parent, header.time_ms, bodies)
@@ -267,14 +274,14 @@ class CatchUp:
                     reason=error.code,
                 )
             layer = ledger.execute(parent, header.time_ms, NodeId(header.proposer), bodies)
-        if layer.link != certified_link:
+        if layer.link != certified_hash:
             raise InvariantError(
                 "this node's execution result differs from the one that a quorum certified",
                 height=header.height,
                 own_state=layer.result.state_root,
                 certified_state=block.result.state_root,
             )
-        return ledger.apply(certified_link, certificate)
+        return ledger.apply(certified_hash, certificate)
 
 
 def _check_upgrade_supported(upgrade: RaiseLevel) -> None:
@@ -300,13 +307,11 @@ def look_up_in_mempool(
     the bytes and the ids of the unknown ones.
     """
     ids = body_ids(bodies)
-    known = [pool.get_body(body_id) for body_id in ids]
-    unknown = [index for index, body in enumerate(known) if body is None]
-    return (
-        known,
-        tuple([bodies[index] for index in unknown]),
-        tuple([ids[index] for index in unknown]),
-    )
+    known_bodies = [pool.get_body(body_id) for body_id in ids]
+    unknown_indexes = [index for index, body in enumerate(known_bodies) if body is None]
+    unknown_bodies = tuple([bodies[index] for index in unknown_indexes])
+    unknown_ids = tuple([ids[index] for index in unknown_indexes])
+    return known_bodies, unknown_bodies, unknown_ids
 
 
 def estimate_block_size(block: FinalBlock) -> int:

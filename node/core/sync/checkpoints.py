@@ -95,13 +95,13 @@ class CheckpointCollector:
         latest_row = ledger.store.get(schema.CHECKPOINT_NEWEST)
         self._latest_height = -1 if latest_row is None else int.from_bytes(latest_row, "big")
         stored_share = ledger.store.get(schema.CHECKPOINT_SHARE)
-        own_share = self._own_share = None if stored_share is None else SHARE.decode(stored_share)
+        own_share = None if stored_share is None else SHARE.decode(stored_share)
+        self._own_share = own_share
         """Our latest share, which is either durable or in the current step's write batch."""
         if own_share is not None and self._matches_ledger(own_share.statement):
             height = own_share.statement.height
-            round_ = self._rounds[height] = _Round(
-                own_share.statement, {voter.node: own_share}, {voter.node}
-            )
+            round_ = _Round(own_share.statement, {voter.node: own_share}, {voter.node})
+            self._rounds[height] = round_
             round_.done = ledger.store.get(schema.height_key(schema.CHECKPOINT, height)) is not None
 
     # -- Events ------------------------------------------------------------------------------------
@@ -150,7 +150,8 @@ class CheckpointCollector:
 
     def _start_round(self, layer: Layer, step: Step) -> None:
         """Start a checkpoint round for a block that has just become final."""
-        ledger, height = self._ledger, layer.header.height
+        ledger = self._ledger
+        height = layer.header.height
         root = ledger.blocks.history.root(height + 1)
         statement = Statement(layer.header.epoch, height, layer.link, root)
         self._rounds[height] = round_ = _Round(statement)
@@ -167,7 +168,9 @@ class CheckpointCollector:
 
     def _sign_share(self, round_: _Round, signer: CheckpointSigner, step: Step) -> None:
         """Sign our share for a checkpoint once, and send it only after it is durable."""
-        statement, own_share, ledger = round_.statement, self._own_share, self._ledger
+        statement = round_.statement
+        own_share = self._own_share
+        ledger = self._ledger
         if own_share is not None and statement.height <= own_share.statement.height:
             # A ledger that is being rebuilt from peers' blocks passes heights that we have already
             # signed.
@@ -181,12 +184,12 @@ class CheckpointCollector:
                 round_.heard.add(self._voter.node)
             return
         message = statement.message(ledger.chain, ledger.genesis.lane)
-        text = statement.head(ledger.genesis).text().encode()
-        share = Share(statement, signer.sign(message), self._voter.sign(text))
-        encoded = SHARE.encode(share)
+        note_text = statement.head(ledger.genesis).text().encode()
+        share = Share(statement, signer.sign(message), self._voter.sign(note_text))
+        encoded_share = SHARE.encode(share)
         self._own_share = share
-        step.pairs[schema.CHECKPOINT_SHARE] = encoded
-        step.send_after_sync(Channel.CHECKPOINTS, encoded)
+        step.pairs[schema.CHECKPOINT_SHARE] = encoded_share
+        step.send_after_sync(Channel.CHECKPOINTS, encoded_share)
         # A certified block stays final even if our disk loses it, so our own share may count before
         # it is durable.
         round_.shares[self._voter.node] = share
@@ -201,8 +204,8 @@ class CheckpointCollector:
             step.trace("checkpoint-differs", peer=peer, height=round_.statement.height)
             return
         key = self._ledger.members.vote_keys[peer]
-        text = share.statement.head(self._ledger.genesis).text().encode()
-        if not self._verify(key, text, share.note_signature):
+        note_text = share.statement.head(self._ledger.genesis).text().encode()
+        if not self._verify(key, note_text, share.note_signature):
             step.trace("peer-garbage", peer=peer, reason="BAD_SIGNATURE")
             return
         round_.shares[peer] = share
@@ -214,33 +217,34 @@ class CheckpointCollector:
         Shares are verified individually only if the aggregate is invalid, in which case the senders
         of invalid shares are reported.
         """
-        ledger, members = self._ledger, self._ledger.members
+        ledger = self._ledger
+        members = ledger.members
         if round_.done or len(round_.shares) < members.quorum:
-            return None
+            return
         signature = bls.aggregate([share.signature for share in round_.shares.values()])
         if signature is None:
-            return self._discard_invalid_shares(round_, step)
+            self._discard_invalid_shares(round_, step)
+            return
         bitmap = encode_signer_bitmap(members, set(round_.shares))
         checkpoint = Checkpoint(round_.statement, bitmap, signature)
         lane = ledger.genesis.lane
         try:
             check_checkpoint(checkpoint, ledger.chain, lane, members)
         except Refused:
-            return self._discard_invalid_shares(round_, step)
+            self._discard_invalid_shares(round_, step)
+            return
         note_signatures = tuple(
             CertVote(member, round_.shares[member].note_signature)
             for member in sorted(round_.shares)
         )
         round_.done = True
         height = round_.statement.height
-        step.pairs[schema.height_key(schema.CHECKPOINT, height)] = STORED_CHECKPOINT.encode(
-            StoredCheckpoint(checkpoint, note_signatures)
-        )
+        row = STORED_CHECKPOINT.encode(StoredCheckpoint(checkpoint, note_signatures))
+        step.pairs[schema.height_key(schema.CHECKPOINT, height)] = row
         if height > self._latest_height:
             self._latest_height = height
             step.pairs[schema.CHECKPOINT_NEWEST] = height.to_bytes(8, "big")
         step.trace("checkpoint", height=height, signers=len(note_signatures))
-        return None
 
     def _discard_invalid_shares(self, round_: _Round, step: Step) -> None:
         """Verify each share individually and discard the invalid ones."""
@@ -263,15 +267,13 @@ class CheckpointCollector:
         checkpoint contradicts the ledger.
         """
         ledger = self._ledger
-        if (
-            not ledger.first <= statement.height <= ledger.height
-            or statement.epoch != ledger.members.epoch
-        ):
+        is_stored = ledger.first <= statement.height <= ledger.height
+        if not is_stored or statement.epoch != ledger.members.epoch:
             return False
-        link = ledger.store.get(schema.height_key(schema.LINK, statement.height))
+        block_hash = ledger.store.get(schema.height_key(schema.LINK, statement.height))
         root = ledger.blocks.history.root(statement.height + 1)
         invariant(
-            (link, root) == (statement.link, statement.history_root),
+            (block_hash, root) == (statement.link, statement.history_root),
             "this node signed a checkpoint that does not match its ledger",
             height=statement.height,
         )

@@ -52,8 +52,11 @@ class FeedBuilder:
         first_height: int,
         last_height: int | None,
     ) -> None:
-        self._ledger, self._index, self._bank = ledger, index, bank
-        self._first_height, self._last_height = first_height, last_height
+        self._ledger = ledger
+        self._index = index
+        self._bank = bank
+        self._first_height = first_height
+        self._last_height = last_height
         self._blocks: list[FeedBlock] = []
         self._certificate: Certificate | None = None
         self._entry_count = self._outcome_count = 0
@@ -99,13 +102,16 @@ class FeedBuilder:
     def _next_height(self) -> int:
         return self._first_height + len(self._blocks)
 
-    def _add_block(self, indexed: IndexedBlock) -> None:
-        record, entries = indexed.record, indexed.list_entries(self._bank)
+    def _add_block(self, block: IndexedBlock) -> None:
+        """Add the bank's view of a block to the page, and note whether that completes the page."""
+        record = block.record
+        entries = block.list_entries(self._bank)
         sizes = (len(record.bodies), len(record.outcomes)) if entries else (0, 0)
-        incoming = _select_incoming(indexed, self._bank)
-        outline = record.header, record.result, sizes, entries, incoming, indexed.announced
+        incoming = _select_incoming(block, self._bank)
+        outline = record.header, record.result, sizes, entries, incoming, block.announced
         if entries and self._last_height is None:
-            self._blocks.append(FeedBlock(*outline, *_select_rows(indexed, entries)))
+            rows, gaps = _select_rows(block, entries)
+            self._blocks.append(FeedBlock(*outline, rows, gaps))
         else:
             self._blocks.append(FeedBlock(*outline))
         self._certificate = record.certificate
@@ -146,21 +152,23 @@ def _select_incoming(indexed: IndexedBlock, bank: int) -> tuple[CreditFindings, 
 
 
 def _select_rows(
-    indexed: IndexedBlock, entries: tuple[int, ...]
+    block: IndexedBlock, entries: tuple[int, ...]
 ) -> tuple[tuple[FeedRow, ...], tuple[bytes, bytes]]:
     """Return the rows of these entries, and the hashes that replace all other leaves."""
-    record, transactions = indexed.record, indexed.transactions
+    record = block.record
+    transactions = block.transactions
     rows = []
     for entry in entries:
         index = entry >> 1
+        hosts_sender = entry & 1
         leaf = record.outcomes[index]
-        findings = get_findings(record, index) if entry & 1 else b""
-        if entry & 1 and not findings and _has_findings(leaf):  # lost in a repair
+        findings = get_findings(record, index) if hosts_sender else b""
+        if hosts_sender and not findings and _has_findings(leaf):  # lost in a repair
             raise incomplete_history_error(record.header.height + 1)
         rows.append(FeedRow(transactions[index], leaf, findings))
     indexes = [entry >> 1 for entry in entries]
     ordered_indexes = [index for index in indexes if index < len(record.bodies)]
-    transaction_tree, outcome_tree = indexed.load_trees()
+    transaction_tree, outcome_tree = block.load_trees()
     gaps = (
         select_gap_roots(transaction_tree, ordered_indexes),
         select_gap_roots(outcome_tree, indexes),

@@ -103,7 +103,8 @@ class FeedIndex:
         if self._unchecked_batch_height is None:
             return
         record = require_present(layer.record, "attempted to index a block that is not final")
-        changes, read_bank = layer.changes, self._read_bank
+        changes = layer.changes
+        read_bank = self._read_bank
         changed_accounts = changes.accounts
 
         def get_bank(account_id: bytes) -> int:
@@ -169,15 +170,16 @@ class FeedIndex:
         """
         record = self._load_record(height)
         outcomes = [OUTCOME.decode_trusted(leaf) for leaf in record.outcomes]
-        ended = get_ended_payments(record) or map(
-            self._find_transaction, outcomes[len(record.bodies) :]
-        )
-        transactions = (*record.bodies, *ended)
+        ended_outcomes = outcomes[len(record.bodies) :]
+        ended_payments = get_ended_payments(record) or map(self._find_transaction, ended_outcomes)
+        transactions = (*record.bodies, *ended_payments)
         if not all(transactions):
             raise incomplete_history_error(height + 1)
-        decoded = [decode_canonical(body) for body in record.bodies]
+        own_transactions = [decode_canonical(body) for body in record.bodies]
         reasons = [outcome.reason for outcome in outcomes]
-        return self._index_block(record, transactions, decoded, reasons, cache(self._read_bank))
+        return self._index_block(
+            record, transactions, own_transactions, reasons, cache(self._read_bank)
+        )
 
     def _load_record(self, height: int) -> BlockRecord:
         complete_from_height = self._ledger.blocks.complete_from_height
@@ -201,12 +203,13 @@ class FeedIndex:
         trees: tuple[Tree, Tree] | None = None,
     ) -> IndexedBlock:
         """Index a block. `ordered` are its own transactions, decoded."""
+        # An entry is twice an outcome's index, plus 1 for the bank that hosts the sender.
         entries: defaultdict[int, list[int]] = defaultdict(list)
-        public: list[int] = []
-        announced: list[Announcement] = []
+        public_indexes: list[int] = []
+        announcements: list[Announcement] = []
         ordered_count = len(ordered)
-        ended = map(decode_canonical, transactions[ordered_count:])
-        for index, transaction in enumerate((*ordered, *ended)):
+        ended_payments = map(decode_canonical, transactions[ordered_count:])
+        for index, transaction in enumerate((*ordered, *ended_payments)):
             kind = type(transaction)
             # Nearly all outcomes are settled plain payments, which need not be decoded.
             is_plain_payment = (kind is Transfer or kind is Payment) and index < ordered_count
@@ -221,14 +224,15 @@ class FeedIndex:
             audience = find_audience(transaction, outcome, get_bank)
             banks = dict.fromkeys(map(get_bank, audience.accounts))
             for rank, bank in enumerate(banks):
-                entries[bank].append(2 * index + (rank == 0))
+                sender_bit = 1 if rank == 0 else 0
+                entries[bank].append(2 * index + sender_bit)
             if audience.is_public:
-                public.append(index)
-            announced += self._list_announcements(transaction, outcome)
+                public_indexes.append(index)
+            announcements += self._list_announcements(transaction, outcome)
         batch = get_incoming_findings(record)
         incoming = INCOMING_BATCH.decode_trusted(batch).credits if batch else ()
         return IndexedBlock(
-            record, transactions, entries, public, incoming, tuple(announced), trees
+            record, transactions, entries, public_indexes, incoming, tuple(announcements), trees
         )
 
     def _list_announcements(self, transaction: Transaction, outcome: Outcome) -> list[Announcement]:

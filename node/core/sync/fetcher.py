@@ -34,14 +34,15 @@ def request_missing_data(
     Final blocks carry their own proof, so they may also be requested from validators of other
     epochs.
     """
-    missing = proposal_validator.next_request(now_ms, peers.members, is_in_flight)
-    if missing is not None:
-        peer, ids, links = missing
+    data_request = proposal_validator.next_request(now_ms, peers.members, is_in_flight)
+    if data_request is not None:
+        peer, ids, block_hashes = data_request
         if ids:
             step.send(Channel.BODIES, BODY_MESSAGE.encode(BodiesRequest(ids)), peer)
-        for link in links:
-            step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(BlockDataRequest(link)), peer)
+        for block_hash in block_hashes:
+            step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(BlockDataRequest(block_hash)), peer)
     if catch_up.needs_request:
         request = catch_up.next_request(now_ms, peers.sources)
         if request is not None:
-            step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(request[1]), request[0])
+            peer, blocks_request = request
+            step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(blocks_request), peer)

@@ -195,18 +195,14 @@ class LedgerReader:
         if value is None:
             return None
         record = PENDING_RECORD.decode_trusted(value)
+        if record.instruction:
+            return record
         # A payment that was carried over from an outline has no bytes, but the state has them.
-        held_record = (
-            None
-            if record.instruction
-            else self.record(waiting_key(payer.participant, record.digest))
-        )
+        held_record = self.record(waiting_key(payer.participant, record.digest))
         if held_record is None:
             return record
-        return replace(
-            record,
-            instruction=select_waiting_codec(held_record).decode_trusted(held_record).payment,
-        )
+        payment = select_waiting_codec(held_record).decode_trusted(held_record).payment
+        return replace(record, instruction=payment)
 
     def prove_record(self, key: bytes, /) -> ProvenRecord:
         """Return the ledger state entry stored under `key` with a Merkle proof, or a proof that
@@ -256,11 +252,10 @@ class LedgerReader:
         if used_id is None:  # the payment's first block may have been pruned before it ended
             record = self.pending(account, payment_id)
             end_position = None if record is None else state.find_resolution_position(record.digest)
-            return (
-                Location(Height(end_position[0]), end_position[1], record.digest)
-                if record and end_position
-                else None
-            )
+            if record is None or end_position is None:
+                return None
+            height, index = end_position
+            return Location(Height(height), index, record.digest)
         digest, *ordered_position = used_id
         height, index = state.find_resolution_position(digest) or ordered_position
         return Location(Height(height), index, digest)
@@ -301,9 +296,9 @@ class LedgerReader:
         if index >= len(bodies):
             bodies += get_ended_payments(block.record)
         raw = bodies[index] if index < len(bodies) else b""
-        raw = raw or self._find_transaction_bytes(
-            OUTCOME.decode_trusted(block.record.outcomes[index])
-        )
+        if not raw:
+            outcome = OUTCOME.decode_trusted(block.record.outcomes[index])
+            raw = self._find_transaction_bytes(outcome)
         if not raw:
             raise Refused(
                 RejectReason.BELOW_SNAPSHOT,
@@ -322,10 +317,13 @@ class LedgerReader:
         if pending is not None and body_id(pending.instruction) == outcome.body_id:
             return pending.instruction
         used_id = self._ledger.state.find_used_id(outcome.account + outcome.id)
-        if used_id is None or used_id[0] != outcome.digest:
+        if used_id is None:
             return b""
-        ordering_block = self._ledger.block(used_id[1])
-        raw = b"" if ordering_block is None else ordering_block.bodies[used_id[2]]
+        digest, height, index = used_id
+        if digest != outcome.digest:
+            return b""
+        ordering_block = self._ledger.block(height)
+        raw = b"" if ordering_block is None else ordering_block.bodies[index]
         return raw if body_id(raw) == outcome.body_id else b""
 
     def build_bundle(self, height: int, indexes: Sequence[int], /) -> bytes:
@@ -335,20 +333,21 @@ class LedgerReader:
         block = self._get_proven_block(height)
         record = block.record
         body_count = len(block.record.bodies)
-        body_paths = iter(
-            block.transactions.paths([position for position in indexes if position < body_count])
-        )
+        body_indexes = [index for index in indexes if index < body_count]
+        body_paths = iter(block.transactions.paths(body_indexes))
         outcome_paths = block.outcomes.paths(indexes)  # checks the indexes
         has_findings = bool(indexes) and is_outcome_v2(record.outcomes[indexes[0]])
         items: list[tuple[object, ...]] = []
-        for index, path in zip(indexes, outcome_paths, strict=True):
-            item = Raw(record.outcomes[index]), next(body_paths) if index < body_count else (), path
+        for index, outcome_path in zip(indexes, outcome_paths, strict=True):
+            body_path = next(body_paths) if index < body_count else ()
+            item = (Raw(record.outcomes[index]), body_path, outcome_path)
             if has_findings:
                 findings = get_findings(record, index)
                 items.append((*item, Raw(findings) if findings else None))
             else:
                 items.append(item)
         proof = block.encoded_proof
+        # A `Bundle2` ends with its version number.
         return BUNDLE.encode((proof, items, 2) if has_findings else (proof, items))
 
     def list_evidence(self) -> list[EvidenceFile]:
@@ -424,7 +423,8 @@ class LedgerReader:
         """Return the Merkle roots of the block history at two heights, and a consistency proof that
         the earlier history is a prefix of the later one.
         """
-        history, final_height = self._ledger.blocks.history, self._ledger.height
+        history = self._ledger.blocks.history
+        final_height = self._ledger.height
         if not 0 <= first <= second <= final_height:
             raise Refused(
                 RejectReason.NOT_FOUND,
@@ -434,8 +434,9 @@ class LedgerReader:
             raise self._pruned_error(
                 f"This node has consistency proofs only from height {history.begin - 1} onward."
             )
-        sizes = first + 1, second + 1
-        return history.root(sizes[0]), history.root(sizes[1]), history.consistency_proof(*sizes)
+        old_size, new_size = first + 1, second + 1
+        old_root, new_root = history.root(old_size), history.root(new_size)
+        return old_root, new_root, history.consistency_proof(old_size, new_size)
 
     def read_block_hashes(self, first: int, count: int, /) -> bytes:
         """Return up to `count` concatenated 32-byte block hashes, starting at height `first`."""
@@ -450,12 +451,8 @@ class LedgerReader:
             )
         heights = range(first, min(first + count, ledger.height + 1))
         rows = [ledger.store.get(schema.height_key(schema.LINK, height)) for height in heights]
-        return b"".join(
-            [
-                require_present(row, "the hash of a final block is missing from the database")
-                for row in rows
-            ]
-        )
+        message = "the hash of a final block is missing from the database"
+        return b"".join([require_present(row, message) for row in rows])
 
     def _get_proven_block(self, height: int) -> _ProvenBlock:
         if 0 < height < self._ledger.first:  # even if it is still cached

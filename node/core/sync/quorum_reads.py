@@ -75,7 +75,8 @@ class QuorumReads:
         """
         if not self._initial_round < round_ <= self._round:
             return
-        if round_ > self._confirmed[0]:
+        confirmed_round, _ = self._confirmed
+        if round_ > confirmed_round:
             self._confirmed = (round_, index)
         if round_ >= self._round:
             self._requested_ms = None

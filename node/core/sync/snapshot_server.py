@@ -108,7 +108,7 @@ class SnapshotServer:
         peer: NodeId,
         ledger: Ledger,
         now_ms: int,
-        run_bytes_max: int,
+        range_bytes_max: int,
     ) -> CatchUpMessage | None:
         """Respond to a peer's request for part of a snapshot. If the rate limit is exceeded, tell
         the peer how long to wait, or return None if it keeps retrying too early.
@@ -116,7 +116,8 @@ class SnapshotServer:
         self._last_request_ms[peer] = now_ms
         wait_ms = max(self._available_ms, self._next_turn_ms.get(peer, 0)) - now_ms
         if wait_ms > 0:
-            early_count = self._early_counts[peer] = self._early_counts.get(peer, 0) + 1
+            early_count = self._early_counts.get(peer, 0) + 1
+            self._early_counts[peer] = early_count
             return RetryLater(min(wait_ms, 60_000)) if early_count <= EARLY_MAX else None
         self._early_counts[peer] = 0
         if isinstance(request, HorizonRequest):
@@ -126,7 +127,7 @@ class SnapshotServer:
             self._charge_budget(ROW_BYTES * len(epochs) * len(ledger.members), peer, now_ms)
             return EpochsResponse(tuple(map(ledger.get_epoch_step, epochs)))
         if isinstance(request, OutlinesRequest):
-            outlines, bytes_read = build_outlines_response(ledger, request, run_bytes_max)
+            outlines, bytes_read = build_outlines_response(ledger, request, range_bytes_max)
             self._charge_budget(bytes_read // BYTE_COST_DIVISOR, peer, now_ms)
             return outlines
         try:
@@ -155,18 +156,20 @@ class SnapshotServer:
     def _serve_state_chunk(
         self, request: StateRequest, peer: NodeId, ledger: Ledger, now_ms: int
     ) -> CatchUpMessage:
-        if (request.height, request.number) == (0, 0):
+        """Return the next chunk of a peer's snapshot, or the last one again if it is retried."""
+        is_first_request = request.height == 0 and request.number == 0
+        if is_first_request:
             return self._open_snapshot(peer, ledger, now_ms)
-        state = self._states.get(peer)
-        if state is None or state.height != request.height:
+        snapshot = self._states.get(peer)
+        if snapshot is None or snapshot.height != request.height:
             return StateGone(request.height)
-        state.used_ms = now_ms
-        if request.number == state.newest.number:
+        snapshot.used_ms = now_ms
+        if request.number == snapshot.newest.number:
             self._charge_budget(bounds.STATE_CHUNK_BYTES, peer, now_ms)
-            return state.newest
-        if request.number != state.next_number:
+            return snapshot.newest
+        if request.number != snapshot.next_number:
             return StateGone(request.height)
-        return self._read_next_chunk(state, peer, now_ms)
+        return self._read_next_chunk(snapshot, peer, now_ms)
 
     def _open_snapshot(self, peer: NodeId, ledger: Ledger, now_ms: int) -> CatchUpMessage:
         """Open a snapshot of the state at the last final block for `peer`, and return its first
@@ -176,11 +179,11 @@ class SnapshotServer:
         """
         certificate = ledger.blocks.certificate
         if certificate is None or certificate.height != ledger.height or ledger.rows.unsaved:
-            return RetryLater(100)
+            return RetryLater(wait_ms=100)
         self._states.pop(peer, None)
         self.close_idle_snapshots(now_ms)
         if len(self._states) >= STATES_MAX:
-            return RetryLater(1_000)
+            return RetryLater(wait_ms=1_000)
         # Use a list so that all scans start now, at the same height.
         rows = chain.from_iterable([ledger.store.scan(table) for table in STATE_TABLES])
         self._charge_budget(bounds.STATE_CHUNK_BYTES, peer, now_ms)
@@ -190,19 +193,19 @@ class SnapshotServer:
         self._states[peer] = _OpenSnapshot(ledger.height, rows, 1, first_chunk, now_ms)
         return first_chunk
 
-    def _read_next_chunk(self, state: _OpenSnapshot, peer: NodeId, now_ms: int) -> StateChunk:
+    def _read_next_chunk(self, snapshot: _OpenSnapshot, peer: NodeId, now_ms: int) -> StateChunk:
         rows: list[tuple[bytes, bytes]] = []
         size = 0
-        for key, value in state.rows:
+        for key, value in snapshot.rows:
             rows.append((key, value))
             size += len(key) + len(value)
             if size >= bounds.STATE_CHUNK_BYTES or len(rows) == bounds.STATE_ROWS_MAX:
                 break
         is_last = size < bounds.STATE_CHUNK_BYTES and len(rows) < bounds.STATE_ROWS_MAX
-        number, state.next_number = state.next_number, state.next_number + 1
-        state.newest = StateChunk(state.height, number, None, tuple(rows), is_last)
+        number, snapshot.next_number = snapshot.next_number, snapshot.next_number + 1
+        snapshot.newest = StateChunk(snapshot.height, number, None, tuple(rows), is_last)
         self._charge_budget(ROW_BYTES * len(rows) + size // BYTE_COST_DIVISOR, peer, now_ms)
-        return state.newest
+        return snapshot.newest
 
 
 def _build_horizon_response(ledger: Ledger) -> HorizonResponse:

@@ -109,9 +109,8 @@ def _verify_swapped_ledger(
 ) -> RestoreResult:
     store = folder.ledger()
     try:
-        return RestoreResult(
-            manifest, verify_restored_ledger(store, manifest, genesis, depth, progress, check_vote)
-        )
+        report = verify_restored_ledger(store, manifest, genesis, depth, progress, check_vote)
+        return RestoreResult(manifest, report)
     finally:
         store.close()
 
@@ -129,11 +128,11 @@ def copy_backup_rows(
     `backup_keys` are the decryption keys to try.
     """
     check_genesis(backup, manifest, genesis)
-    copied = 0
+    copied_count = 0
     for rows in read_backup_rows(backup, manifest, backup_keys):
         store.write([dict(rows)])
-        copied += len(rows)
-        progress("rows", copied, manifest.rows)
+        copied_count += len(rows)
+        progress("rows", copied_count, manifest.rows)
 
 
 def check_genesis(backup: Path, manifest: Manifest, genesis: Genesis) -> None:
@@ -145,10 +144,11 @@ def check_genesis(backup: Path, manifest: Manifest, genesis: Genesis) -> None:
         raise OperationalError(
             f"{backup / GENESIS} is not a genesis file: {error.detail}"
         ) from None
-    if not backup_hash.hex() == manifest.genesis_hash == genesis_hash(genesis).hex():
+    own_hash = genesis_hash(genesis)
+    if backup_hash != own_hash or manifest.genesis_hash != own_hash.hex():
         raise OperationalError(
             f"{backup} is a backup of another network: its genesis hash is "
-            f"{backup_hash.hex()[:16]}…, but this node's is {genesis_hash(genesis).hex()[:16]}…"
+            f"{backup_hash.hex()[:16]}…, but this node's is {own_hash.hex()[:16]}…"
         )
 
 
@@ -158,7 +158,7 @@ def read_backup_rows(
     """Yield the rows of each backup segment in order. Raises `OperationalError` if a file was
     modified, truncated or swapped.
     """
-    for entry in manifest.files[1:]:
+    for entry in manifest.files[1:]:  # the first file is the genesis document
         segment = decrypt_segment(backup / entry.name, read_backup_file(backup, entry), backup_keys)
         try:
             rows = decode_segment(segment)
@@ -208,9 +208,9 @@ def verify_restored_ledger(
     report = verify(store, genesis, max(depth, Depth.MERKLE), progress, check_vote=check_vote)
     if report.findings:
         extra_count = len(report.findings) - 1 + report.left_out
+        suffix = f", and {extra_count} more" if extra_count else ""
         raise OperationalError(
-            f"the backup's ledger failed verification: {report.findings[0].describe()}"
-            + (f", and {extra_count} more" if extra_count else "")
+            f"the backup's ledger failed verification: {report.findings[0].describe()}{suffix}"
         )
     if report.rows != manifest.rows:
         raise OperationalError(

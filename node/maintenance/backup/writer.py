@@ -61,9 +61,10 @@ class BackupWriter:
         self._size = 0
         self._row_count = 0
         self._final_row: bytes | None = None
-        self._tip_key, self._tip = b"", None  # type: bytes, bytes | None
+        self._tip_key = b""
+        self._tip: bytes | None = None
         _prepare_folder(folder)
-        self._write_backup_file(GENESIS, genesis_to_json(genesis), 0)
+        self._write_backup_file(GENESIS, genesis_to_json(genesis), row_count=0)
 
     def add(self, rows: Iterable[Row]) -> None:
         """Add rows, in any order."""
@@ -104,40 +105,39 @@ class BackupWriter:
         genesis = self._genesis
         network_hash = genesis_hash(genesis)
         try:
-            height, link = decode_final_row(self._final_row)
+            height, block_hash = decode_final_row(self._final_row)
             tip = decode_block_record(self._tip) if self._tip is not None and height else None
         except Damaged as error:
             raise OperationalError(
                 f"the ledger's last final block {error}: run `tallystick ledger verify` first"
             ) from None
-        if height and not _is_certified_tip(tip, height, link):
+        if height and not _is_certified_tip(tip, height, block_hash):
             raise OperationalError(
                 f"the ledger's last stored block is not its last final block, {height}: run "
                 "`tallystick ledger verify` first"
             )
         certificate = CERTIFICATE.encode(tip.certificate).hex() if tip is not None else ""
         root = tip.result.state_root if tip is not None else _genesis_state_root(genesis)
-        return add_digest(
-            Manifest(
-                "tallystick-backup/1",
-                network_hash.hex(),
-                chain_of(network_hash),
-                height,
-                link.hex(),
-                root.hex(),
-                tip.header.time_ms if tip is not None else genesis.created_ms,
-                certificate,
-                self._row_count,
-                tuple(self._files),
-            )
+        manifest = Manifest(
+            format="tallystick-backup/1",
+            genesis_hash=network_hash.hex(),
+            chain=chain_of(network_hash),
+            height=height,
+            link=block_hash.hex(),
+            state_root=root.hex(),
+            time_ms=tip.header.time_ms if tip is not None else genesis.created_ms,
+            certificate=certificate,
+            rows=self._row_count,
+            files=tuple(self._files),
         )
+        return add_digest(manifest)
 
 
-def _is_certified_tip(tip: BlockRecord | None, height: int, link: bytes) -> bool:
+def _is_certified_tip(tip: BlockRecord | None, height: int, block_hash: bytes) -> bool:
     return (
         tip is not None
         and tip.header.height == height == tip.certificate.height
-        and compute_link(tip.header, tip.result) == link
+        and compute_link(tip.header, tip.result) == block_hash
     )
 
 
