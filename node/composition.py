@@ -188,15 +188,13 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             **shared.access,
         )
         listener = shared.build_listener(dependencies, _build_validator_app(dependencies, replica))
-        extra_components = (
+        extras = (
             *build_rekeying_components(config, store),
             *build_pruning_components(config, replica.ledger, store, driver),
             build_removal_watcher(config, replica.ledger, shared.links),
             Component("scores", _noop, scoring_submitter.close),
         )
-        return shared.assemble_node(
-            driver, listener, cleanup.pop_all(), extra_components, driver.wait_halted
-        )
+        return shared.assemble_node(driver, listener, cleanup.pop_all(), extras, driver.wait_halted)
 
 
 def _build_validator_app(dependencies: ApiDependencies, replica: Replica) -> web.Application:

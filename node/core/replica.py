@@ -117,8 +117,7 @@ class Replica:
         token = None
         if step.must_persist:
             step.merge_postponed_writes()
-            self._token += 1
-            token = self._token
+            token = self._token = self._token + 1
             self._store.stage(step.pairs)
             self._after_sync_work[token] = step.durable
             self.stall_times.on_write_started(now_ms)
@@ -132,13 +131,11 @@ class Replica:
         self._members = ledger.members
         self._pending_counts = (0, 0, 0)
         self._has_voted |= self.is_voter
-        self.stall_times = StallTimes.from_members(
-            self.me, ledger.members.ids, ledger.height, now_ms
-        )
-        self.peers.set_members(ledger.members.ids)
-        self.censorship_detector = CensorshipDetector.from_parameters(
-            self.pool, ledger.genesis.parameters
-        )
+        member_ids = ledger.members.ids
+        self.stall_times = StallTimes.from_members(self.me, member_ids, ledger.height, now_ms)
+        self.peers.set_members(member_ids)
+        parameters = ledger.genesis.parameters
+        self.censorship_detector = CensorshipDetector.from_parameters(self.pool, parameters)
         setup = recovery.build_engine_setup(ledger, self.me)
         self._engine = create_engine(ledger.genesis.engine, setup, self._crypto, restored, now_ms)
 
@@ -242,9 +239,8 @@ class Replica:
             self.catch_up.schedule_poll(now_ms + epoch_change.NON_VOTER_POLL_MS)
         if validator.has_missing_data or self.catch_up.needs_request:
             is_in_transit = self.intake.members.is_being_checked
-            request_missing_data(
-                validator, self.catch_up, is_in_transit, now_ms, self.peers, self._step
-            )
+            step = self._step
+            request_missing_data(validator, self.catch_up, is_in_transit, now_ms, self.peers, step)
 
     def _on_submit(self, submits: tuple[events.Submit, ...], now_ms: int) -> None:
         if self.is_voter:
@@ -338,10 +334,8 @@ class Replica:
                 if self.proposal_validator.on_block_response(encoded):
                     self._retry_validation(now_ms)
             case request:
-                is_ahead = (
-                    isinstance(request, messages.BlocksRequest)
-                    and request.height > self.ledger.height + 1
-                )
+                height = request.height if isinstance(request, messages.BlocksRequest) else 0
+                is_ahead = height > self.ledger.height + 1
                 if is_ahead and peer in self.ledger.members:
                     self.catch_up.on_peer_ahead(peer, now_ms)  # it has blocks that we are missing
                 self._catch_up_server.handle_request(
@@ -445,8 +439,7 @@ class Replica:
             case engine_api.Anomaly(alert, halt):
                 step.trace("alarm", sentence=alert)
                 if halt:
-                    # the engine has stopped signing, so the replica must too
-                    self.halted = alert
+                    self.halted = alert  # the engine has stopped signing, so the replica must too
                     step.halt(alert)
             case _:
                 assert_never(effect)
@@ -476,15 +469,12 @@ class Replica:
         """Apply a block that votes have finalized. Return a censorship event for the engine if the
         leader has skipped pending payments too often.
         """
-        served = self.censorship_detector.latest_arrivals_by_bank(
-            self.ledger.layers[block_hash].bodies
-        )
+        bodies = self.ledger.layers[block_hash].bodies
+        served = self.censorship_detector.latest_arrivals_by_bank(bodies)
         self._on_blocks_final([self.ledger.apply(block_hash, certificate)], now_ms, voted=True)
-        return (
-            None
-            if served is None
-            else self.censorship_detector.detect_censorship(served, self._engine)
-        )
+        if served is None:
+            return None
+        return self.censorship_detector.detect_censorship(served, self._engine)
 
     def _on_blocks_final(self, layers: list[Layer], now_ms: int, *, voted: bool) -> None:
         for layer in layers:
